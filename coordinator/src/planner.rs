@@ -1,6 +1,7 @@
 //! Plans the leader's next commands as a pure function of the state, the leader's observations and the time.
 //!
-//! Applying a command removes the reason for it, so planning again from the result never repeats it.
+//! Applying a command removes the condition that caused it, so planning again from the resulting state never repeats
+//! the command.
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::{

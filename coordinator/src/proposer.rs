@@ -61,7 +61,8 @@ fn from_propose_error(error: ProposeError) -> Error {
         ProposeError::TooLarge { bytes, bytes_max, .. } => {
             Error::new(ErrorKind::Invalid, format!("the change has {bytes} bytes; at most {bytes_max} are allowed"))
         }
-        // Everything else may have been, or may yet be, committed; that is never reported as a failure.
+        // After any other error the command may have been committed, or may still be. Its outcome is therefore reported
+        // as unknown and never as a failure.
         error => Error::new(ErrorKind::Unknown, format!("the change may or may not have been applied: {error}")),
     }
 }

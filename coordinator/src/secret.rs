@@ -17,7 +17,7 @@ const SECRET_BYTES: usize = 32;
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret([u8; SECRET_BYTES]);
 
-/// A join token: proof that whoever made it holds the secret.
+/// A join token, which proves that its creator holds the cluster's secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinToken {
     /// A random id. The coordinators bind it to the first node that uses the token.

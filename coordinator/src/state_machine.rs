@@ -163,7 +163,8 @@ impl StateMachine for MetadataStateMachine {
 
     fn flush(&self) -> Result<(), StateMachineError> {
         let mut flushed_index = self.lock_flushed_index();
-        // Taken under the writer's lock, so that an older state never follows a newer one into the file.
+        // Read the state while holding the writer's lock, so that an older state never overwrites a newer one in the
+        // file.
         let current = self.lock_current().clone();
         if current.applied.last_entry.map(|last| last.index) == *flushed_index {
             return Ok(());
@@ -240,7 +241,7 @@ mod tests {
         let second = machine(&disk);
         assert_eq!(second.applied_state().unwrap(), applied_at(1));
         assert_eq!(second.watch().borrow().index, 1);
-        // The journal replays the rest.
+        // Apply the entries that were not flushed again, as replaying the journal would.
         second.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], applied_at(2)).unwrap();
         assert_eq!(second.read(CoordinatorState::clone), first.read(CoordinatorState::clone));
     }

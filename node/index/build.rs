@@ -30,7 +30,7 @@ mod faiss {
         let mut build = cc::Build::new();
         build.cpp(true).std("c++17").file(SHIM).include(sources()?).opt_level(3).warnings(false);
         build.define("NDEBUG", None).define("FINTEGER", "int");
-        // Drops unreachable code before it is optimised. With other compilers than GCC the linker drops it.
+        // Drops unreachable code before it is optimised. With compilers other than GCC, the linker drops it instead.
         build.flag_if_supported("-fwhole-program");
         if env::var("CARGO_CFG_TARGET_ARCH")? == "x86_64" {
             // faiss picks its SIMD code at compile time and would use SSE2 otherwise; v3 is AVX2.

@@ -15,7 +15,7 @@ use futures::StreamExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The payload of one page. With its framing it fits into a chunk of 1 MiB.
+/// The maximum payload of one page. With its framing it fits into a chunk of 1 MiB.
 const PAGE_BYTES: usize = (1 << 20) - 64;
 
 /// Retry delay suggested to clients during a restore.

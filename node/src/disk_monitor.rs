@@ -23,8 +23,8 @@ const POLLS_PER_SIZE_MEASUREMENT: u64 = 25;
 /// Expired pinned states, which prevent the store from reclaiming disk space, are released once a minute.
 const POLLS_PER_PIN_CLEANUP: u64 = 300;
 const MIB: u64 = 1 << 20;
-/// Substrings by which an error from the meta store is recognized as corruption. The first omits a letter whose case
-/// varies.
+/// Substrings by which an error from the meta store is recognized as corruption. The first substring omits its initial
+/// letter, whose case varies.
 const CORRUPTION_KEYWORDS: [&str; 6] = ["orrupt", "checksum", "crc", "Unsupported", "end of file", "fill whole buffer"];
 
 /// Watches the disk for the life of a node.

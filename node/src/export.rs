@@ -248,7 +248,7 @@ fn erasure_pages(
         let marks = users.machine.own_erasure_marks(&*view, &tenant, Slot(slot.first))?;
         Ok(marks.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::Erasures(page.to_vec())).collect())
     });
-    // Every user shard has all imported marks, so only one of them sends them.
+    // Every user shard has all imported erasure marks, so only one of them sends them.
     if slots.first == 0 { own.chain(imported).boxed() } else { own }
 }
 

@@ -166,7 +166,8 @@ impl HistoryReader {
         let read_start = users.history_cache.start_read();
         let ((cached, stored), log_index) = replica
             .read_at_leader(deadline, |view| {
-                // The cache must be checked behind the barrier: only then has every acknowledged write invalidated it.
+                // The cache must be checked after the read barrier, because only then has every acknowledged write
+                // invalidated it.
                 if let Some(summary) = self.cached_summary(users, user_id, schema) {
                     return Ok((Some(summary), None));
                 }

@@ -28,8 +28,8 @@ const MAX_CAUGHT_UP_LAG: u64 = 64;
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a step that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a leader stays before it transfers leadership merely to balance load. This stops leadership from flapping
-/// after a restart.
+/// How long a replica stays the leader before it transfers leadership merely to balance load. This stops leadership
+/// from flapping after a restart.
 const MIN_LEADER_TENURE: Duration = Duration::from_secs(10);
 
 /// The leader's next action.

@@ -21,7 +21,7 @@ pub(crate) type OutcomesCache = Arc<Mutex<Option<CachedOutcomes>>>;
 
 #[derive(Debug)]
 pub(crate) struct CachedOutcomes {
-    /// Tenant, start of the period and schema revision.
+    /// The tenant, the start of the period and the schema revision for which the outcomes were counted.
     key: (TenantId, i64, u64),
     valid_until: Instant,
     outcomes: OutcomesByGroup,

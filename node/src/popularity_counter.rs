@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 /// While events keep arriving, recounting may use at most `1 / CPU_BUDGET_DIVISOR` of one core.
 const CPU_BUDGET_DIVISOR: u32 = 50;
-/// Burst allowance on top of that share, so that quick counts do not wait.
+/// The CPU time that counting may use in a burst beyond that share, so that quick counts do not have to wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
 /// The approximate size of one response. The caller requests the remaining chunks separately.
 const TARGET_RESPONSE_BYTES: usize = 1 << 20;

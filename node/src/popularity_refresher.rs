@@ -28,11 +28,11 @@ struct LocalItemReplica {
 /// The task that refreshes popularity.
 pub(crate) struct PopularityRefresher {
     pub(crate) replicas: Arc<LocalReplicas>,
-    /// Finds the leaders of user shards.
+    /// The gateway, which is used to find the leaders of user shards.
     pub(crate) gateway: Gateway,
-    /// Lists the user shards.
+    /// The cluster metadata, which lists the user shards.
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
-    /// Drives the decay of old likes and the availability windows of items.
+    /// The clock for the decay of old likes and for the availability windows of items.
     pub(crate) clock: Arc<dyn Clock>,
     /// Time between rounds.
     pub(crate) interval: Duration,

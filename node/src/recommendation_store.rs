@@ -58,7 +58,7 @@ pub(crate) struct RecommendationExpiry {
 }
 
 impl RecommendationExpiry {
-    /// Sweeps at intervals, and as soon as the retention changes.
+    /// Removes expired recommendations at intervals, and as soon as the retention period changes.
     pub(crate) async fn run(mut self) -> Result<()> {
         let mut known_days = retention_days(&self.cluster_metadata.borrow());
         loop {

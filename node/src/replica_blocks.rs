@@ -18,7 +18,8 @@ pub(crate) fn read(
     user_id: &UserId,
 ) -> Result<ReplicaBlocks> {
     ensure_not_restoring(replica)?;
-    // The view is taken before the tail, so that an entry applied in between is not missed by both.
+    // Take the view of the state before reading the end of the log, so that an entry that is applied in between appears
+    // in at least one of them.
     let view = replica.store.view()?;
     let Some(tail) = replica.group.log_tail(applied_index(view.applied()?)?) else {
         let message = format!("this replica of shard {} is catching up", replica.shard_id);

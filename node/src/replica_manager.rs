@@ -50,7 +50,7 @@ pub(crate) struct ReplicaManager {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) hasher: SlotHasher,
     pub(crate) settings: Arc<NodeSettings>,
-    /// Receives each shard's leader from the reconcilers, which saves it a lookup.
+    /// The gateway. The reconcilers tell it each shard's leader, which saves it a lookup.
     pub(crate) gateway: Gateway,
     /// Runs the membership reconcilers.
     pub(crate) supervisor: Supervisor,
@@ -230,8 +230,8 @@ impl ReplicaManager {
                 // Wait until the older replica has been deleted or has turned out to be a voter.
                 return Ok(());
             }
-            // A replica is replaced on its own node only if it was reported lost. That stands even if it has since been
-            // opened successfully.
+            // A replica is replaced on its own node only if it was reported lost. It stays lost even if it has since
+            // been opened successfully.
             self.mark_lost(shard.id, older_id, "it has been replaced by a newer replica").await;
         }
         let lost_id = self.replicas.lost_replica(shard.id);
@@ -365,8 +365,8 @@ impl ReplicaManager {
         metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<bool> {
         let group = shard.id.group();
-        // If the group's membership at this index excludes the replica, any older vote is void, even if no leader ever
-        // tells the replica so.
+        // If the group's membership at this index excludes the replica, it no longer counts as a voter, even if no
+        // leader ever tells the replica so.
         let excluded_at = (!shard.has_replica(replica.id)).then_some(shard.membership_index);
         if self.multi_raft.is_voter(group, excluded_at) {
             return Ok(true);

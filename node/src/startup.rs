@@ -164,7 +164,8 @@ impl Node {
         platform.disk.create_private_dir(dir).map_err(|error| {
             Error::invalid("data_dir", format!("cannot use data directory {}: {error}", dir.display()))
         })?;
-        // The reserve is opened before any store: on a full disk it releases its ballast, so that the stores can open.
+        // The reserve is opened before any store: on a full disk it deletes its placeholder (ballast) file, so that the
+        // stores can open.
         let reserve =
             DiskReserve::open(platform.disk.clone(), dir, settings.disk_reserve_bytes).map_err(internal_error)?;
         let meta_store = disk_monitor::open_meta_store(dir, &platform)?;
@@ -299,7 +300,7 @@ impl NodeDependencies {
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
         self.serve_queries(&gateway, query_listener, metrics);
 
-        // The background tasks.
+        // Start the background tasks.
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
         let staged = self.spawn_model_stager(&shared);
         self.spawn_heartbeat_sender(&shared, staged.clone(), deleted_replicas);

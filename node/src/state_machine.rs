@@ -105,7 +105,8 @@ fn apply_user_command(
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     ingest_count::record(tx, &outcome).map_err(machine_error)?;
     if effects.is_restored {
-        // A restored cluster has no model, so its data is new to every schedule. Nearly all records are events.
+        // A restored cluster has no model, so schedules should count all of its events as new. The number of records
+        // approximates the number of events.
         ingest_count::add(tx, restored_records).map_err(machine_error)?;
     }
     Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })

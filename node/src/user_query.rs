@@ -48,7 +48,7 @@ impl UserQueryService {
     ) -> Result<UserState> {
         let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
         let cache_version = CacheVersion { schema_revision: schema.revision, ..requested };
-        // Taken before the history is read, so that a query built from an outdated history is not cached.
+        // Take the token before the history is read, so that a query built from an outdated history is not cached.
         let read_start = users.query_cache.start_read();
         let (user, log_index) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
 

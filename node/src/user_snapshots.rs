@@ -1,4 +1,5 @@
-//! A user shard replica's part in snapshots for backups, exports and training (decision 0054).
+//! Pauses merges and pins the state of a user shard's replica, for the snapshots that are taken for backups, exports
+//! and training (decision 0054).
 //!
 //! Pauses and pins live in this replica's memory only and end by a timeout, so a gateway that dies leaves nothing
 //! behind. Losing either is safe: the gateway compares merge versions, which are replicated.
@@ -19,7 +20,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The longest that one request to pause delays merges and erasures. A snapshot normally needs a few milliseconds.
+/// The maximum time for which one pause request delays merges and erasures. A snapshot normally needs a few
+/// milliseconds.
 const MAX_MERGE_PAUSE: Duration = Duration::from_secs(2);
 /// The number of snapshots that one replica holds at a time. Each keeps old data on disk and a write buffer in memory.
 const MAX_PINNED_SNAPSHOTS: usize = 8;

@@ -135,7 +135,8 @@ fn a_join_moves_the_fewest_replicas_within_the_limit_and_leaves_no_pending_delet
     let first = fixture.step();
     assert!(first.len() <= policy().moves_in_flight_max, "{first:?}");
     let begun = first.len() + fixture.run_until_stable().len();
-    // Three shards at RF 3 over four nodes: the new node gets its share, 9 / 4, and nothing else moves.
+    // Three shards with three replicas each are spread over four nodes. The new node gets its share of 9 / 4 replicas,
+    // and nothing else moves.
     assert_eq!((fixture.load(new), begun), (2, 2));
     let after = fixture.replica_ids();
     assert_eq!(
@@ -407,8 +408,7 @@ fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
     );
 }
 
-/// A cluster event that affects replica moves.
-/// A random event. Each `usize` selects a node or a shard, modulo their number.
+/// A random event that affects replica moves. Each `usize` selects a node or a shard, modulo their number.
 #[derive(Clone, Copy, Debug)]
 enum ClusterEvent {
     NodeDies(usize),

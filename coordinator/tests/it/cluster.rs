@@ -1,4 +1,5 @@
-//! Coordinators on real sockets and real disks, each on a runtime of its own so that one can be killed.
+//! A test cluster of coordinators on real sockets and disks. Each has its own runtime, so that it can be killed
+//! separately.
 
 use bytes::Bytes;
 use docent_coordinator::{ClusterSecret, Coordinator, CoordinatorSettings};

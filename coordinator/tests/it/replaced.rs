@@ -64,7 +64,8 @@ fn an_acknowledged_change_outlives_an_emptied_coordinator_while_another_one_is_d
     cluster.wipe(2);
     cluster.restart(0);
     cluster.restart(2);
-    // These two would form a majority if the empty one still counted as its old replica.
+    // These two coordinators would form a majority if the one with the empty directory still counted as its old
+    // replica.
     std::thread::sleep(ELECTION_WAIT);
     let outcome = cluster.call_coordinator(0, &CoordinatorRequest::Join(cluster.join_request(3)));
     assert!(outcome.is_err(), "no running coordinator knows node 102, yet a join returned {outcome:?}");

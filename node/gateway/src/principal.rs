@@ -7,7 +7,7 @@ use docent_types::{Error, ErrorKind, Result, TenantId};
 /// The identity and permissions of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// The tenant whose users and items it reads and writes.
+    /// The tenant whose users and items the caller reads and writes.
     pub tenant: TenantId,
     /// The name by which errors refer to the caller. It names a program or an operator, never a user.
     pub subject: String,

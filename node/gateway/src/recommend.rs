@@ -110,7 +110,7 @@ impl Gateway {
             let deadline = self.query_deadline(request.deadline_ms);
             let backend = self.backend_for_requests(&[&request], deadline).await?;
             let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
-            // Finding the item's rank may take a list of the greatest length.
+            // Finding the item's rank may require a list of the maximum length.
             let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
             docent_pipeline::explain_item(&context, &item_id).await
         };

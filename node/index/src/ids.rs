@@ -65,7 +65,7 @@ impl SortedIds {
 /// A row index beyond the length of every bitmap, so setting it has no effect.
 const NO_ROW: u32 = u32::MAX;
 
-/// Maps the owner's item numbers to the rows of one segment.
+/// Maps the item numbers that the caller assigns to the rows of one segment.
 #[derive(Debug)]
 pub(crate) struct RowsByNumber {
     /// The row of each item number, or [`NO_ROW`] if the item is not in the segment.

@@ -12,7 +12,7 @@ pub const MAX_SEGMENT_ROWS: usize = i32::MAX as usize;
 /// One query of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentQuery<'a> {
-    /// Must have `dim` components.
+    /// The query vector, which must have `dim` components.
     pub query: &'a [f32],
     /// The rows that the query may return. The bitmap must be as long as the segment.
     pub allowed: &'a Bitmap,

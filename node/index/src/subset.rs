@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 
-/// The owner's numbering of items. An item's number must never change, and all subsets used with one index must share
-/// the same numbering.
+/// The numbers that the index's caller assigns to items. An item's number must never change, and all subsets used with
+/// one index must share the same numbering.
 ///
 /// ```
 /// use docent_index::{Bitmap, ItemNumbering, ItemSubset};

@@ -19,7 +19,7 @@ pub trait PipelineBackend: Sync {
     /// Memory reserved for item metadata. Dropping it releases the memory.
     type Reservation: Send;
 
-    // The node and the caller.
+    // Information about the node and the caller.
 
     /// Returns the caller's tenant.
     fn tenant(&self) -> TenantId;
@@ -92,7 +92,7 @@ pub trait PipelineBackend: Sync {
     /// Shrinks a reservation to what `items` need, and holds it until the response has been sent.
     fn retain_reservation(&self, reservation: Self::Reservation, items: &[RecommendedItem]);
 
-    // The recommendation store.
+    // Access to the recommendation store.
 
     /// Queues a recommendation for the user's shard without waiting. Returns false if the queue is full.
     fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool;
@@ -101,7 +101,7 @@ pub trait PipelineBackend: Sync {
     fn count_dropped_recommendation(&self, reason: &'static str);
 }
 
-/// Takes the result of each shard out of a node's response. Returns `None` for a response of another type.
+/// Extracts the result of each shard from a node's response. Returns `None` for a response of another type.
 pub type ExtractResults<T> = fn(ShardResponse) -> Option<Vec<(ShardId, Result<T>)>>;
 
 /// A read of several shards that any replica can serve.

@@ -17,7 +17,7 @@ use docent_types::{Error, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How much a response says about each item.
+/// The amount of data that a response includes for each item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseDetail {
     /// Ids and scores, for exports. Traffic splits, fatigue and the recommendation store do not apply.

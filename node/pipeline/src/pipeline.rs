@@ -56,8 +56,8 @@ pub async fn probe(context: &QueryContext<'_, impl PipelineBackend>) -> Result<(
 
 /// Fills a page with its pinned items and with rounds of candidates.
 ///
-/// One round is nearly always enough. More are needed when caps hold candidates back, or when many candidates turn out
-/// to have been taken down since the scan.
+/// One round is nearly always enough. More are needed when caps exclude candidates, or when many candidates turn out to
+/// have been taken down since the scan.
 pub(crate) async fn fill_page<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
     query: &PreparedQuery,
@@ -68,7 +68,7 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
     if !query.user.are_blocks_known() {
-        // Any item could be one that the user has blocked, so the page stays empty.
+        // The user's blocks could not be read. Any item might be blocked, so the page stays empty.
         return Ok(FilledPage { page: business_rules::new_page(context, BTreeMap::new()), is_exhausted: false });
     }
 
@@ -84,7 +84,7 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
             break;
         }
 
-        // Retrieve and rank. The scans skip the items that a cap is known to hold back.
+        // Retrieve and rank. The scans skip the items that a cap is known to exclude.
         let limit = retrieve::candidate_limit(context, page.remaining_positions(), round);
         let cap_filter = page.uncapped_filter();
         let scans_all_items = is_first_round && cap_filter.is_empty();

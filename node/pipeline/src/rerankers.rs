@@ -34,7 +34,7 @@ rerankers! {
     exploration::Exploration,
 }
 
-/// One criterion for the order of a page, besides the model's score.
+/// A re-ranker, which orders a page by a criterion other than the model's score.
 ///
 /// An instance lives for one fetch round of one request. It must not block, and must take any randomness from
 /// [`RerankPool::seed`]. Candidates are identified by their index in [`RerankPool::candidates`], and usually have no
@@ -116,11 +116,12 @@ impl RerankOptions<'_> {
 /// What a re-ranker needs from the pipeline. The default asks for nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RerankRequirements {
-    /// Fill [`RerankPool::similarity`] and [`RerankPool::vectors`], at the cost of one more round trip to the shards.
+    /// True if the pipeline must fill [`RerankPool::similarity`] and [`RerankPool::vectors`], which costs one more
+    /// round trip to the shards.
     pub needs_similarity: bool,
     /// True if the pipeline must fill [`RerankPool::history`] for this re-ranker.
     pub needs_history: bool,
-    /// The re-ranker chooses at random, so every item of the page must report its probability.
+    /// True if the re-ranker chooses at random, so that every item of the page must report its probability.
     pub is_randomized: bool,
     /// The minimum number of candidates to retrieve, at most 200. Every pool has at least 50.
     pub min_pool_size: usize,
@@ -130,7 +131,7 @@ pub struct RerankRequirements {
 
 /// The minimum number of candidates of any pool.
 const MIN_POOL_SIZE: usize = 50;
-/// The candidates that a pool has for each open position, within its bounds.
+/// The number of candidates in a pool for each open position. The pool's size also has a minimum and a maximum.
 const POOL_CANDIDATES_PER_POSITION: usize = 5;
 /// The maximum number of candidates that a pool has beyond the open positions.
 const MAX_SPARE_CANDIDATES: usize = 200;
@@ -189,11 +190,11 @@ impl<'a> RerankPool<'a> {
 pub struct OpenPosition<'a> {
     /// The items above it on this page, including pinned ones.
     pub items_above: &'a [RecommendedItem],
-    /// The pool indices of the candidates that may take it, in ascending order. Never empty.
+    /// The pool indices of the candidates that may take the position, in ascending order. Never empty.
     pub eligible: &'a [usize],
 }
 
-/// A line of the list of re-rankers.
+/// One entry of the list of re-rankers.
 struct Registration {
     name: &'static str,
     is_enabled: fn(RerankOptions<'_>) -> bool,
@@ -250,7 +251,7 @@ pub(crate) fn fill_page(page: &mut PageBuilder, pool: &RerankPool<'_>, preferred
 
 /// Returns the relevance of each candidate of a pool, which falls logarithmically from 1 towards 0.
 ///
-/// It is based on the rank because scores differ in scale and shape between algorithms, and may be negative.
+/// Relevance is based on the rank because scores differ in scale and shape between algorithms, and may be negative.
 fn relevance_by_rank(pool_size: usize) -> Vec<f32> {
     (0..pool_size).map(|rank| 1.0 - (rank as f32).ln_1p() / (pool_size as f32).ln_1p()).collect()
 }

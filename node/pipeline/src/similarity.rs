@@ -14,7 +14,8 @@ const LANES: usize = 8;
 #[derive(Debug, Default)]
 pub struct ItemSimilarity {
     vectors: BTreeMap<ItemId, Vec<f32>>,
-    /// Substitutes for a missing vector. A zero vector would make an unknown item the most diverse of all.
+    /// The mean vector, which is used for an item without a vector. A zero vector would make an unknown item the most
+    /// diverse of all.
     mean_vector: Vec<f32>,
     event_counts: BTreeMap<ItemId, u64>,
 }

@@ -1,4 +1,4 @@
-//! One test for each rule of [`super::next_step`].
+//! Has one test for each rule of [`super::next_step`].
 
 use super::*;
 use docent_raft::{RaftMemberStatus, RaftRole};
@@ -126,7 +126,8 @@ fn joint_consensus_is_finished_regardless_of_the_metadata() {
 
 #[test]
 fn stale_metadata_does_not_undo_a_later_move() {
-    // This leader still sees the move of 3 to 4; meanwhile 2 has moved to 5.
+    // This leader's metadata still shows the move from replica 3 to replica 4, but replica 2 has since been replaced by
+    // replica 5.
     let old = shard(&[1, 2, 3], Some((4, Some(3))));
     assert_eq!(step(&leader_status(&[1, 4, 5], &[]), &old), ReconcileStep::Wait);
 }

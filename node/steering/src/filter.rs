@@ -45,7 +45,7 @@ impl Predicate {
     }
 }
 
-/// `<`, `<=`, `>=` or `>`.
+/// One of the comparisons `<`, `<=`, `>=` and `>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComparisonOperator {
     Less,

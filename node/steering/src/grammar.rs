@@ -78,7 +78,8 @@ type FieldName<'a> = (&'a str, usize);
 /// The type of a literal, and the predicate that compares values with it.
 type TypedPredicate = (AttributeType, Predicate);
 
-/// What the grammar's actions collect on the side. They get only a shared reference, hence the cells.
+/// The data that the grammar's actions collect besides their results. They get only a shared reference, so the fields
+/// are cells.
 struct ParserState<'a> {
     text: &'a str,
     context: ParseContext<'a>,
@@ -185,7 +186,7 @@ peg::parser! {
             / name:name() predicate:predicate() { state.build_clause(name, predicate) }
             / name:name() "!=" _ predicate:value() { !state.build_clause(name, predicate) }
             / name:name() word("not") word("in") predicate:list() { !state.build_clause(name, predicate) }
-            // An empty list has no type. Programs write one when a shopper has ticked no box.
+            // An empty list has no type. Clients generate one when, for example, a user has selected no filter value.
             / name() negated:$(word("not"))? word("in") "[" _ "]" _ {
                 if negated.is_some() { !ItemFilter::from_item_ids([]) } else { ItemFilter::from_item_ids([]) }
             }

@@ -1,5 +1,5 @@
 //! Fills a page under pins and caps. Each position goes to its pinned item, or else to the best candidate that no cap
-//! holds back.
+//! excludes.
 //!
 //! Candidates arrive in batches. If one brand fills a batch, [`PageBuilder::uncapped_filter`] excludes that brand from
 //! the next batch, so the result is the same as that of a walk down the whole ranking.
@@ -184,7 +184,7 @@ impl PageBuilder {
     pub fn fill_from_ranked(&mut self, batch: Vec<RecommendedItem>) -> FillProgress {
         let last_valid_position = self.last_position_of_filter();
         let mut batch = VecDeque::from(batch);
-        // The candidates before this index are held back by a cap.
+        // The candidates before this index are excluded by a cap.
         let mut next_index = 0;
         while self.remaining_positions() > 0 {
             let position = self.next_position();
@@ -287,7 +287,7 @@ impl PageBuilder {
         self.cap_counters.iter().find_map(|counter| Some((&counter.cap, counter.exhausted_value(item)?)))
     }
 
-    /// Ends a page that has run out of candidates, and returns the cap that holds the remaining items back, if any.
+    /// Ends a page that has run out of candidates, and returns the cap that excludes the remaining items, if any.
     ///
     /// A cap without `within` starts from zero on the next page, so the list continues there. Otherwise the list ends
     /// here. Pinned items that would be lost move up into the open positions.

@@ -7,7 +7,8 @@
 use crate::field::NumericValue;
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 
-/// Milliseconds since 1970 below this are within its first four months. Such a number is a year or seconds.
+/// Timestamps below this number of milliseconds fall in the first four months of 1970. Such a number is probably a year
+/// or a number of seconds.
 const MIN_PLAUSIBLE_TIMESTAMP_MS: f64 = 1e10;
 
 /// What the text of an attribute's value looks like.

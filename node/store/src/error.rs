@@ -5,7 +5,7 @@ use docent_types::codec::unsupported_format_error;
 use docent_types::{ErrorKind, ShardId};
 use std::path::{Path, PathBuf};
 
-/// Result with this crate's error.
+/// A `Result` whose error type defaults to [`StoreError`].
 pub type Result<T, E = StoreError> = std::result::Result<T, E>;
 
 /// An error of the store. After a failed write, every later write fails too, and the process must restart to recover.
@@ -48,7 +48,7 @@ pub enum StoreError {
         subject: String,
         found: u32,
     },
-    /// Written by a version of fjall that this binary does not read.
+    /// The store was written by a version of fjall that this binary cannot read.
     #[error("the state in {} was written as fjall's format {found}, which this binary does not read: run the Docent version that wrote it", .dir.display())]
     UnsupportedEngineFormat {
         /// The store's directory.
@@ -133,7 +133,7 @@ mod tests {
                 fjall::Error::Storage(fjall::LsmError::Io(std::io::Error::from_raw_os_error(code))),
             )
         };
-        // Linux: EPERM, EINTR, EAGAIN, ENOMEM, EACCES, ENFILE, EMFILE, EROFS.
+        // These are Linux's EPERM, EINTR, EAGAIN, ENOMEM, EACCES, ENFILE, EMFILE and EROFS.
         for code in [1, 4, 11, 12, 13, 23, 24, 30] {
             assert!(matches!(classify(code), StoreError::Io { .. }), "{}", classify(code));
         }

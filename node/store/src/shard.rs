@@ -130,7 +130,7 @@ impl ShardStore {
         StoreSnapshot::from_view(self.view()?)
     }
 
-    /// Replaces the state with a snapshot that was taken at the mark `applied`.
+    /// Replaces the state with a snapshot that was taken at the log position `applied`.
     ///
     /// The new state is built in a fresh key range and activated in one durable step. An error or a crash before that
     /// step leaves the old state in place.
@@ -180,8 +180,8 @@ impl ShardStore {
         self.inner.progress.lock().clone()
     }
 
-    /// Records that the mark in `before_sync`, which was read before a sync, is now durable. It is ignored if a
-    /// snapshot was installed in the meantime.
+    /// Records that the applied log position in `before_sync`, which was read before a sync, is now durable. It is
+    /// ignored if a snapshot was installed in the meantime.
     pub(crate) fn record_flushed(&self, before_sync: Option<ShardProgress>) {
         if let Some(progress) = self.inner.progress.lock().as_mut()
             && let Some(before_sync) = before_sync

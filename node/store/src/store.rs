@@ -1,7 +1,7 @@
 //! A node's database: the key range of each shard, flushing, and garbage collection.
 //!
-//! In the tables `users` and `items`, a key is `[store_id u32 BE][key]`, and the bare store id holds the applied mark.
-//! The table `meta` has these records:
+//! In the tables `users` and `items`, a key is `[store_id u32 BE][key]`, and the bare store id holds the *applied
+//! mark*, which is the shard's applied log position. The table `meta` has these records:
 //!
 //! | key | value |
 //! |---|---|
@@ -42,7 +42,7 @@ const SHARD_KEY_PREFIX: &[u8] = b"shard";
 pub struct StateStore {
     database: Arc<Database>,
     shards: Arc<Mutex<BTreeMap<ShardId, ShardStore>>>,
-    /// Serializes flushes, so that an older flushed mark never overwrites a newer one.
+    /// Serializes flushes, so that an older flushed log position never overwrites a newer one.
     flush_lock: Arc<Mutex<()>>,
 }
 

@@ -28,7 +28,7 @@ impl StoreId {
         if self.0 & 1 == 0 { TableKind::Users } else { TableKind::Items }
     }
 
-    /// Prefixes a shard's key with this id. The empty key holds the applied mark.
+    /// Prefixes a shard's key with this id. The empty key holds the applied log position.
     pub(crate) fn key(self, key: &[u8]) -> Vec<u8> {
         let mut prefixed = Vec::with_capacity(4 + key.len());
         prefixed.extend_from_slice(&self.0.to_be_bytes());
@@ -83,7 +83,7 @@ impl ShardView {
             .map_err(|error| self.database.handle_engine_error(error))
     }
 
-    /// Visits all records after the key `after` in order, excluding the applied mark.
+    /// Visits all records after the key `after` in order, excluding the record of the applied log position.
     pub(crate) fn scan_after(&self, after: &[u8], visit: engine::RecordVisitor<'_>) -> Result<()> {
         let range = (Bound::Excluded(self.store_id.key(after)), self.store_id.range().1);
         let scanned = self.snapshot.scan(self.store_id.table(), range, &mut |key, value| visit(&key[4..], value));
@@ -97,7 +97,7 @@ impl ShardView {
 
 impl StateView for ShardView {
     fn get(&self, key: &[u8]) -> docent_types::Result<Option<Bytes>> {
-        // The empty key holds the applied mark, which is not part of the shard's state.
+        // The empty key holds the applied log position, which is not part of the shard's state.
         if key.is_empty() {
             return Ok(None);
         }

@@ -31,7 +31,7 @@ impl From<ItemState> for v1::Item {
 impl TryFrom<v1::Item> for Item {
     type Error = Error;
 
-    /// Checks every field; take-down and counts are not metadata and are left out.
+    /// Validates every field. The take-down flag and the counts are not metadata, and are ignored.
     fn try_from(item: v1::Item) -> Result<Item, Error> {
         let item = Item {
             item_id: ItemId::new(item.item_id)?,

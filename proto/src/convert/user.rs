@@ -79,7 +79,7 @@ impl TryFrom<v1::ChangeUserRequest> for UserChange {
 impl TryFrom<v1::User> for User {
     type Error = Error;
 
-    /// Checks the ids.
+    /// Validates the user's id and the ids that the message refers to.
     fn try_from(user: v1::User) -> Result<User, Error> {
         Ok(User {
             user_id: UserId::new(user.user_id)?,

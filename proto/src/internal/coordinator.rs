@@ -86,7 +86,7 @@ pub struct JoinRequest {
     pub internal_addr: String,
     /// The address at which clients reach the node.
     pub query_addr: String,
-    /// Its failure zone.
+    /// The node's failure zone.
     pub zone: String,
 }
 
@@ -94,7 +94,7 @@ pub struct JoinRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub node: NodeId,
-    /// Versions that this node's replicas hold, verified and probed.
+    /// The model versions that this node's replicas have loaded, verified and tested.
     pub staged_versions: Vec<(u64, Vec<ShardId>)>,
     /// The versions that the node cannot stage, each with the reason.
     pub failed_versions: Vec<(u64, String)>,
@@ -119,7 +119,7 @@ pub struct ReplicaReport {
 /// A replica's role or failure, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaCondition {
-    /// Running, but not the leader.
+    /// The replica is running and is not the leader.
     Follower,
     /// The replica is the leader of its Raft group, which has this membership.
     Leader(GroupMembership),

@@ -155,7 +155,8 @@ pub struct ListRequest {
     pub tenant: TenantId,
     /// The position of the first entry. The shard must own its slot.
     pub from: ListPosition,
-    /// What the page can still take. If that is nothing, the shard only reports the position of its next entry.
+    /// The number of entries and bytes that the page can still take. If it is full, the shard only reports the position
+    /// of its next entry.
     pub budget: PageBudget,
 }
 
@@ -166,7 +167,7 @@ pub struct SearchRequest {
     pub source: RetrievalSource,
     /// Number of results per shard.
     pub n: u32,
-    /// The shards and what each must not return.
+    /// The shards to search, each with the items that it must not return.
     pub shards: Vec<ShardExclusions>,
     /// Filter and boosts: an encoded `docent_steering::filter::ScanFilter`, which is also the key that shards cache by.
     pub scan_filter: Option<EncodedQuery>,
@@ -392,7 +393,7 @@ pub struct UserState {
     pub query: Option<EncodedQuery>,
     /// Items that the user's events hide now, by item shard. Empty if `recommend` is off.
     pub hidden: Vec<(ShardId, Fingerprints)>,
-    /// An even sample of the items that the user likes (true) or dislikes. Empty where `recommend` is off.
+    /// An evenly spaced sample of the items that the user likes (true) or dislikes. Empty where `recommend` is off.
     pub history_sample: Vec<(ItemId, bool)>,
     /// The user's blocked items, sorted by id. They apply regardless of consent.
     pub blocks: Vec<ItemId>,
@@ -419,7 +420,7 @@ pub struct ShardHits {
     pub items: u64,
     /// The replica's applied index.
     pub applied_index: u64,
-    /// The replica is more than a second behind its leader.
+    /// True if the replica is more than a second behind its leader.
     pub is_stale: bool,
     /// The attributes that the scan filter names and that no item of the shard has.
     pub missing_attributes: Vec<String>,
@@ -444,7 +445,7 @@ pub enum SnapshotStep {
     Release,
 }
 
-/// Names one shard's state in a snapshot.
+/// Identifies one shard's state in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardSnapshot {
     pub id: u64,
@@ -472,7 +473,7 @@ pub enum ExportKind {
     },
     /// Items of an item shard.
     Items,
-    /// Rows of an item shard, or solved vectors of a user shard, in this version.
+    /// The item vectors of an item shard, or the computed user vectors of a user shard, under this model version.
     Vectors { version: u64 },
     /// Ids of the users of a user shard.
     UserIds,
@@ -499,7 +500,7 @@ pub enum ExportPage {
     Users(Vec<User>),
     /// Framed records, in key order.
     State(Vec<u8>),
-    /// The last page of a state.
+    /// The last page of a shard's state in a backup.
     BackupTrailer(BackupTrailer),
     Erasures(Vec<ErasureMark>),
 }

@@ -81,7 +81,8 @@ impl Gateway {
                     return Ok(SchemaChangeResult { revision, changes, effect: None });
                 }
                 Ok(_) => return Err(unexpected_coordinator_response()),
-                // Another change has not reached this node yet. The client named no revision, so retry on top of it.
+                // Another change has not reached this node yet. The client named no revision, so retry once this node
+                // has the newer schema.
                 Err(error)
                     if error.kind == ErrorKind::Conflict && expected_revision.is_none() && attempt < MAX_ATTEMPTS =>
                 {
@@ -143,7 +144,7 @@ pub(crate) fn assigned_attributes(
     changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)))
 }
 
-/// Everything that a schema derives from an event.
+/// Everything that a schema derives from an event, for comparing two schemas.
 #[derive(PartialEq)]
 struct EventMeaning {
     signal: f32,

@@ -12,12 +12,13 @@ use tokio::time::Instant;
 
 /// Pause between two probes of one kind.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Equals the last bucket of the histogram, so that a probe that times out is counted above it.
+/// The timeout of a probe. It equals the last bucket of the histogram, so that a probe that times out is counted above
+/// that bucket.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a failed probe is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The samplers to which the write paths offer acknowledged writes.
+/// The samplers that select acknowledged writes for measuring how soon they become visible.
 #[derive(Default)]
 pub(crate) struct FreshnessSamplers {
     pub(crate) events: WriteSampler<UserId>,
@@ -25,7 +26,7 @@ pub(crate) struct FreshnessSamplers {
     pub(crate) items: WriteSampler<(LogPosition, Vec<NodeId>)>,
 }
 
-/// Hands a write to the probe only if the probe is waiting, so that no sample's time includes queueing.
+/// Passes a write to the measuring task only if that task is idle, so that no sample's time includes queueing.
 pub(crate) struct WriteSampler<T>(Mutex<Option<oneshot::Sender<(T, Instant)>>>);
 
 impl<T> Default for WriteSampler<T> {

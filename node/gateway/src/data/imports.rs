@@ -139,7 +139,7 @@ impl Gateway {
             for (index, result) in indexes.into_iter().zip(results) {
                 match result {
                     UserOutcome::Rejected(error) => outcome.rejected.push(RejectedUpdate { index, error }),
-                    // The merge was rejected or the link has ended, so the id's own shard applied the update.
+                    // The merge was rejected or no longer exists, so the id's own shard applied the update.
                     UserOutcome::Updated(own_outcome) => {
                         outcome.skipped.extend(own_outcome.skipped.iter().map(|_| index));
                         outcome.rejected.extend(

@@ -18,7 +18,7 @@ use serde::Serialize;
 /// The memory that is reserved for a page, which is held once decoded and once encoded for the client.
 const PAGE_MEMORY_BYTES: usize = 2 * PAGE_BYTES;
 
-/// The parts in which the listings of items and of users differ.
+/// The operations that differ between listing items and listing users.
 struct ShardListing<T> {
     operation: Operation,
     keyspace: Keyspace,
@@ -76,7 +76,8 @@ impl Gateway {
         let reservation = self.inner.memory_budget.reserve(PAGE_MEMORY_BYTES, deadline).await?;
 
         let mut page = Page { entries: Vec::new(), next_cursor: None };
-        // A page that is filled exactly at the end of a shard still asks the next one, to learn whether it is the last.
+        // If a page fills up exactly at the end of a shard, the next shard is still queried to learn whether this page
+        // is the last.
         while position.slot.0 < SLOTS {
             let shard = view.shard_for_slot(listing.keyspace, position.slot)?;
             let request = (listing.build_request)(ListRequest { shard, tenant: self.tenant(), from: position, budget });

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 const MAX_QUEUED_ITEMS: usize = 100_000;
 /// The limit for one shard, so that a shard without a leader cannot fill the whole queue.
 const MAX_QUEUED_ITEMS_PER_SHARD: usize = MAX_QUEUED_ITEMS / 4;
-/// Time for a batch to fill. It limits a node to ten batches a second for each shard.
+/// How long to wait for a batch to fill. It limits a node to ten batches a second for each shard.
 const LINGER: Duration = Duration::from_millis(100);
 /// Number of recommendations in a history if the request has no `n`.
 const DEFAULT_HISTORY_LENGTH: u32 = 20;

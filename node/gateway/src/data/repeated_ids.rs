@@ -1,7 +1,7 @@
 //! Combines the entries of a batch that name the same user.
 //!
 //! A shard reads and rewrites the user's whole record for each entry. The record can have megabytes, so a small batch
-//! that named one user 10,000 times would hold the shard for seconds.
+//! that named one user 10,000 times would block the shard for seconds.
 
 use docent_types::UserId;
 use docent_types::user::{User, UserProfile};

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Timeout for releasing a snapshot or resuming merges. It is short, because a shard does both automatically later.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for finding a moment between merges for a training job. It spans several elections.
+/// Timeout for taking a training snapshot at a moment when no merge is half done. It spans several elections.
 const TRAINING_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A handle to the pinned state of all user shards. Any gateway can read with it.

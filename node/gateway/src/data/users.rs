@@ -200,7 +200,7 @@ impl Gateway {
             let shards = self.metadata_view()?.shards(Keyspace::Users);
             let deadline = self.write_deadline();
             for marks in batch::split_into_proposals(marks) {
-                // A mark holds only a hash of the id, so its shard is unknown and every shard gets it.
+                // An erasure mark holds only a hash of the id, so its shard is unknown and every shard gets it.
                 let command = UserCommand::ImportErasures { tenant: self.tenant(), marks };
                 let writes = shards.iter().map(|shard| self.write_user_shard(*shard, command.clone(), deadline));
                 for outcome in try_join_all(writes).await? {
@@ -246,7 +246,7 @@ impl Gateway {
                 blocks: account.blocks,
                 ..user
             })),
-            // The account has been erased, and this id is about to be.
+            // The account has been erased, and this alias is about to be erased too.
             _ => Ok(None),
         }
     }

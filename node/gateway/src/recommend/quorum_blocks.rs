@@ -53,7 +53,8 @@ impl Gateway {
         let shard = view.user_shard(&self.tenant(), &user_id)?;
         let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id };
         let mut calls = FuturesUnordered::new();
-        // A replica that is moving in may vote before this node's cluster metadata lists it.
+        // A replica that is being added by a move may become a voter before this node's cluster metadata lists it as
+        // one.
         for replica in view.cluster_metadata.shards.get(&shard).into_iter().flat_map(|shard| shard.all_replicas()) {
             calls.push(self.fetch_replica_blocks(shard, replica.node, &request, deadline));
         }
@@ -91,7 +92,7 @@ fn is_read_quorum(replies: &[ReplicaBlocks]) -> bool {
     if intersects_every_majority(&replies.iter().collect::<Vec<_>>()) {
         return true;
     }
-    // A replica that has missed a change of voters must not spoil a quorum that the others form without it.
+    // A replica that has missed a change of voters must not invalidate a quorum that the others form without it.
     replies.iter().any(|reply| {
         let agreeing: Vec<_> = replies.iter().filter(|other| other.voter_sets == reply.voter_sets).collect();
         intersects_every_majority(&agreeing)

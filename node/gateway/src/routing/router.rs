@@ -220,7 +220,7 @@ impl ShardRouter {
         match error.kind {
             ErrorKind::NotLeader | ErrorKind::WrongShard => {
                 self.leaders.invalidate(search.shard, target);
-                // Two deposed replicas may each name the other as leader, so a hint is followed only once in a round.
+                // Two former leaders may each name the other as leader, so a hint is followed only once in a round.
                 if let Some(hint) = error.hint.filter(|hint| *hint != target)
                     && search.followed_hints.insert(hint)
                 {

@@ -114,7 +114,8 @@ pub(crate) struct RequestResources {
     pub(crate) reservation: MemoryReservation,
     /// Protects the connection from eviction. It is set once the whole body has arrived.
     busy_guard: OnceLock<BusyGuard>,
-    /// Set if the decoded request did not fit into the budget and is not counted in `reservation`.
+    /// The permit to exceed the memory budget. It is set if the decoded request did not fit into the budget and is not
+    /// counted in `reservation`.
     overdraft: OnceLock<OwnedSemaphorePermit>,
 }
 

@@ -27,7 +27,8 @@ const ENTRY_BYTES: usize = 40;
 const OBJECT_BYTES: usize = 512;
 /// The extra bytes that a number takes in a list of `f64`, compared with its text.
 const COMMA_BYTES: usize = 6;
-/// The decoder's error may quote one string in full, with up to six bytes for each of its own, and is copied once.
+/// The decoder's error may quote one string in full, with up to six bytes for each byte of the string, and the message
+/// is copied once.
 const QUOTED_STRING_FACTOR: usize = 12;
 /// The digits that a number such as `1e15` gains when it is stored as text.
 const EXPONENT_BYTES: usize = 12;

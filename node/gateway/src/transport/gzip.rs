@@ -35,11 +35,11 @@ const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 #[derive(Clone, Copy)]
 pub(crate) enum ResponseCompression {
     Identity,
-    /// HTTP: the whole body.
+    /// The whole HTTP body is compressed.
     HttpBody,
     /// Each gRPC message is compressed separately.
     GrpcMessages,
-    /// gRPC with another algorithm, which tonic rejects.
+    /// The gRPC call uses another compression algorithm, which tonic rejects.
     Unsupported,
 }
 

@@ -164,8 +164,8 @@ impl MemoryBudget {
 
     /// Waits until `bytes` can be reserved for data that the server is about to produce.
     ///
-    /// The reservation is reduced to what one request can attain, so a request never waits for memory that it holds
-    /// itself.
+    /// The reservation is reduced to the most that one request may hold, so a request never waits for memory that it
+    /// holds itself.
     ///
     /// # Errors
     /// `Overloaded` if the deadline passes or too many requests are waiting; `Invalid` if the request already holds all

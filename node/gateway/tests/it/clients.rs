@@ -1,4 +1,4 @@
-//! Slow clients, oversized requests and cross-site requests, on real connections.
+//! Tests slow clients, oversized requests and cross-site requests on real connections.
 
 use crate::fake_cluster::*;
 use docent_gateway::GatewaySettings;

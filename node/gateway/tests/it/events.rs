@@ -1,4 +1,4 @@
-//! Ingestion of events: their order and outcomes, stubs for new items, and the number of proposals.
+//! Tests the ingestion of events: their order and outcomes, stubs for new items, and the number of proposals.
 
 use crate::fake_cluster::*;
 use docent_gateway::Gateway;

@@ -1,4 +1,4 @@
-//! An export is either complete or ends with an error.
+//! Tests that an export is either complete or ends with an error.
 
 use crate::fake_cluster::*;
 use docent_gateway::data::events::EventInput;

@@ -38,7 +38,7 @@ pub(crate) const PLACEMENT_KEY: [u8; 16] = [7; 16];
 pub(crate) const GATEWAY_NODE_ID: NodeId = NodeId(9);
 /// The live model version.
 pub(crate) const VERSION: u64 = 3;
-/// Half of the size that Raft accepts.
+/// The maximum size of a proposal, which is half of what Raft accepts.
 pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
 
 /// One shard's result of a read, with one value for each requested item.

@@ -1,4 +1,4 @@
-//! gRPC through the port's router.
+//! Tests the gRPC API through the query port's router.
 
 use crate::fake_cluster::*;
 use docent_gateway::transport::origin::AllowedHosts;

@@ -1,4 +1,4 @@
-//! HTTP/JSON through the port's router: the errors for invalid input, and the shape of responses.
+//! Tests the HTTP API through the query port's router: the errors for invalid input, and the shape of responses.
 
 use crate::fake_cluster::*;
 use axum::body::Body;
@@ -23,7 +23,7 @@ pub(crate) async fn send(gateway: &Gateway, method: &str, path: &str, body: impl
     (status, value)
 }
 
-/// Method, path, body, status, kind, field ("" for none).
+/// A request's method, path and body, followed by the expected status, error kind and error field (empty for none).
 type HttpTestCase = (&'static str, &'static str, &'static str, u16, &'static str, &'static str);
 
 const CASES: &[HttpTestCase] = &[

@@ -112,7 +112,7 @@ async fn taking_down_or_deleting_an_unknown_item_is_not_found() {
 #[tokio::test]
 async fn a_late_event_does_not_bring_a_deleted_item_back() {
     let fake = FakeCluster::new();
-    // The gateway that takes the event knows nothing of the deletion.
+    // The gateway that receives the event has not seen the deletion.
     let gateway = fake.gateway();
     let other = fake.gateway();
     gateway.delete_item(item_id("i6")).await.unwrap();
@@ -125,7 +125,7 @@ async fn a_late_event_does_not_bring_a_deleted_item_back() {
 async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_has_it() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    // Reasons are i1 and i2 in the fake cluster; i6 is popular.
+    // In the fake cluster, i1 and i2 appear as reasons, and i6 is a popular item.
     for id in ["i1", "i6"] {
         gateway.delete_item(item_id(id)).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Blocks hold while the user's shard has no leader.
+//! Tests that blocks still apply while the user's shard has no leader.
 
 use crate::fake_cluster::*;
 use docent_types::query::{

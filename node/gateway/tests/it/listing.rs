@@ -1,4 +1,4 @@
-//! Listings of items, users and jobs: pages across shards, cursors, outages and permissions.
+//! Tests the listings of items, users and jobs: pages across shards, cursors, outages and permissions.
 
 use crate::fake_cluster::*;
 use crate::http::send;

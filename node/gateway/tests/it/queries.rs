@@ -1,4 +1,4 @@
-//! The contents of responses: exactness, exclusions, fallbacks, coverage, reasons, sessions.
+//! Tests the contents of responses: exact ranking, exclusions, fallbacks, coverage, reasons and session tokens.
 
 use crate::fake_cluster::*;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest};

@@ -1,4 +1,4 @@
-//! The JSON form of values: positions, ids and attributes.
+//! Tests the JSON form of positions, ids and attributes.
 
 use crate::fake_cluster::*;
 use crate::http::send;

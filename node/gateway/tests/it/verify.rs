@@ -1,4 +1,4 @@
-//! Replica verification asks every replica, and names those that diverge or are unreachable.
+//! Tests that replica verification asks every replica, and names those that diverge or are unreachable.
 
 use crate::fake_cluster::*;
 use docent_runtime::Deadline;

@@ -13,10 +13,10 @@ use crate::error::IndexError;
 use crate::segment::MAX_SEGMENT_ROWS;
 use crate::settings::HnswSettings;
 
-// A filter's words are read by faiss as bytes, lowest first.
+// faiss reads a filter's words as bytes, lowest first, which requires a little-endian target.
 const _: () = assert!(cfg!(target_endian = "little"), "the faiss filter needs a little-endian target");
 
-// All three are `noexcept`.
+// All three functions are `noexcept`, so no C++ exception reaches Rust.
 unsafe extern "C" {
     /// Returns null on failure.
     fn docent_hnsw_build(

@@ -3,7 +3,7 @@
 //! It is meant for shards with about a million rows or more, or for tight latency limits. At a million rows of 64
 //! components it takes 0.7 ms, where a full scan of the `f32` rows took 12.5 ms. Three safeguards apply:
 //! - Scores are recomputed with [`dot`](crate::score::dot), so a hit's score never depends on the engine.
-//! - A graph that misses its recall floor on sample queries is rejected.
+//! - A graph that does not reach the minimum recall on sample queries is rejected.
 //! - The exact engine takes over where HNSW is weak (few allowed rows, large k) or returns too few hits.
 //!
 //! The rows are stored twice, in the [`ExactSegment`] and in faiss.
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn hnsw_conforms() {
-        // The floor is off, because the suite includes identical rows, on which no graph has good recall.
+        // The minimum recall is disabled, because the suite includes identical rows, on which no graph has good recall.
         let settings = HnswSettings { recall_floor: 0.0, recall_probes: 10, ..HnswSettings::default() };
         conformance::check(&|dim, rows| {
             let hnsw = HnswSegment::build(&settings, ExactSegment::build(dim, rows)?).map_err(|(_, error)| error)?;

@@ -50,7 +50,7 @@ pub struct ScoredItem {
 /// One query of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct VectorQuery<'a> {
-    /// Must have `dim` components.
+    /// The query vector, which must have `dim` components.
     pub vector: &'a [f32],
     /// Items to leave out of the results.
     pub exclusions: Exclusions<'a>,

@@ -58,7 +58,7 @@ fn id() -> impl Strategy<Value = String> {
 }
 
 fn vector() -> impl Strategy<Value = Vec<f32>> {
-    // Few values, so that scores tie.
+    // There are few distinct values, so that scores often tie.
     prop::collection::vec((-2i8..3).prop_map(f32::from), 3)
 }
 
@@ -250,7 +250,7 @@ fn concurrent_searches_see_each_change_entirely_or_not_at_all() {
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for round in 0..2000 {
-                // Both items are always there, with one of two vectors each.
+                // Both items are always present, each with one of two vectors.
                 index.upsert("a", &[(round % 2) as f32 + 1.0]).expect("the vector should be valid");
             }
         });

@@ -10,7 +10,8 @@ use crate::similarity::{MaxSimilarity, dot};
 
 /// The number of most popular items that the questions are to represent.
 const REPRESENTED_ITEM_COUNT: usize = 100;
-/// The exponent of a question's own popularity in its score. Users cannot rate an item that they do not know.
+/// The exponent of an item's own popularity in its score as an onboarding question. Popular items are preferred because
+/// users cannot rate an item that they do not know.
 const POPULARITY_EXPONENT: f32 = 0.25;
 /// The minimum popularity of a candidate. It is above 0, so that a catalog without any likes still gets varied
 /// questions.

@@ -45,7 +45,7 @@ pub(crate) async fn fetch_pinned_items(
     let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
     report.record_stage_time(context, "retrieval");
 
-    // Where the other items report the probability of their choice, a pinned item reports certainty.
+    // If the other items report the probability with which they were chosen, a pinned item reports 1.
     let probability = context.is_randomized().then_some(1.0);
     let mut items: Vec<RecommendedItem> = hits
         .into_iter()
@@ -74,7 +74,7 @@ pub(crate) fn new_page(
     PageBuilder::new(context.page_size as usize, context.cursor.clone(), &context.rules.caps, pins)
 }
 
-/// Gives each open position to its pinned item, or else to the best candidate that no cap holds back.
+/// Gives each open position to its pinned item, or else to the best candidate that no cap excludes.
 #[tracing::instrument(name = "business_rules", level = "debug", skip_all)]
 pub(crate) fn place_in_rank_order(page: &mut PageBuilder, candidates: Vec<RecommendedItem>) -> FillProgress {
     page.fill_from_ranked(candidates)
@@ -92,7 +92,7 @@ pub(crate) fn close_short_page(
         return FilledPage { page, is_exhausted: false };
     }
 
-    // A cap without `within` starts from zero on the next page, so the items that it held back can appear there.
+    // A cap without `within` starts from zero on the next page, so the items that it excluded can appear there.
     let item_count = page.items().len();
     let continues_on_next_page = item_count > 0 && binding_cap.as_ref().is_some_and(|cap| cap.within.is_none());
     let is_exhausted = report.coverage.is_complete() && !continues_on_next_page;

@@ -75,7 +75,8 @@ pub(crate) async fn hydrate<B: PipelineBackend>(
         match states.remove(&candidate.item_id) {
             Some(Some(state)) => items.push(RecommendedItem { item: Some(state.item), ..candidate }),
             Some(None) => dropped_ids.push(candidate.item_id),
-            // The item's shard did not respond. An item can be shown without its title, but it could break a cap.
+            // The item's shard did not respond. An item can be shown without its title, but without its metadata it
+            // could violate a cap.
             None if context.rules.caps.is_empty() => items.push(candidate),
             None => {
                 report.coverage.record_missing(context.backend.item_shard(&candidate.item_id)?);

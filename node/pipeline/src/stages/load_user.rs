@@ -20,7 +20,7 @@ pub(crate) const MAX_HISTORY_SAMPLE: usize = 24;
 /// The most liked or disliked items that onboarding skips even though their events do not hide them.
 const MAX_ONBOARDING_INTERACTIONS: u32 = 1_000;
 
-/// What all later stages know about the user. A request without a user has one too.
+/// What all later stages know about the user. A request without a user also has a `UserContext`.
 pub(crate) struct UserContext {
     /// The model version that serves the request, or 0 if no model is live. A traffic split makes it depend on the
     /// user.
@@ -57,8 +57,8 @@ pub(crate) struct UserHistory {
     pub(crate) ignored_context_keys: Vec<String>,
     /// The seen items to exclude, by item shard.
     pub(crate) seen: Vec<(ShardId, Fingerprints)>,
-    /// An even sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a re-ranker
-    /// needs them.
+    /// An evenly spaced sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a
+    /// re-ranker needs them.
     pub(crate) interactions: Vec<(ItemId, bool)>,
 }
 

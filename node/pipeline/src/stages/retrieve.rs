@@ -94,7 +94,7 @@ async fn scan_channels(
             excluded: &excluded,
             scan_filter: &scan_filter,
         };
-        // A model's scan leaves more time over, because the backfill may have to follow it.
+        // A model's scan gets an earlier deadline, because a scan for backfill may have to follow it.
         let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
         let hits = scan_item_shards(context.backend, scan, &mut report.coverage, deadline).await;
 

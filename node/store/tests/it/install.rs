@@ -1,5 +1,5 @@
-//! Installing a snapshot gives the same state as applying the entire log, and an interrupted installation changes
-//! nothing.
+//! Tests that installing a snapshot gives the same state as applying the entire log, and an interrupted installation
+//! changes nothing.
 
 use crate::support::{TestBackend, apply, batch, open, sample_log, shard, shard_state};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Views, commits, restarts, flushes, removal.
+//! Tests the store's views, commits, restarts and flushes, and the removal of shards.
 
 use crate::support::{TestBackend, apply, batch, open, sample_log, shard, shard_state};
 use docent_shard::conformance::{self, contents};
@@ -181,7 +181,8 @@ fn write(state: &ShardStore, mib: usize) {
     }
 }
 
-/// Allows for five memtables that are being flushed or just were, those of a pin, and a commit's overshoot.
+/// The limit on the memtables' size. It allows for five memtables that are being or were just flushed, those that a pin
+/// retains, and the overshoot of one commit.
 const MAX_MEMTABLE_BYTES: u64 = 9 << 20;
 
 #[test]

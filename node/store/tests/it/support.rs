@@ -1,4 +1,4 @@
-//! A store in a temporary directory and a shard's log to apply.
+//! Test helpers: a store in a temporary directory, and a sample log to apply to a shard.
 
 use bytes::Bytes;
 use docent_placement::SlotHasher;

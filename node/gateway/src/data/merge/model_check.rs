@@ -25,7 +25,7 @@ use stateright::{Checker, Model, Property};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-/// An id of the model, which is also the index of its shard.
+/// A user id in the model check. It is also the index of the user's shard.
 type ModelUserId = usize;
 const A: ModelUserId = 0;
 const B: ModelUserId = 1;
@@ -83,7 +83,7 @@ enum ModelOperation {
     DeleteEvent(ModelUserId),
     Erase(ModelUserId),
     Snapshot,
-    /// What a shard's leader does about an id with pending work.
+    /// Finishes an id's pending merge or erasure, as the leader of its shard would.
     Recover(ModelUserId),
 }
 
@@ -186,7 +186,8 @@ impl ShardStates {
         })
     }
 
-    /// Runs an operation to its end without interference. `number` keeps its writes apart from those of others.
+    /// Runs an operation to its end without interference. `number` distinguishes its writes from those of other
+    /// operations.
     fn run_alone(&mut self, operation: ModelOperation, number: usize) -> Result<()> {
         let mut progress = OperationProgress::default();
         advance(operation, number, self, &mut ShardStates::default(), &mut progress, usize::MAX).unwrap()
@@ -291,7 +292,7 @@ impl UserShards for ScriptedShards<'_> {
         Ok(())
     }
 
-    /// Ignores pauses: the snapshot must be right even if every pause is lost.
+    /// Ignores requests to pause merges, because the snapshot must be consistent even if every such request is lost.
     async fn snapshot_step(&self, shard: ShardId, _snapshot_id: u64, step: SnapshotStep) -> Result<MergeActivity> {
         let id = shard.index as ModelUserId;
         self.call(|shards| {

@@ -89,8 +89,8 @@ enum MergeResult {
     Rejected(Error),
 }
 
-/// Completes a merge whose visitor is frozen: the account accepts the visitor, the data is copied, and the visitor
-/// becomes an alias.
+/// Completes a merge for which writes to the visitor have been stopped: the account accepts the visitor, the data is
+/// copied, and the visitor becomes an alias.
 async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Option<User>) -> Result<MergeResult> {
     let accept_visitor =
         UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step: MergeStep::AcceptVisitor { profile } };
@@ -119,7 +119,7 @@ async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Opt
     Ok(MergeResult::Merged(counts))
 }
 
-/// Finishes the merge that an id is frozen for, if any, and returns its link if the id is an alias afterwards.
+/// Finishes the id's merge if one is in progress, and returns the merge's link if the id is an alias afterwards.
 ///
 /// The link may have ended by the time it is used, which the account's shard detects.
 pub(crate) async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) -> Result<Option<MergeLink>> {

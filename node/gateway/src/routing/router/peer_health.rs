@@ -42,7 +42,7 @@ impl PeerHealth {
         self.lock().suspect_until.insert(node, until);
     }
 
-    /// Clears the suspicion of `node` after it has responded.
+    /// Clears the suspect mark of `node` after it has responded.
     pub(crate) fn clear_suspicion(&self, node: NodeId) {
         self.lock().suspect_until.remove(&node);
     }

@@ -1,4 +1,4 @@
-//! Chooses which node serves which shards of a scatter.
+//! Chooses which node serves which shards in a scatter-gather read.
 
 use crate::id_generator::scramble;
 use docent_types::{NodeId, ShardId};

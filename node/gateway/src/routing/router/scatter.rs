@@ -28,7 +28,7 @@ pub(crate) struct ShardResult<T> {
     pub(crate) value: T,
 }
 
-/// The results and errors of a scatter, by shard.
+/// The results and errors of a scatter-gather read, by shard.
 #[derive(Clone, Debug)]
 pub(crate) struct ScatterResults<T> {
     pub(crate) by_shard: BTreeMap<ShardId, ShardResult<T>>,
@@ -49,7 +49,7 @@ pub(crate) struct ScatterRequest<'a, T> {
     pub(crate) is_preferred: &'a (dyn Fn(ShardId, NodeId) -> bool + Sync),
 }
 
-/// Something that a scatter reacts to. `call` is an index into [`ScatterState::calls`].
+/// An event during a scatter-gather read. `call` is an index into [`ScatterState::calls`].
 enum ScatterEvent {
     Responded {
         call: usize,
@@ -74,7 +74,7 @@ struct ScatterCall {
     is_hedged: bool,
 }
 
-/// The state of one scatter in progress.
+/// The state of one scatter-gather read in progress.
 struct ScatterState<'a, 'q, T> {
     router: &'a ShardRouter,
     view: &'a MetadataView,

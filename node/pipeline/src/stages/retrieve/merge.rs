@@ -72,7 +72,8 @@ mod tests {
         ) {
             let mut lists = vec![Vec::new(); 5];
             for (id, (score, list)) in &items {
-                // -0.0 and 0.0 differ in the total order, and must do so on one machine as on many.
+                // -0.0 and 0.0 are different in the total order, so the merge must order them as a single machine
+                // would.
                 let score = if *score == -1 { -0.0 } else { f32::from(*score) };
                 lists[*list].push(ScoredItem { item_id: ItemId::new(id).unwrap(), score });
             }

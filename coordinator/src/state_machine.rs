@@ -241,7 +241,7 @@ mod tests {
         let second = machine(&disk);
         assert_eq!(second.applied_state().unwrap(), applied_at(1));
         assert_eq!(second.watch().borrow().index, 1);
-        // Apply the entries that were not flushed again, as replaying the journal would.
+        // Reapply the entries that were not flushed, as replaying the journal would.
         second.apply(vec![entry(2, Some(CoordinatorCommand::Join(join_command(1, 1))))], applied_at(2)).unwrap();
         assert_eq!(second.read(CoordinatorState::clone), first.read(CoordinatorState::clone));
     }

@@ -236,6 +236,9 @@ mod tests {
         // Each step of niceness divides a thread's weight by 1.25; see sched(7).
         let weight = 1.25_f64.powi(-i32::from(train.niceness));
         assert!(100.0 * weight / (weight + 1.0) > f64::from(train.cpu_share_percent));
-        assert!(train.cpu_share_percent > 20, "the default CPU share must exceed 20 %, or a busy machine could slow a job fivefold");
+        assert!(
+            train.cpu_share_percent > 20,
+            "the default CPU share must exceed 20 %, or a busy machine could slow a job fivefold"
+        );
     }
 }

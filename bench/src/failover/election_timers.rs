@@ -146,6 +146,10 @@ mod tests {
         let (apart, etcd) = gap(40);
         assert!(apart.abs() <= 1.0, "the median detection times of etcd and Docent are {apart} ms apart: {etcd:?}");
         assert!(gap(50).0.abs() <= 33.0, "the gap should be at most half a tick");
-        assert_eq!(etcd.election_ms() % etcd.heartbeat, 0, "etcd's election timeout should be a whole number of heartbeat intervals");
+        assert_eq!(
+            etcd.election_ms() % etcd.heartbeat,
+            0,
+            "etcd's election timeout should be a whole number of heartbeat intervals"
+        );
     }
 }

@@ -320,7 +320,10 @@ mod tests {
         assert_eq!(unknown, CallOutcome::Unknown(CallError::new("unknown", "m")));
         let rejected = event_outcome(&json!({ "outcome": "rejected", "error": { "kind": "invalid" } }));
         assert!(matches!(rejected, CallOutcome::Rejected(error) if error.kind == "invalid"));
-        assert!(matches!(event_outcome(&Value::Null), CallOutcome::Unknown(_)), "a response without a result should give an unknown outcome");
+        assert!(
+            matches!(event_outcome(&Value::Null), CallOutcome::Unknown(_)),
+            "a response without a result should give an unknown outcome"
+        );
     }
 
     #[test]

@@ -44,12 +44,22 @@ fn assert_still_deleted(cluster: &TestCluster) {
             responses.push(client.recommend_with(json!({ "user_id": user, "n": 50, "explain": true })).unwrap());
         }
         for item in DELETED_ITEMS {
-            assert_eq!(client.get(&format!("/v1/items/{item}")).unwrap().0, 404, "the deleted item {item} has reappeared");
+            assert_eq!(
+                client.get(&format!("/v1/items/{item}")).unwrap().0,
+                404,
+                "the deleted item {item} has reappeared"
+            );
             for response in &responses {
                 let reasons = response["items"].as_array().unwrap().iter().flat_map(|item| item["reasons"].as_array());
                 let mut reason_ids = reasons.flatten().map(|reason| reason["item_id"].as_str().unwrap());
-                assert!(!item_ids(response).iter().any(|id| id == item), "the deleted item {item} is recommended: {response}");
-                assert!(reason_ids.all(|id| id != item), "the deleted item {item} appears in an explanation: {response}");
+                assert!(
+                    !item_ids(response).iter().any(|id| id == item),
+                    "the deleted item {item} is recommended: {response}"
+                );
+                assert!(
+                    reason_ids.all(|id| id != item),
+                    "the deleted item {item} appears in an explanation: {response}"
+                );
             }
         }
         assert_eq!(client.get(&format!("/v1/users/{ERASED_USER}")).unwrap().0, 404, "the erased user has reappeared");
@@ -68,7 +78,10 @@ fn importing_the_same_file_again_restores_no_deleted_item_or_user() {
     let client = cluster.client(0);
     let start = Instant::now();
     while DELETED_ITEMS.iter().any(|item| event_count(&client, item) < USERS) {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for the items' event counts to be published");
+        assert!(
+            start.elapsed() < Duration::from_secs(60),
+            "timed out waiting for the items' event counts to be published"
+        );
         std::thread::sleep(Duration::from_millis(50)); // between polls of another process
     }
     let erased_event_count = client.get(&format!("/v1/users/{ERASED_USER}")).unwrap().1["events"].as_u64().unwrap();
@@ -92,7 +105,10 @@ fn importing_the_same_file_again_restores_no_deleted_item_or_user() {
     let client = cluster.client(1);
     for item in DELETED_ITEMS {
         assert_eq!(client.put(&format!("/v1/items/{item}"), &json!({ "title": item })).unwrap().0, 200);
-        assert!(event_count(&client, item) >= USERS - 1, "{item} was put again, but its earlier events are not counted");
+        assert!(
+            event_count(&client, item) >= USERS - 1,
+            "{item} was put again, but its earlier events are not counted"
+        );
     }
     let popular = item_ids(&client.get("/v1/popular?n=1000").unwrap().1);
     assert!(popular[0] == DELETED_ITEMS[0] && !popular.contains(&DELETED_ITEMS[1].to_owned()), "{popular:?}");

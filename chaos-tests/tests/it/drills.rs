@@ -247,7 +247,11 @@ fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
     assert_eq!(result["metrics"]["events_lost"], 0);
     let clients: Vec<NodeClient> = (0..3).map(|i| test_cluster.client(i)).collect();
     assert!(clients.iter().all(NodeClient::is_ready), "every node must be ready after the drill");
-    assert_eq!(test_cluster.run_cli(&["export", "events"]).unwrap().lines().count(), 0, "the drill should erase its users when it ends");
+    assert_eq!(
+        test_cluster.run_cli(&["export", "events"]).unwrap().lines().count(),
+        0,
+        "the drill should erase its users when it ends"
+    );
 }
 
 fn is_alive(pid: i32) -> bool {

@@ -220,7 +220,11 @@ fn a_node_that_was_dead_during_a_take_down_never_shows_the_item() {
     let mut responses = 0;
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     while responses < 100 {
-        assert!(std::time::Instant::now() < deadline, "timed out waiting for the node to respond:\n{}", cluster.log_tails(20));
+        assert!(
+            std::time::Instant::now() < deadline,
+            "timed out waiting for the node to respond:\n{}",
+            cluster.log_tails(20)
+        );
         for response in
             [client.recommend("u7", 50), client.get("/v1/popular?n=1000").map(|(_, body)| body)].into_iter().flatten()
         {

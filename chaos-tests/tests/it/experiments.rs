@@ -134,7 +134,11 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
     set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
     set_split(&cluster, 2, 20);
     let fifth = users_on_version_2(&client);
-    assert!((12..=72).contains(&fifth.len()), "the 20 % share has {} users, which is five standard deviations from the expected 40", fifth.len());
+    assert!(
+        (12..=72).contains(&fifth.len()),
+        "the 20 % share has {} users, which is five standard deviations from the expected 40",
+        fifth.len()
+    );
     assert_eq!(users_on_version_2(&cluster.client(1)), fifth);
     cluster.run_cli(&["export", "recommendations"]).unwrap();
 

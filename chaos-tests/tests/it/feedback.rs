@@ -131,7 +131,10 @@ fn a_schema_change_applies_immediately_and_reverting_it_gives_the_same_model() {
 
     let printed = edit_schema(&cluster, dir.path(), "likes_from = 3.5", "likes_from = 4.0");
     assert!(printed.contains("positive from 3.5") && printed.contains("-> positive from 4"), "{printed}");
-    assert!(is_recommended(&client, "r", "just so"), "an event that is neither a like nor a dislike should not hide the item");
+    assert!(
+        is_recommended(&client, "r", "just so"),
+        "an event that is neither a like nor a dislike should not hide the item"
+    );
     let (next, stricter) = train();
     assert_eq!(next, revision + 1);
     assert_ne!(stricter, first, "a stricter threshold for likes should give a different model");
@@ -154,7 +157,11 @@ fn a_view_hides_nothing_a_purchase_hides_temporarily_and_a_dislike_permanently()
         let items = ["shoes", "lamp", "mud", "coffee"];
         wait_for_items(&client, &items);
         let shown = items.map(|item| is_recommended(&client, "vo", item));
-        assert_eq!(shown, [true, false, false, true], "coffee should be recommended again, because it was bought years ago");
+        assert_eq!(
+            shown,
+            [true, false, false, true],
+            "coffee should be recommended again, because it was bought years ago"
+        );
     }
 }
 
@@ -230,7 +237,10 @@ fn items_similar_to_a_disliked_one_rank_lower() {
         let dislike = json!({ "event_id": "no", "user_id": "both", "item_id": "metal7", "type": "dislike" });
         client.ingest(&[dislike]).unwrap();
         let after = rank_weight("metal");
-        assert!(after < before, "{algorithm}: a dislike should lower the rank weight, but it went from {before} to {after}");
+        assert!(
+            after < before,
+            "{algorithm}: a dislike should lower the rank weight, but it went from {before} to {after}"
+        );
         assert_eq!(client.delete("/v1/users/both/events/no").unwrap().0, 200);
         assert_eq!(rank_weight("metal"), before, "{algorithm}: deleting the dislike must undo its effect");
     }

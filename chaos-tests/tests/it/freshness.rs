@@ -59,7 +59,10 @@ fn check_like(writer: &NodeClient, reader: &NodeClient, user: &str, i: usize) {
     assert_eq!(writer.ingest(&[event]).unwrap(), ["accepted"]);
     let after = reader.recommend(user, 10).unwrap();
     assert!(!item_ids(&after).contains(&liked), "{liked} is still recommended after the user liked it");
-    assert_ne!(before["items"][1]["score"], after["items"][0]["score"], "the new event did not change the user's scores");
+    assert_ne!(
+        before["items"][1]["score"], after["items"][0]["score"],
+        "the new event did not change the user's scores"
+    );
 }
 
 fn check_block(writer: &NodeClient, readers: &[NodeClient], user: &str) {
@@ -67,7 +70,10 @@ fn check_block(writer: &NodeClient, readers: &[NodeClient], user: &str) {
     let (status, body) = writer.put(&format!("/v1/users/{user}/blocks"), &json!({ "item_ids": [blocked] })).unwrap();
     assert_eq!(status, 200, "{body}");
     for reader in readers {
-        assert!(!item_ids(&reader.recommend(user, 50).unwrap()).contains(&blocked), "{blocked} is recommended although it is blocked");
+        assert!(
+            !item_ids(&reader.recommend(user, 50).unwrap()).contains(&blocked),
+            "{blocked} is recommended although it is blocked"
+        );
     }
 }
 
@@ -87,7 +93,10 @@ fn check_new_item(clients: &[NodeClient], user: &str) {
             if found.is_some_and(|item| item["source"] == "model") {
                 break;
             }
-            assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting for the new item to be recommended: {response}");
+            assert!(
+                start.elapsed() < Duration::from_secs(10),
+                "timed out waiting for the new item to be recommended: {response}"
+            );
         }
     }
     println!("the new item was found through all five nodes {} ms after its ack", start.elapsed().as_millis());

@@ -33,7 +33,10 @@ struct PythonClientProcess {
 
 impl PythonClientProcess {
     fn start(cluster: &TestCluster, packages: &Path) -> PythonClientProcess {
-        assert!(!guide_block("python").contains("retryPolicy"), "the guide's client must not enable retries, which would hide errors");
+        assert!(
+            !guide_block("python").contains("retryPolicy"),
+            "the guide's client must not enable retries, which would hide errors"
+        );
         std::fs::write(cluster.dir().join("example.py"), guide_block("python")).unwrap();
         let script = guide_block("python-stubs") + r#"exec python3 "$DOCENT/chaos-tests/clients/grpcio_load.py""#;
         let mut child = Command::new("bash")

@@ -192,7 +192,10 @@ fn delayed_packets_are_reordered_and_duplicated_only_on_request() {
         mixed.len()
     );
     let early = mixed.iter().filter(|(_, us)| *us < 40_000).count();
-    assert!(early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number), "some packets should overtake others, but {early} arrived early");
+    assert!(
+        early > 0 && !mixed.is_sorted_by_key(|(number, _)| *number),
+        "some packets should overtake others, but {early} arrived early"
+    );
     network.set_rules(NetworkRules::default()).unwrap();
     let (repeated, reordered) = network.duplicated_and_reordered();
     assert_eq!(repeated as usize, mixed.len() - 400);

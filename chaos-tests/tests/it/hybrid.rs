@@ -67,7 +67,10 @@ fn a_declared_window_feature_improves_the_model_and_matches_the_events() {
     });
     assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
     let with = ndcg(2);
-    assert!(with > without + 0.1, "the feature should improve the model, but it scores {with} with it and {without} without it");
+    assert!(
+        with > without + 0.1,
+        "the feature should improve the model, but it scores {with} with it and {without} without it"
+    );
 
     let value = |name: &str| {
         let features = client.get("/v1/explain/u0/i239").unwrap().1["features"].take();

@@ -220,7 +220,8 @@ fn a_full_job_queue_is_reported_as_overloaded() {
     // sometimes as fast as they are submitted.
     cluster.nodes[1].kill().unwrap();
     let mut responses = (0..1_000).map(|_| client.post("/v1/jobs", &json!({ "dim": 8 })).unwrap());
-    let (status, body) = responses.find(|(status, _)| *status != 200).expect("the queue accepted 1,000 jobs without rejecting one");
+    let (status, body) =
+        responses.find(|(status, _)| *status != 200).expect("the queue accepted 1,000 jobs without rejecting one");
     assert_eq!((status, &body["error"]["kind"]), (429, &json!("overloaded")), "{body}");
     assert!(body["error"]["retry_after_ms"].is_u64(), "{body}");
 }

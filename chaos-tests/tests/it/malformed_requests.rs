@@ -39,7 +39,11 @@ fn malformed_requests_are_counted_and_not_logged() {
 
     assert_eq!(client.get("/v1/items/unknown").unwrap().0, 404);
     assert_eq!(client.get("/no/such/path").unwrap().0, 404);
-    assert_eq!(unparsed("not_found"), 1.0, "the request for an unknown item should be counted only under its own operation");
+    assert_eq!(
+        unparsed("not_found"),
+        1.0,
+        "the request for an unknown item should be counted only under its own operation"
+    );
 
     assert_eq!(client.post_raw("/v1/events", b"{not json").unwrap().0, 400);
     assert_eq!(client.post("/v1/recommend", &json!({ "unknown": 1 })).unwrap().0, 400);

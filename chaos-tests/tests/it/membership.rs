@@ -119,7 +119,10 @@ pub(crate) fn under_load(
     });
     let TrafficReport { queries, events, .. } = &report;
     assert!(queries.failures.is_empty() && events.failures.is_empty(), "{report:#?}\n{}", cluster.log_tails(10));
-    assert!(queries.latencies.len() > 10 && events.latencies.len() > 10, "the workload sent too few requests: {report:#?}");
+    assert!(
+        queries.latencies.len() > 10 && events.latencies.len() > 10,
+        "the workload sent too few requests: {report:#?}"
+    );
     traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
     report
 }

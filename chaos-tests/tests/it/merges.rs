@@ -91,7 +91,11 @@ fn merges_in_a_cycle_leave_everybody_erasable(client: &NodeClient) {
         });
         let mut statuses = [0, 1, 2].map(merge_next);
         statuses.sort();
-        assert_eq!(statuses, [200, 409, 409], "only one merge should succeed, because the others would form a chain of aliases");
+        assert_eq!(
+            statuses,
+            [200, 409, 409],
+            "only one merge should succeed, because the others would form a chain of aliases"
+        );
         for id in &ids {
             client.delete(&format!("/v1/users/{id}")).unwrap();
         }

@@ -89,7 +89,10 @@ fn export_and_import_migrate_all_data_and_keep_opt_outs_and_deletions() {
     assert_eq!((first[0].len(), first[1].len(), first[2].len()), (41, 29, 1_000));
     assert_listing_matches_export(&cluster, "users", "user_id", &first[0]);
     assert_listing_matches_export(&cluster, "items", "item_id", &first[1]);
-    assert!(first[1].iter().all(|line| !line.contains("\"events\"")), "the export should not contain derived event counts");
+    assert!(
+        first[1].iter().all(|line| !line.contains("\"events\"")),
+        "the export should not contain derived event counts"
+    );
 
     let next = cluster
         .start_another(&TestClusterOptions { coordinators: 1, nodes: 1, ..TestClusterOptions::default() })

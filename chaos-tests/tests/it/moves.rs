@@ -92,7 +92,11 @@ fn random_moves_under_load_lose_nothing_and_reuse_no_replica_id() {
                 });
                 let known = history.current.clone();
                 history.record(&state);
-                assert_eq!(history.current.difference(&known).count(), 1, "one move should create exactly one new replica");
+                assert_eq!(
+                    history.current.difference(&known).count(),
+                    1,
+                    "one move should create exactly one new replica"
+                );
             }
         }
     });
@@ -184,7 +188,10 @@ fn interrupt_move(
     let exists = current.contains(&to);
     let is_gone = !current.contains(&from);
     let is_undone = victim == KillTarget::Target && !exists && !is_gone;
-    assert!(exists && is_gone || is_undone, "{victim:?} was killed and the move of {id} from {from} to {to} is half done: {current:?}");
+    assert!(
+        exists && is_gone || is_undone,
+        "{victim:?} was killed and the move of {id} from {from} to {to} is half done: {current:?}"
+    );
     assert_eq!(current.iter().collect::<BTreeSet<_>>().len(), 3, "{state:#}");
     history.record(&state);
     was_in_progress
@@ -212,7 +219,11 @@ fn kill_and_restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, node
 /// Asserts that the command failed and returns its standard error.
 fn failure_message(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "the command should have failed: {}{text}", String::from_utf8_lossy(&output.stdout));
+    assert!(
+        !output.status.success(),
+        "the command should have failed: {}{text}",
+        String::from_utf8_lossy(&output.stdout)
+    );
     text
 }
 

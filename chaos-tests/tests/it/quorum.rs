@@ -47,7 +47,10 @@ fn under_load(
     });
     let TrafficReport { queries, events, failed_attempts, .. } = &report;
     assert!(queries.failures.is_empty() && events.failures.is_empty() && failed_attempts.is_empty(), "{report:#?}");
-    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "the workload sent too few requests: {report:#?}");
+    assert!(
+        queries.latencies.len() > 50 && events.latencies.len() > 50,
+        "the workload sent too few requests: {report:#?}"
+    );
     let seed = version.to_string();
     cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--seed", &seed, "--wait"]).unwrap();
     acked_events.merge(std::mem::take(&mut *traffic.acked_events()));

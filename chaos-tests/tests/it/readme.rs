@@ -96,10 +96,7 @@ const SKIPPED: &[(&str, &str)] = &[
     ("make bench-failover", "uses all cores for several minutes"),
     ("make bench-drain", "uses all cores for several minutes"),
     ("make soak", "uses all cores for half an hour"),
-    (
-        "make test-upgrade PREV=HEAD~1",
-        "builds another commit, and then runs the rolling upgrade test in upgrade.rs",
-    ),
+    ("make test-upgrade PREV=HEAD~1", "builds another commit, and then runs the rolling upgrade test in upgrade.rs"),
     (
         "DOCENT_OUTAGE_S=60 cargo test --release -p docent-chaos --test cluster quorum::",
         "a longer run of tests that this suite already runs in a short form",

@@ -29,7 +29,11 @@ fn wait_for_run(cluster: &TestCluster, name: &str, run: u64) -> u64 {
         if seen["runs"].as_u64().unwrap() >= run {
             return seen["last_job"].as_u64().unwrap();
         }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for run {run} of the schedule: {seen}\n{}", cluster.log_tails(20));
+        assert!(
+            start.elapsed() < WAIT_TIMEOUT,
+            "timed out waiting for run {run} of the schedule: {seen}\n{}",
+            cluster.log_tails(20)
+        );
         std::thread::sleep(Duration::from_millis(100)); // between polls of other processes
     }
 }
@@ -60,7 +64,11 @@ fn a_schedule_trains_after_new_events_and_survives_coordinator_restarts() {
     assert!(phases.contains(&"count_pairs"), "{ended}");
     let page = cluster.run_cli(&["report", &second.to_string()]).unwrap();
     assert!(page.contains(&format!("Training job {second}: succeeded")) && page.contains("<svg"), "{page}");
-    assert_eq!(schedule(&cluster.client(0), "fresh").unwrap()["runs"], 2, "the schedule should queue no job without new events");
+    assert_eq!(
+        schedule(&cluster.client(0), "fresh").unwrap()["runs"],
+        2,
+        "the schedule should queue no job without new events"
+    );
 
     let body = json!({ "every": "1s", "settings": { "algorithm": "graph", "neighbours": 20, "holdout": 0.0 } });
     let (status, response) = cluster.client(1).put("/v1/schedules/often", &body).unwrap();

@@ -240,7 +240,11 @@ fn a_user_with_thousands_of_likes_gets_only_unseen_items() {
         let (_, listed) = client.get("/v1/models").unwrap();
         let live = listed["models"].as_array().unwrap().iter().find(|model| model["state"] == "live").unwrap();
         let metric = |name: &str| live["metrics"][name].as_f64();
-        assert_eq!(metric("positives"), Some((ITEMS + 3_000) as f64), "{algorithm} did not train on the expected number of positives");
+        assert_eq!(
+            metric("positives"),
+            Some((ITEMS + 3_000) as f64),
+            "{algorithm} did not train on the expected number of positives"
+        );
         assert_eq!((metric("truncated_users"), metric("truncated_positives")), (Some(1.0), Some(195.0)), "{live}");
     }
     client.ingest(&[like("crawler", ITEMS - 5)]).unwrap();

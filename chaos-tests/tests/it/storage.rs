@@ -141,7 +141,11 @@ fn victim_replicas(cluster: &TestCluster) -> Option<BTreeMap<String, u64>> {
     let state = cluster_status(cluster);
     // Node ids are assigned in join order, so find the node by its address.
     let is_victim = |node: &&Value| node["query_addr"] == cluster.nodes[VICTIM].query_addr.as_str();
-    let victim = &state["nodes"].as_array()?.iter().find(is_victim).expect("the targeted process should be a member of the cluster")["id"];
+    let victim = &state["nodes"]
+        .as_array()?
+        .iter()
+        .find(is_victim)
+        .expect("the targeted process should be a member of the cluster")["id"];
     let mut found = BTreeMap::new();
     for shard in state["shards"].as_array()? {
         if !shard["move"].is_null() {
@@ -292,7 +296,8 @@ fn tear_journal_tail(dir: &Path) {
 fn flip_journal_bits(dir: &Path) {
     let segments = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap();
     let mut ends = segments.iter().rev().map(|segment| (segment, disk_faults::written_length(segment).unwrap()));
-    let (segment, end) = ends.find(|(_, end)| *end > 8_192).expect("the journal should have a segment that contains records");
+    let (segment, end) =
+        ends.find(|(_, end)| *end > 8_192).expect("the journal should have a segment that contains records");
     disk_faults::flip_bits(segment, end - 4_096, 512).unwrap();
 }
 

@@ -38,9 +38,16 @@ fn the_next_item_follows_the_newest_one_by_the_documented_weights() {
         for (item, score) in response["items"].as_array().unwrap().iter().zip([1.0, 0.5, 0.25, 0.125]) {
             assert_eq!([&item["score"], &item["reasons"][0]["contribution"]], [&json!(score); 2], "{response}");
         }
-        assert_eq!(response["items"][4]["source"], "popular", "an item three steps away is outside the window, so it should be backfill: {response}");
+        assert_eq!(
+            response["items"][4]["source"], "popular",
+            "an item three steps away is outside the window, so it should be backfill: {response}"
+        );
     }
     cluster.client(0).ingest(&likes_in_order("ada", &["tent", "rod", "stove"])).unwrap();
-    assert_eq!(item_ids(&cluster.client(1).recommend("ada", 1).unwrap()), ["pot"], "a click should affect the next recommendation immediately");
+    assert_eq!(
+        item_ids(&cluster.client(1).recommend("ada", 1).unwrap()),
+        ["pot"],
+        "a click should affect the next recommendation immediately"
+    );
     assert_eq!(item_ids(&cluster.client(1).get("/v1/items/rod/similar").unwrap().1), ["line", "hook"]);
 }

@@ -86,7 +86,10 @@ fn under_load(
         "{failures:#?}\n{failed_attempts:#?}\n{}",
         cluster.log_tails(10)
     );
-    assert!(queries.latencies.len() > 50 && events.latencies.len() > 50, "the workload sent too few requests: {report:#?}");
+    assert!(
+        queries.latencies.len() > 50 && events.latencies.len() > 50,
+        "the workload sent too few requests: {report:#?}"
+    );
     traffic.acked_events().audit_with_prefix(cluster, name).unwrap();
 }
 

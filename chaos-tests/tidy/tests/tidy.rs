@@ -116,7 +116,11 @@ const PURE: &[&str] = &[
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("chaos-tests/tidy should be inside the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("chaos-tests/tidy should be inside the workspace")
+        .to_owned()
 }
 
 /// Returns cargo's metadata for the host platform only, because crates for other platforms may not be available

@@ -248,7 +248,11 @@ mod tests {
     #[test]
     fn a_scenario_round_trips_through_toml() {
         let scenario = ChaosScenario::from_toml(FILE).unwrap();
-        assert_eq!((scenario.cluster.nodes, scenario.cluster.coordinators), (5, 3), "omitted keys should get their defaults");
+        assert_eq!(
+            (scenario.cluster.nodes, scenario.cluster.coordinators),
+            (5, 3),
+            "omitted keys should get their defaults"
+        );
         assert_eq!(scenario.expect.observations.get(&ObservationKind::Elections), Some(&1));
         assert_eq!(scenario.schedule(9).unwrap().to_string(), "seed 9\n2000ms for 8000ms kill leader-of-most-shards\n");
         assert_eq!(scenario.workload.factor_at(1_200), 5.0);

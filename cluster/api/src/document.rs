@@ -254,7 +254,8 @@ mod tests {
         assert!(references.len() > 40, "{references:?}");
         for reference in references {
             let pointer = reference.strip_prefix('#').unwrap();
-            let target = document.pointer(pointer).unwrap_or_else(|| panic!("the document does not define {reference}"));
+            let target =
+                document.pointer(pointer).unwrap_or_else(|| panic!("the document does not define {reference}"));
             assert!(target["description"].is_string(), "{reference} has no description");
         }
     }

@@ -71,13 +71,29 @@ mod tests {
         let mut contact = LeaderContact::default();
         assert_eq!(contact.last_caught_up_at(Some(9)), None);
         contact.record(at(1), 5, Some(2));
-        assert_eq!(contact.last_caught_up_at(Some(4)), None, "the replica should not count as caught up before it applies the commit index");
+        assert_eq!(
+            contact.last_caught_up_at(Some(4)),
+            None,
+            "the replica should not count as caught up before it applies the commit index"
+        );
         contact.record(at(2), 7, Some(4));
-        assert_eq!(contact.last_caught_up_at(Some(5)), Some(at(1)), "a newer contact should not displace an older one that is still pending");
+        assert_eq!(
+            contact.last_caught_up_at(Some(5)),
+            Some(at(1)),
+            "a newer contact should not displace an older one that is still pending"
+        );
         contact.record(at(3), 7, Some(5));
-        assert_eq!(contact.last_caught_up_at(Some(7)), Some(at(3)), "a later contact with the same commit index should advance the time");
+        assert_eq!(
+            contact.last_caught_up_at(Some(7)),
+            Some(at(3)),
+            "a later contact with the same commit index should advance the time"
+        );
         contact.record(at(4), 6, Some(7));
-        assert_eq!(contact.last_caught_up_at(Some(7)), Some(at(4)), "a contact whose commit index is already applied should count immediately");
+        assert_eq!(
+            contact.last_caught_up_at(Some(7)),
+            Some(at(4)),
+            "a contact whose commit index is already applied should count immediately"
+        );
     }
 
     #[test]

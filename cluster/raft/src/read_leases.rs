@@ -153,7 +153,11 @@ mod tests {
     fn a_new_leader_serves_once_all_leases_of_its_voters_have_expired() {
         let at = clock();
         let leases = new_leases();
-        assert_eq!(leases.remaining_lease_time(at(0), (1, 7), None), Duration::ZERO, "no lease should remain if there was no earlier leader");
+        assert_eq!(
+            leases.remaining_lease_time(at(0), (1, 7), None),
+            Duration::ZERO,
+            "no lease should remain if there was no earlier leader"
+        );
         leases.grant(at(100), (1, 7));
         leases.campaign(at(150), (2, 8));
         leases.record_vote(at(160), 2, Duration::from_millis(270));
@@ -170,7 +174,11 @@ mod tests {
         leases.grant(at(440), (4, 7));
         leases.campaign(at(450), (5, 8));
         leases.record_vote(at(451), 3, Duration::ZERO);
-        assert_eq!(leases.earliest_serving_time(at(451), 5), Some(at(740)), "a late vote from an earlier election should be ignored");
+        assert_eq!(
+            leases.earliest_serving_time(at(451), 5),
+            Some(at(740)),
+            "a late vote from an earlier election should be ignored"
+        );
     }
 
     #[test]

@@ -267,7 +267,11 @@ mod tests {
                 drop(sender);
             };
             let receive = async {
-                assert_eq!(&receiver.read_frame(9).await.unwrap()[..], b"a request", "wrong frame with a buffer of {buffer_bytes} bytes");
+                assert_eq!(
+                    &receiver.read_frame(9).await.unwrap()[..],
+                    b"a request",
+                    "wrong frame with a buffer of {buffer_bytes} bytes"
+                );
                 assert_eq!(receiver.read_length().await.unwrap(), 0);
                 assert_eq!(receiver.read_length().await.unwrap(), 4);
                 let mut more = Vec::new();

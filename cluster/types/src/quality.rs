@@ -388,9 +388,17 @@ mod tests {
             "a rollback should never be rejected for its quality"
         );
         let only_tried = RegisteredModel { activate: false, ..worse.clone() };
-        assert_eq!(catalog.held_back_reason(&only_tried), None, "a version whose job did not request activation should not count as held back");
+        assert_eq!(
+            catalog.held_back_reason(&only_tried),
+            None,
+            "a version whose job did not request activation should not count as held back"
+        );
         assert!(catalog.worse_than_live_reason(&only_tried).is_some());
-        assert_eq!(ClusterMetadata::default().held_back_reason(&worse), None, "a version should not be held back when no version is live");
+        assert_eq!(
+            ClusterMetadata::default().held_back_reason(&worse),
+            None,
+            "a version should not be held back when no version is live"
+        );
     }
 
     /// An operator must be able to see that a version went live without a comparison, and why.
@@ -457,6 +465,10 @@ mod tests {
                 .held_back_reason(&of(8))
                 .is_some_and(|reason| reason.contains("version 5 was activated manually"))
         );
-        assert_eq!(catalog(8).held_back_reason(&of(9)), None, "a version trained after the manual activation should not be held back");
+        assert_eq!(
+            catalog(8).held_back_reason(&of(9)),
+            None,
+            "a version trained after the manual activation should not be held back"
+        );
     }
 }

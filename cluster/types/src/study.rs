@@ -331,7 +331,11 @@ mod tests {
             ..study()
         };
         let between = |low, high, is_log| SearchRange::Between { low, high, is_log };
-        assert_eq!(field(with("dim", between(0.0, 9.0, false))), "dim", "a bound outside the setting's range should be rejected");
+        assert_eq!(
+            field(with("dim", between(0.0, 9.0, false))),
+            "dim",
+            "a bound outside the setting's range should be rejected"
+        );
         assert_eq!(
             field(with("batch", between(100.0, 900.0, false))),
             "batch",

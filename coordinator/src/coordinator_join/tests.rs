@@ -76,7 +76,11 @@ fn only_the_first_coordinator_bootstraps_and_only_if_none_has_a_log() {
 fn a_new_replica_catches_up_before_it_replaces_its_predecessor_as_voter() {
     assert_eq!(next_join_step(&leader_status(&[]), 3, 403), JoinStep::AddLearner);
     let mut status = leader_status(&[403]);
-    assert_eq!(next_join_step(&status, 3, 403), JoinStep::Wait, "the join should wait until the new replica has caught up");
+    assert_eq!(
+        next_join_step(&status, 3, 403),
+        JoinStep::Wait,
+        "the join should wait until the new replica has caught up"
+    );
     status.matched_indexes.insert(403, Some(480));
     assert_eq!(next_join_step(&status, 3, 403), JoinStep::ChangeVoters([101, 202, 403].into()));
     assert_eq!(

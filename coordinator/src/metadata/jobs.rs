@@ -325,8 +325,16 @@ mod tests {
             log.expect_ok(CoordinatorCommand::AutoActivate(version));
         }
         assert_eq!(base(&mut log, warm(64, None)), Ok(Some(3)));
-        assert_eq!(base(&mut log, warm(64, Some(2))), Ok(Some(2)), "the rollback target should be available for a warm start");
-        assert_eq!(base(&mut log, warm(32, None)), Ok(None), "a job should start cold when the live version has a different dimension");
+        assert_eq!(
+            base(&mut log, warm(64, Some(2))),
+            Ok(Some(2)),
+            "the rollback target should be available for a warm start"
+        );
+        assert_eq!(
+            base(&mut log, warm(32, None)),
+            Ok(None),
+            "a job should start cold when the live version has a different dimension"
+        );
         assert_eq!(base(&mut log, TrainSettings::default()), Ok(None));
         let refused = [
             (64, 1, ErrorKind::Conflict),
@@ -342,7 +350,11 @@ mod tests {
         let version = log.train(other);
         log.expect_ok(CoordinatorCommand::Stage(version));
         log.expect_ok(CoordinatorCommand::AutoActivate(version));
-        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "a job should start cold when the live version has a different algorithm");
+        assert_eq!(
+            base(&mut log, warm(64, None)),
+            Ok(None),
+            "a job should start cold when the live version has a different algorithm"
+        );
     }
 
     #[test]

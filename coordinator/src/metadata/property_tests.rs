@@ -368,7 +368,11 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
         previous_identity: Some((ClusterId(1), NodeId(101))),
         ..join_command(1, 1)
     }));
-    assert_eq!(holders(&log), BTreeSet::from([NodeId(102)]), "a restarted node should no longer count as having staged the version");
+    assert_eq!(
+        holders(&log),
+        BTreeSet::from([NodeId(102)]),
+        "a restarted node should no longer count as having staged the version"
+    );
     let shards: Vec<ShardId> = log.state.metadata().shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::Unstage { node: NodeId(102), version, shards: shards.clone() });
     let metadata = log.state.metadata();

@@ -116,7 +116,11 @@ fn a_new_leader_gives_every_member_a_full_timeout_and_revives_none() {
     let mut fixture = PlannerFixture::placed(3);
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(10_000));
-    assert_eq!(fixture.next(11_000), [], "the planner should do nothing: no live node has timed out, and the dead one is still silent");
+    assert_eq!(
+        fixture.next(11_000),
+        [],
+        "the planner should do nothing: no live node has timed out, and the dead one is still silent"
+    );
     let dead = [2, 101, 102].map(|id| (NodeId(id), false));
     assert_eq!(fixture.next(11_001), [CoordinatorCommand::SetAlive(dead.to_vec())]);
 }
@@ -187,7 +191,11 @@ fn a_version_is_staged_and_activated_when_every_living_replica_has_it() {
     for node in [101, 102] {
         fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(node), version, shards: shards.clone() });
     }
-    assert_eq!(fixture.next(0), [], "activation should wait for node 103, which is alive and has not staged the version");
+    assert_eq!(
+        fixture.next(0),
+        [],
+        "activation should wait for node 103, which is alive and has not staged the version"
+    );
     fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(103), false)]));
     fixture.liveness = LivenessTracker::new(MS(0));
     assert_eq!(fixture.next(0), [CoordinatorCommand::Stage(version)]);
@@ -205,13 +213,20 @@ fn two_replicas_per_shard_suffice_for_staging_after_the_timeout() {
     assert_eq!(fixture.next(0), []);
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards: shards.clone() });
     fixture.record_all_heartbeats(6_000);
-    assert_eq!(fixture.next(6_000), [], "activation should wait while only one of three replicas has staged the version");
+    assert_eq!(
+        fixture.next(6_000),
+        [],
+        "activation should wait while only one of three replicas has staged the version"
+    );
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(102), version, shards: shards[1..].to_vec() });
     assert_eq!(fixture.next(6_000), [], "activation should wait until every shard has two staged replicas");
     fixture.log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(102), version, shards });
     assert_eq!(fixture.next(6_000), [CoordinatorCommand::Stage(version)]);
     fixture.run_until_stable(6_000);
-    assert!(fixture.log.state.metadata().live.is_none(), "the version should not go live, because its job did not request activation");
+    assert!(
+        fixture.log.state.metadata().live.is_none(),
+        "the version should not go live, because its job did not request activation"
+    );
 }
 
 #[test]
@@ -296,7 +311,11 @@ fn a_version_worse_than_the_live_one_is_held_back_also_after_a_rollback() {
     train_with_ndcg(&mut fixture, 0.15);
     fixture.log.expect_ok(CoordinatorCommand::Rollback);
     fixture.run_until_stable(0);
-    assert_eq!(live_version(&fixture), Some(first), "a better version should not be activated if that would undo a rollback");
+    assert_eq!(
+        live_version(&fixture),
+        Some(first),
+        "a better version should not be activated if that would undo a rollback"
+    );
     let later = train_with_ndcg(&mut fixture, 0.15);
     assert_eq!(live_version(&fixture), Some(later));
 }
@@ -396,11 +415,19 @@ fn a_schedule_queues_its_next_job_when_the_time_has_passed_and_the_last_one_is_o
     assert_eq!(fixture.run_due(59_999), None);
     let first = fixture.run_due(60_000).unwrap();
     fixture.log.expect_ok(first.clone());
-    assert_eq!(fixture.run_due(500_000), None, "the schedule should not queue a job while its previous job is unfinished");
+    assert_eq!(
+        fixture.run_due(500_000),
+        None,
+        "the schedule should not queue a job while its previous job is unfinished"
+    );
     let early = CoordinatorCommand::QueueScheduledJob { name: "s".into(), run: 2, now_ms: 0, events: None };
     assert_eq!(fixture.log.apply(early).unwrap_err().kind, docent_types::ErrorKind::Conflict);
     fixture.end_job(1);
-    assert_eq!(fixture.log.apply(first).unwrap_err().kind, docent_types::ErrorKind::Conflict, "queuing the same run twice should be a conflict");
+    assert_eq!(
+        fixture.log.apply(first).unwrap_err().kind,
+        docent_types::ErrorKind::Conflict,
+        "queuing the same run twice should be a conflict"
+    );
     let second = fixture.run_due(500_000).unwrap();
     assert!(matches!(second, CoordinatorCommand::QueueScheduledJob { run: 2, now_ms: 500_000, .. }), "{second:?}");
     fixture.log.expect_ok(second);
@@ -612,7 +639,11 @@ fn a_pause_of_the_coordinator_does_not_count_towards_timeouts() {
     fixture.run_until_stable(0);
     assert_eq!(fixture.liveness.compensate_for_pause(MS(100), interval), None);
     assert_eq!(fixture.liveness.compensate_for_pause(MS(100_200), interval), Some(MS(100_000)));
-    assert_eq!(fixture.next(100_200), [], "the planner should do nothing: no node is dead, no job has stalled and no version has failed");
+    assert_eq!(
+        fixture.next(100_200),
+        [],
+        "the planner should do nothing: no node is dead, no job has stalled and no version has failed"
+    );
 
     // A node that sends no heartbeat is marked as down when the rest of its timeout has passed.
     for member in [2, 101, 102] {

@@ -180,7 +180,10 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
     let nodes: Vec<FakeNode<'_>> =
         (1..=2).map(|nonce| FakeNode { cluster: &cluster, id: cluster.join(nonce) }).collect();
     let placed = cluster.wait("the placement", |metadata| metadata.shards.len() == 12);
-    assert!(placed.shards.values().all(|shard| shard.replicas.len() == 2), "with two nodes, each shard should have two replicas");
+    assert!(
+        placed.shards.values().all(|shard| shard.replicas.len() == 2),
+        "with two nodes, each shard should have two replicas"
+    );
     let shards: Vec<ShardId> = placed.shards.keys().copied().collect();
 
     for version in 1..=2 {
@@ -199,7 +202,11 @@ fn one_coordinator_takes_a_job_from_the_queue_to_a_live_version_and_back() {
         nodes[0].report(job.id, 2, JobUpdate::Finished(trained())).unwrap();
         nodes[0].staged(version, shards.clone());
         let half = cluster.wait("the version", |metadata| metadata.models.contains_key(&version));
-        assert_eq!(half.models[&version].state, ModelState::Validated, "the version should not be staged until node 102 has staged it");
+        assert_eq!(
+            half.models[&version].state,
+            ModelState::Validated,
+            "the version should not be staged until node 102 has staged it"
+        );
         nodes[1].staged(version, shards.clone());
         cluster.wait("the activation", |metadata| metadata.live.is_some_and(|live| live.version == version));
     }

@@ -170,7 +170,10 @@ fn check_rows(build: SegmentFactory<'_>) {
         assert!(segment.row(row_index, &mut out));
         assert_eq!(out.as_slice(), row.as_slice(), "row {row_index} should be returned unchanged");
     }
-    assert!(!segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out), "a row index past the end should be rejected");
+    assert!(
+        !segment.row(130, &mut out) && !segment.row(u32::MAX, &mut out),
+        "a row index past the end should be rejected"
+    );
     assert!(!segment.row(0, &mut [0.0; 5]), "a buffer of the wrong length should be rejected");
 }
 
@@ -178,7 +181,10 @@ fn check_rejections(build: SegmentFactory<'_>) {
     let bad_values = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX_COMPONENT * 4.0];
     for bad in bad_values {
         let error = build(2, &[vec![0.0, 1.0], vec![bad, 0.0]]).err();
-        assert!(matches!(error, Some(IndexError::InvalidComponent { component: 0, .. })), "a row that contains {bad} should be invalid: {error:?}");
+        assert!(
+            matches!(error, Some(IndexError::InvalidComponent { component: 0, .. })),
+            "a row that contains {bad} should be invalid: {error:?}"
+        );
     }
     assert!(matches!(build(2, &[vec![1.0]]).err(), Some(IndexError::VectorLength { expected: 2, found: 1 })));
     assert!(matches!(build(0, &[]).err(), Some(IndexError::InvalidDimension { dim: 0 })));

@@ -170,7 +170,10 @@ mod tests {
             };
             let projection = PcaProjection::fit((0..90).map(embed).collect::<Vec<_>>().iter());
             let [new, same_topic, other_topic] = [90, 3, 4].map(|item| projection.terms(&embed(item)));
-            assert!(dot(&unit_vector(&embed(90)), &unit_vector(&embed(4))) > 0.99, "the raw vectors should all be similar");
+            assert!(
+                dot(&unit_vector(&embed(90)), &unit_vector(&embed(4))) > 0.99,
+                "the raw vectors should all be similar"
+            );
             assert!(
                 cosine(&new, &same_topic) > 0.7 && cosine(&new, &other_topic) < 0.0,
                 "{length}: {new:?} {same_topic:?} {other_topic:?}"

@@ -304,8 +304,14 @@ mod tests {
             let mut current = 0.0;
             for ((row, x), reported) in rows.chunks(24).enumerate().zip(&objectives) {
                 let (total, penalty) = objective(row, x);
-                assert!((reported.total - total).abs() <= 1e-4 * total, "row {row}: the loss in {reported:?} should be {total}");
-                assert!((reported.penalty - penalty).abs() <= 1e-5 * penalty, "row {row}: the penalty in {reported:?} should be {penalty}");
+                assert!(
+                    (reported.total - total).abs() <= 1e-4 * total,
+                    "row {row}: the loss in {reported:?} should be {total}"
+                );
+                assert!(
+                    (reported.penalty - penalty).abs() <= 1e-5 * penalty,
+                    "row {row}: the penalty in {reported:?} should be {penalty}"
+                );
                 current += total;
             }
             assert!(

@@ -190,11 +190,19 @@ mod tests {
         let item_ids = || vec![ItemId::new("i").unwrap()];
         let upsert = ApplyEffects { items_upserted: vec![state(Some(200), None, true)], ..ApplyEffects::default() };
         assert_eq!(is_hidden_after_effects(&mut tracker, &upsert), Some(true));
-        assert_eq!(is_hidden_after_advancing(&mut tracker, 200), None, "a taken-down item should stay hidden when its availability begins");
+        assert_eq!(
+            is_hidden_after_advancing(&mut tracker, 200),
+            None,
+            "a taken-down item should stay hidden when its availability begins"
+        );
         let upsert = ApplyEffects { items_upserted: vec![state(Some(300), None, true)], ..ApplyEffects::default() };
         tracker.adjust_effects(&upsert);
         let restored = ApplyEffects { items_restored: item_ids(), ..ApplyEffects::default() };
-        assert_eq!(is_hidden_after_effects(&mut tracker, &restored), None, "a restored item should stay hidden until its availability begins");
+        assert_eq!(
+            is_hidden_after_effects(&mut tracker, &restored),
+            None,
+            "a restored item should stay hidden until its availability begins"
+        );
         assert_eq!(is_hidden_after_advancing(&mut tracker, 300), Some(false));
     }
 }

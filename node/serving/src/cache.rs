@@ -171,10 +171,16 @@ mod tests {
         let token = queries.start_read();
         queries.clear();
         queries.put(token, user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
-        assert!(queries.get(&user, ONE).is_none(), "a read that began before the cache was cleared should not be cached");
+        assert!(
+            queries.get(&user, ONE).is_none(),
+            "a read that began before the cache was cleared should not be cached"
+        );
         queries.put(queries.start_read(), user.clone(), ONE, Some(EncodedQuery::new(&1u8)));
         assert!(queries.get(&user, ONE).is_some());
-        assert!(queries.get(&user, CacheVersion { schema_revision: 2, ..ONE }).is_none(), "an entry from an earlier schema revision should not be returned");
+        assert!(
+            queries.get(&user, CacheVersion { schema_revision: 2, ..ONE }).is_none(),
+            "an entry from an earlier schema revision should not be returned"
+        );
     }
 
     #[test]
@@ -187,7 +193,10 @@ mod tests {
         }
         assert!(queries.entries.weight() <= 100_000);
         let kept = (0..1_000).filter(|number| queries.get(&user(*number), ONE).is_some()).count();
-        assert!((200..=250).contains(&kept), "{kept} entries of 418 bytes are cached, which does not match the cache's capacity");
+        assert!(
+            (200..=250).contains(&kept),
+            "{kept} entries of 418 bytes are cached, which does not match the cache's capacity"
+        );
         assert!(queries.get(&user(0), ONE).is_some(), "a frequently requested user should stay cached");
     }
 }

@@ -59,9 +59,17 @@ fn assert_same_reads(view: &dyn StateView, model: &InMemoryView, keys: &[&[u8]])
             Ok(ControlFlow::Continue(()))
         });
         let expected: Vec<_> = contents(model).into_iter().map(|(k, _)| k).filter(|k| k.starts_with(key)).collect();
-        assert_eq!((scanned, found), (Ok(()), expected), "the prefix scan of {key:?} differs from the in-memory reference");
+        assert_eq!(
+            (scanned, found),
+            (Ok(()), expected),
+            "the prefix scan of {key:?} differs from the in-memory reference"
+        );
         for to in keys {
-            assert_eq!(scan_range(view, key, Some(to)), scan_range(model, key, Some(to)), "the scan from {key:?} to {to:?} differs from the in-memory reference");
+            assert_eq!(
+                scan_range(view, key, Some(to)),
+                scan_range(model, key, Some(to)),
+                "the scan from {key:?} to {to:?} differs from the in-memory reference"
+            );
         }
     }
     assert_eq!(contents(view), contents(model));

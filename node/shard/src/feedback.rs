@@ -34,16 +34,28 @@ mod tests {
     fn the_newest_signal_for_an_item_wins() {
         let likes = |events: &[(f32, i64)]| aggregate_likes(events.iter().copied());
         assert_eq!(likes(&[(1.0, 5), (1.0, 3)]), Some((1.0, 5)));
-        assert_eq!(likes(&[(3.0, 3), (1.0, 5)]), Some((3.0, 5)), "a purchase followed by a view should keep the purchase's weight and the view's time");
+        assert_eq!(
+            likes(&[(3.0, 3), (1.0, 5)]),
+            Some((3.0, 5)),
+            "a purchase followed by a view should keep the purchase's weight and the view's time"
+        );
         assert_eq!(likes(&[(1.0, 5), (-1.0, 9)]), None, "a dislike should override an earlier like");
-        assert_eq!(likes(&[(-1.0, 9), (1.0, 5), (1.0, 12)]), Some((1.0, 12)), "a like should override an earlier dislike");
+        assert_eq!(
+            likes(&[(-1.0, 9), (1.0, 5), (1.0, 12)]),
+            Some((1.0, 12)),
+            "a like should override an earlier dislike"
+        );
         assert_eq!(likes(&[(-1.0, 9)]), None);
         assert_eq!(likes(&[(0.0, 9)]), None);
         assert_eq!(likes(&[(1.0, 9), (-1.0, 9)]), None);
 
         let dislikes = |events: &[(f32, i64)]| aggregate_dislikes(events.iter().copied());
         assert_eq!(dislikes(&[(1.0, 5), (-2.0, 9), (-1.0, 12)]), Some((2.0, 12)));
-        assert_eq!(dislikes(&[(1.0, 9), (-1.0, 9)]), Some((1.0, 9)), "a dislike should override a like with the same timestamp");
+        assert_eq!(
+            dislikes(&[(1.0, 9), (-1.0, 9)]),
+            Some((1.0, 9)),
+            "a dislike should override a like with the same timestamp"
+        );
         assert_eq!(dislikes(&[(-1.0, 5), (1.0, 9)]), None);
         assert_eq!(dislikes(&[(0.0, 9)]), None);
     }

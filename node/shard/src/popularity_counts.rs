@@ -202,7 +202,11 @@ mod tests {
         assert_eq!(count(&[event(today - 3, Some(true)), event(today - 1, Some(false))]), (2, vec![(today - 1, 0, 1)]));
         assert_eq!(count(&[event(today - 1, Some(true)), event(today - 3, Some(false))]), (2, vec![(today - 1, 1, 0)]));
         assert_eq!(count(&[event(today, Some(true)), event(today, Some(false))]), (2, vec![(today, 0, 1)]));
-        assert_eq!(count(&[event(today, None)]), (1, vec![]), "an impression should count as neither a like nor a dislike");
+        assert_eq!(
+            count(&[event(today, None)]),
+            (1, vec![]),
+            "an impression should count as neither a like nor a dislike"
+        );
     }
 
     #[test]

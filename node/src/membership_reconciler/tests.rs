@@ -62,7 +62,11 @@ fn a_move_adds_a_learner_and_then_swaps_voters() {
         "the leader should wait until the new replica has staged the live model"
     );
     status.matched_indexes.insert(4, Some(10));
-    assert_eq!(step(&status, &moving), ReconcileStep::Wait, "the leader should wait until the new replica has caught up");
+    assert_eq!(
+        step(&status, &moving),
+        ReconcileStep::Wait,
+        "the leader should wait until the new replica has caught up"
+    );
     status.matched_indexes.insert(4, None);
     assert_eq!(step(&status, &moving), ReconcileStep::Wait);
     assert_eq!(

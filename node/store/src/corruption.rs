@@ -134,7 +134,10 @@ mod tests {
         // If a fjall thread cannot create a file, the only symptom is that later writes fail.
         fail(&state, fjall::Error::Poisoned);
         assert_eq!(mark(&state).as_deref(), Some(&b"mark"[..]));
-        assert!(!state.with_extension("suspect").exists(), "the marker should be removed, so that the store is verified only once");
+        assert!(
+            !state.with_extension("suspect").exists(),
+            "the marker should be removed, so that the store is verified only once"
+        );
     }
 
     #[test]

@@ -670,7 +670,10 @@ mod tests {
             validate_and_sort_users(1, vec![user.clone()]).is_err(),
             "a user of another virtual worker should be rejected"
         );
-        assert!(validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(), "a duplicate user should be rejected");
+        assert!(
+            validate_and_sort_users(0, vec![user.clone(), user.clone()]).is_err(),
+            "a duplicate user should be rejected"
+        );
         let mut bad = user.clone();
         bad.positives[0].confidence = f32::NAN;
         assert!(validate_and_sort_users(0, vec![bad]).is_err());

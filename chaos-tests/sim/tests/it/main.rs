@@ -24,7 +24,11 @@ fn assert_seeds_pass(seeds: &[u64]) {
 #[test]
 fn the_seed_determines_the_trace() {
     let report = check_determinism(program(), 7).unwrap();
-    assert!(report.trace_lines > 10_000, "the trace has only {} lines, which is too few to compare two runs", report.trace_lines);
+    assert!(
+        report.trace_lines > 10_000,
+        "the trace has only {} lines, which is too few to compare two runs",
+        report.trace_lines
+    );
     assert_ne!(run_seed(program(), 15, None).unwrap().trace, report.trace);
 }
 

@@ -314,7 +314,11 @@ mod tests {
             block(builder);
             builder.unknown((6, 7), blocks(&["i1", "i2"])).recommendation((8, 9), "u1", personalized());
         });
-        assert_eq!(violation_kinds(&blocked_by_both), ["blocked item shown"], "an item on both block lists should be reported when it is shown");
+        assert_eq!(
+            violation_kinds(&blocked_by_both),
+            ["blocked item shown"],
+            "an item on both block lists should be reported when it is shown"
+        );
     }
 
     #[test]
@@ -358,7 +362,11 @@ mod tests {
             builder.with_client(2, 2);
             builder.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
-        assert_eq!(violation_kinds(&after_event), ["deleted item shown"], "an event should not bring a deleted item back");
+        assert_eq!(
+            violation_kinds(&after_event),
+            ["deleted item shown"],
+            "an event should not bring a deleted item back"
+        );
         let read = check_history(|builder| {
             delete(builder);
             let response = CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 };

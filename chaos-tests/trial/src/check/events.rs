@@ -353,7 +353,10 @@ mod tests {
         let possibly_erased = check_history(|builder| {
             builder.unknown((0, 3), erase()).event((5, 9), "a", Accepted, "").export(&[]);
         });
-        assert!(possibly_erased.is_pass(), "an erasure with an unknown outcome may be applied later: {possibly_erased}");
+        assert!(
+            possibly_erased.is_pass(),
+            "an erasure with an unknown outcome may be applied later: {possibly_erased}"
+        );
     }
 
     #[test]

@@ -317,13 +317,19 @@ mod tests {
         let unobserved = check_history(|builder| {
             builder.event((101 * SECOND_US, 102 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2");
         });
-        assert!(matches!(unobserved, CheckVerdict::Unknown { .. }), "the verdict should be unknown, because items/0 was never observed: {unobserved}");
+        assert!(
+            matches!(unobserved, CheckVerdict::Unknown { .. }),
+            "the verdict should be unknown, because items/0 was never observed: {unobserved}"
+        );
         let unchanged_roles = check_history(|builder| {
             let groups = [GroupName::Users(0), GroupName::Items(0)];
             builder.observe(2 * SECOND_US, roles_with_leader_of(&groups));
             builder.event((101 * SECOND_US, 102 * SECOND_US), "b", RecordedEventOutcome::Accepted, "users/0@2");
         });
-        assert!(unchanged_roles.is_pass(), "an earlier observation should still count if no role changed: {unchanged_roles}");
+        assert!(
+            unchanged_roles.is_pass(),
+            "an earlier observation should still count if no role changed: {unchanged_roles}"
+        );
     }
 
     #[test]

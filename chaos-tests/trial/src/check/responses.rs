@@ -319,7 +319,10 @@ mod tests {
             })
         };
         assert_eq!(violation_kinds(&with_item_shard_down_until(20)), ["incorrect coverage"]);
-        assert!(with_item_shard_down_until(7).is_pass(), "the response should pass, because the shard recovered during the request");
+        assert!(
+            with_item_shard_down_until(7).is_pass(),
+            "the response should pass, because the shard recovered during the request"
+        );
         let reported = check_history(|builder| {
             builder.observe(1, down(GroupName::Items(1)));
             builder.recommendation(

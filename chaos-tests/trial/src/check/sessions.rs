@@ -412,7 +412,10 @@ mod tests {
             builder.with_client(1, 2);
             builder.recommendation((5, 6), "u1", with_version(1));
         });
-        assert!(other_gateway.is_pass(), "without a session token, another gateway may serve older state: {other_gateway}");
+        assert!(
+            other_gateway.is_pass(),
+            "without a session token, another gateway may serve older state: {other_gateway}"
+        );
     }
 
     #[test]

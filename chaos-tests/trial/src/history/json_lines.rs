@@ -251,7 +251,10 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
         let endless = std::io::BufReader::new(std::io::repeat(b'x'));
-        assert!(History::read(endless).unwrap_err().to_string().contains("longer than"), "an overlong line should be rejected");
+        assert!(
+            History::read(endless).unwrap_err().to_string().contains("longer than"),
+            "an overlong line should be rejected"
+        );
     }
 
     proptest! {

@@ -44,7 +44,11 @@ fn an_idle_group_does_not_prevent_the_deletion_of_old_segments() {
         let from = 1 + round * 20;
         append(&busy, from, from + 19);
         purge(&busy, from + 18);
-        assert!(segments(&disk).len() <= 7, "round {round}: {} segments remain, but at most 7 should", segments(&disk).len());
+        assert!(
+            segments(&disk).len() <= 7,
+            "round {round}: {} segments remain, but at most 7 should",
+            segments(&disk).len()
+        );
     }
     assert!(!segments(&disk)[0].ends_with("0000000000000001.journal"));
     assert_eq!(idle.state(), before);

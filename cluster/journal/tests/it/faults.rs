@@ -188,7 +188,10 @@ fn a_missing_segment_quarantines_the_affected_groups() {
     disk.remove(&paths[1]).unwrap();
     let journal = open(&disk);
     assert!(journal.group(1).state().quarantine_reason.is_some());
-    assert!(journal.group(2).state().quarantine_reason.is_none(), "group 2 should not be quarantined: its first record comes after the gap");
+    assert!(
+        journal.group(2).state().quarantine_reason.is_none(),
+        "group 2 should not be quarantined: its first record comes after the gap"
+    );
 }
 
 #[test]
@@ -286,7 +289,10 @@ fn a_segment_created_just_before_a_kill_survives_a_later_power_loss() {
     let disk = MemDisk::new();
     disk.fail_syncs_after(2);
     let error = Journal::open(options(), Arc::new(disk.process_handle())).err().unwrap();
-    assert!(error.to_string().contains("sync /journal"), "the error should name the failed sync of the directory: {error}");
+    assert!(
+        error.to_string().contains("sync /journal"),
+        "the error should name the failed sync of the directory: {error}"
+    );
     disk.crash(CrashKind::KillProcess);
     let journal = open(&disk);
     append(&journal.group(1), 1, 3);

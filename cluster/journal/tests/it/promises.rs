@@ -76,7 +76,11 @@ fn queued_writes_share_a_sync_and_complete_in_order() {
     assert_eq!(completed, (0..40).map(|number| (number, true)).collect::<Vec<_>>());
     // The size of the first batch depends on scheduling. The remaining calls form one batch, and a new segment adds a
     // few syncs.
-    assert!(disk.sync_count() - before <= 8, "40 concurrent calls should share syncs, but needed {}", disk.sync_count() - before);
+    assert!(
+        disk.sync_count() - before <= 8,
+        "40 concurrent calls should share syncs, but needed {}",
+        disk.sync_count() - before
+    );
 }
 
 #[test]

@@ -72,7 +72,11 @@ async fn replicas_keep_their_freshness_across_a_leader_change() {
                 let is_finished = &is_finished;
                 scope.spawn(move || {
                     while !is_finished.load(Ordering::Relaxed) {
-                        assert!(staleness(node).is_some(), "replica {} no longer counts as caught up in round {round}", node.id);
+                        assert!(
+                            staleness(node).is_some(),
+                            "replica {} no longer counts as caught up in round {round}",
+                            node.id
+                        );
                     }
                 })
             });
@@ -109,7 +113,11 @@ async fn a_follower_that_comes_back_far_behind_is_not_fresh_before_it_has_caught
     let returned = cluster.start(id, state_machine).await;
     let leader_index = leader(&nodes).await;
     heartbeats(&cluster, &nodes[leader_index], 5).await;
-    assert_eq!(staleness(&returned), None, "the replica should not count as caught up before it has the leader's committed entries");
+    assert_eq!(
+        staleness(&returned),
+        None,
+        "the replica should not count as caught up before it has the leader's committed entries"
+    );
     cluster.net.heal();
     while staleness(&returned).is_none() {
         heartbeats(&cluster, &nodes[leader_index], 1).await;

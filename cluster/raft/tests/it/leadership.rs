@@ -29,7 +29,11 @@ async fn an_isolated_follower_that_comes_back_does_not_raise_the_term() {
         let committed = nodes[leader_index].propose(format!("round {round}")).await.unwrap();
         flapping.wait_applied(committed.index).await;
     }
-    assert_eq!(cluster.net.count(flapping.id, RaftMessageKind::Vote), votes, "no election should start, because no pre-vote was granted");
+    assert_eq!(
+        cluster.net.count(flapping.id, RaftMessageKind::Vote),
+        votes,
+        "no election should start, because no pre-vote was granted"
+    );
     for node in &nodes {
         assert_eq!(node.group.status().term, term);
     }
@@ -166,7 +170,11 @@ async fn a_false_exit_report_to_one_follower_does_not_change_the_leader() {
     cluster.net.report_peer_exit(nodes[leader_index].id, [mistaken.id]);
     cluster.net.wait_sent(mistaken.id, RaftMessageKind::PreVote, pre_votes + 4).await;
     assert_eq!(nodes[leader_index].propose("y").await.unwrap().term, last.term);
-    assert_eq!(cluster.net.count(mistaken.id, RaftMessageKind::Vote), votes, "no election should start, because no pre-vote was granted");
+    assert_eq!(
+        cluster.net.count(mistaken.id, RaftMessageKind::Vote),
+        votes,
+        "no election should start, because no pre-vote was granted"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,8 +194,14 @@ async fn a_leader_replaced_after_a_false_exit_report_never_serves_a_stale_read()
     let elected = others.map(|node| Box::pin(node.wait("leadership", GroupStatus::is_leader)));
     let new = others[futures::future::select_all(elected).await.1];
     let short_timeout = Duration::from_millis(100);
-    assert!(old.group.read_barrier(short_timeout).await.unwrap().is_still_leader().await, "the old leader should serve reads until its lease expires");
+    assert!(
+        old.group.read_barrier(short_timeout).await.unwrap().is_still_leader().await,
+        "the old leader should serve reads until its lease expires"
+    );
     let (written, read) = tokio::join!(new.propose("y"), new.group.read_barrier(TEST_TIMEOUT));
     assert!(written.unwrap().term > last.term && read.unwrap().is_still_leader().await);
-    assert!(old.group.read_barrier(short_timeout).await.is_err(), "the old leader must not serve reads after the new leader has acknowledged a write");
+    assert!(
+        old.group.read_barrier(short_timeout).await.is_err(),
+        "the old leader must not serve reads after the new leader has acknowledged a write"
+    );
 }

@@ -70,7 +70,10 @@ async fn a_full_disk_rejects_proposals_without_stopping_the_group_until_space_is
     assert!(matches!(rejected, ProposeError::Overloaded { retry_after_ms: 1_000, .. }), "{rejected:?}");
     let again = nodes[0].propose("small").await;
     assert!(matches!(again, Err(ProposeError::Overloaded { .. })), "{again:?}");
-    assert!(nodes[0].group.read_barrier(TEST_TIMEOUT).await.unwrap().is_still_leader().await, "reads should still work");
+    assert!(
+        nodes[0].group.read_barrier(TEST_TIMEOUT).await.unwrap().is_still_leader().await,
+        "reads should still work"
+    );
     disk.set_capacity(None);
     loop {
         match nodes[0].propose("space was freed").await {

@@ -119,7 +119,10 @@ async fn an_isolated_leader_rejects_new_reads_and_invalidates_running_ones() {
     let others: Vec<_> = (0..3).filter(|other| *other != leader_index).map(|other| &nodes[other]).collect();
     let elected = others.iter().map(|node| Box::pin(node.wait("leadership", GroupStatus::is_leader)));
     futures::future::select_all(elected).await;
-    assert!(!guard.is_still_leader().await, "the guard should be invalid, because another leader may have written since");
+    assert!(
+        !guard.is_still_leader().await,
+        "the guard should be invalid, because another leader may have written since"
+    );
     // The timeout must exceed the time for which `propose` retries with an expired lease. A shorter one could pass
     // during an attempt, and the outcome would then be unknown.
     let error = nodes[leader_index].group.propose(Bytes::from_static(b"lost"), TEST_TIMEOUT).await.unwrap_err();

@@ -125,13 +125,20 @@ async fn rejected_and_aborted_bulk_reads_return_errors() {
     let (_supervisor, peers, _) = serve(ClusterId(1)).await;
     let error_kind = async |service, body| read(&peers, service, body).await.err().map(|error| error.kind);
     assert_eq!(error_kind(ServiceId::Train, b"refused").await, Some(ErrorKind::NotFound));
-    assert_eq!(error_kind(ServiceId::Parts, b"all").await, Some(ErrorKind::Unsupported), "a service without a handler should be reported as unsupported");
+    assert_eq!(
+        error_kind(ServiceId::Parts, b"all").await,
+        Some(ErrorKind::Unsupported),
+        "a service without a handler should be reported as unsupported"
+    );
     // When the connection breaks, earlier chunks and even the header may be lost.
     let read_all_chunks =
         async || read(&peers, ServiceId::Train, b"breaks").await?.chunks.try_collect::<Vec<_>>().await;
     assert_eq!(read_all_chunks().await.unwrap_err().kind, ErrorKind::Unknown);
     let (_supervisor, stranger, _) = serve(ClusterId(2)).await;
-    assert!(read(&stranger, ServiceId::Train, b"all").await.is_err(), "a client from another cluster should be rejected");
+    assert!(
+        read(&stranger, ServiceId::Train, b"all").await.is_err(),
+        "a client from another cluster should be rejected"
+    );
 }
 
 #[tokio::test]

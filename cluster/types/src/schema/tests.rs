@@ -35,7 +35,11 @@ fn default_event_types_have_their_usual_meanings() {
             let timestamp_ms = now - days * DAY_MS;
             let declared = schema.types.get(event_type);
             let is_hidden = declared.is_some_and(|declared| declared.hidden_until(value, timestamp_ms, now).is_some());
-            assert_eq!(is_hidden, days < hides_days, "an event of type {event_type} with value {value:?} has the wrong effect after {days} days");
+            assert_eq!(
+                is_hidden,
+                days < hides_days,
+                "an event of type {event_type} with value {value:?} has the wrong effect after {days} days"
+            );
         }
     }
 }
@@ -54,7 +58,11 @@ fn thresholds_follow_from_the_scale() {
         assert_eq!(declared.validate(), Ok(()), "{declared}");
         for (values, signal) in [(likes, 1.0), (dislikes, -1.0), (neutral, 0.0)] {
             for value in values {
-                assert_eq!(declared.signal(Some(value)), signal, "wrong signal for value {value} of the type `{declared}`");
+                assert_eq!(
+                    declared.signal(Some(value)),
+                    signal,
+                    "wrong signal for value {value} of the type `{declared}`"
+                );
             }
         }
     }

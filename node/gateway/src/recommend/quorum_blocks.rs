@@ -143,10 +143,19 @@ mod tests {
     #[test]
     fn a_read_quorum_meets_every_majority_of_one_membership() {
         assert!(is_read_quorum(&[reply(1, &[1, 2, 3]), reply(3, &[1, 2, 3])]));
-        assert!(is_read_quorum(&[reply(2, &[1, 2])]), "one of two voters should be a read quorum, because a write needs both");
+        assert!(
+            is_read_quorum(&[reply(2, &[1, 2])]),
+            "one of two voters should be a read quorum, because a write needs both"
+        );
         assert!(!is_read_quorum(&[reply(1, &[1, 2, 3])]));
-        assert!(!is_read_quorum(&[reply(1, &[1, 2, 3]), reply(4, &[1, 2, 3])]), "a learner should not count towards a read quorum");
-        assert!(!is_read_quorum(&[reply(1, &[1, 2, 3]), reply(2, &[2, 3, 4])]), "this should not be a quorum, because replica 1 missed a membership change");
+        assert!(
+            !is_read_quorum(&[reply(1, &[1, 2, 3]), reply(4, &[1, 2, 3])]),
+            "a learner should not count towards a read quorum"
+        );
+        assert!(
+            !is_read_quorum(&[reply(1, &[1, 2, 3]), reply(2, &[2, 3, 4])]),
+            "this should not be a quorum, because replica 1 missed a membership change"
+        );
         assert!(!is_read_quorum(&[reply(1, &[])]));
     }
 }

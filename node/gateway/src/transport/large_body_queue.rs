@@ -54,7 +54,10 @@ mod tests {
         assert!(poll_fn(|context| b.poll_permit(context)).now_or_never().is_none());
         assert!(poll_fn(|context| c.poll_permit(context)).now_or_never().is_none());
         drop(first);
-        assert!(poll_fn(|context| a.poll_permit(context)).now_or_never().is_none(), "a should wait, because b is next in the queue");
+        assert!(
+            poll_fn(|context| a.poll_permit(context)).now_or_never().is_none(),
+            "a should wait, because b is next in the queue"
+        );
         drop(poll_fn(|context| b.poll_permit(context)).now_or_never().unwrap());
         drop(poll_fn(|context| c.poll_permit(context)).now_or_never().unwrap());
         assert!(poll_fn(|context| a.poll_permit(context)).now_or_never().is_some());

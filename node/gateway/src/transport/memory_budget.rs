@@ -421,7 +421,10 @@ mod tests {
             ErrorKind::Overloaded,
             "a recent response must not be evicted"
         );
-        assert!(body.grow(SMALL_REQUEST_BYTES).is_ok(), "a small request should succeed, because it has a separate budget");
+        assert!(
+            body.grow(SMALL_REQUEST_BYTES).is_ok(),
+            "a small request should succeed, because it has a separate budget"
+        );
         tokio::time::advance(GRACE_PERIOD).await;
         assert!(body.grow(1 << 20).is_ok());
         drop(unread);
@@ -476,10 +479,17 @@ mod tests {
         let request = async {
             memory.reserve(2 << 20, deadline).await.unwrap().hold_until_response_is_sent();
             memory.reserve(2 << 20, deadline).await.unwrap().hold_until_response_is_sent();
-            assert_eq!(memory.lock_table().used_bytes, 3 << 20, "the second reservation should get the remaining memory");
+            assert_eq!(
+                memory.lock_table().used_bytes,
+                3 << 20,
+                "the second reservation should get the remaining memory"
+            );
             memory.reserve(2 << 20, deadline).await.err().unwrap()
         };
-        let error = ResponseReservation::for_request(&body).scope(request).now_or_never().expect("the reservation should complete without waiting");
+        let error = ResponseReservation::for_request(&body)
+            .scope(request)
+            .now_or_never()
+            .expect("the reservation should complete without waiting");
         assert_eq!(error.kind, ErrorKind::Invalid);
     }
 

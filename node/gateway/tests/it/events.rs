@@ -58,7 +58,10 @@ async fn a_bad_event_rejects_only_itself_and_results_keep_the_order() {
     assert_eq!([field(1), field(3), field(4)], ["events[1].user_id", "events[3].value", "events[4].timestamp"]);
     assert_eq!(results[0].log_position.unwrap().shard, shard_for_id(Keyspace::Users, "ann"));
     assert!(results[1].log_position.is_none());
-    assert!(fake.state().items.contains_key(&item_id("new item")), "the gateway should create a stub for the unknown item");
+    assert!(
+        fake.state().items.contains_key(&item_id("new item")),
+        "the gateway should create a stub for the unknown item"
+    );
 }
 
 #[tokio::test]
@@ -90,7 +93,11 @@ async fn an_append_whose_response_is_lost_is_retried_and_deduplicated() {
     let fake = FakeCluster::new();
     fake.state().lose_next_response.insert(shard_for_id(Keyspace::Users, "ann"));
     let results = ingest(&fake.gateway(), vec![event("ann", "i1", "a")]).await;
-    assert_eq!(outcome_names(&results), ["duplicate"], "the retry should be a duplicate, because the first attempt stored the event");
+    assert_eq!(
+        outcome_names(&results),
+        ["duplicate"],
+        "the retry should be a duplicate, because the first attempt stored the event"
+    );
     assert_eq!(fake.state().stored_events.len(), 1);
 }
 

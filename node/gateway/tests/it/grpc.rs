@@ -62,5 +62,9 @@ async fn a_request_over_8_mib_is_refused() {
         (0..600).map(|i| v1::Item { item_id: format!("x{i}"), description: "d".repeat(16_000), ..Default::default() });
     let status = client.put_items(v1::PutItemsRequest { items: items.collect() }).await.unwrap_err();
     assert_eq!(from_status(&status).kind, ErrorKind::Invalid);
-    assert_eq!(status.metadata().get(KIND_KEY).unwrap(), "invalid", "errors from the gRPC library should also carry the error kind header");
+    assert_eq!(
+        status.metadata().get(KIND_KEY).unwrap(),
+        "invalid",
+        "errors from the gRPC library should also carry the error kind header"
+    );
 }

@@ -54,7 +54,11 @@ async fn a_cycle_of_leader_hints_fails_as_unavailable_within_the_deadline() {
     fake.state().false_hints.insert((anns_shard(), replicas[1]), replicas[0]);
     let gateway = fake.gateway();
     let error = gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
-    assert_eq!(error.kind, ErrorKind::Unavailable, "a write that was certainly not applied should be reported as unavailable: {error}");
+    assert_eq!(
+        error.kind,
+        ErrorKind::Unavailable,
+        "a write that was certainly not applied should be reported as unavailable: {error}"
+    );
     let attempts = user_write_count(&fake);
     assert!(attempts < 40, "the search for a leader must back off, but made {attempts} attempts");
 }

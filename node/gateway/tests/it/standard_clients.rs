@@ -328,7 +328,10 @@ async fn both_versions_of_reflection_describe_the_public_services() {
         };
         let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
         assert_eq!(names, [["docent.v1.Docent", "grpc.health.v1.Health"], services].concat());
-        assert!(String::from_utf8_lossy(&files.file_descriptor_proto[0]).contains("docent/v1;docentv1"), "the file descriptor should declare go_package");
+        assert!(
+            String::from_utf8_lossy(&files.file_descriptor_proto[0]).contains("docent/v1;docentv1"),
+            "the file descriptor should declare go_package"
+        );
     }
 }
 

@@ -329,8 +329,9 @@ mod tests {
         for dim in 1..=512 {
             let rows: Vec<&[f32]> = (1..68).map(|row| &values[row * dim..][..dim]).collect();
             for kernel in ScanKernel::available() {
-                let exact =
-                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("the rows should be valid");
+                let exact = ExactSegment::build(dim, &rows)
+                    .and_then(|exact| exact.with_kernel(kernel))
+                    .expect("the rows should be valid");
                 for hit in exact.search(&values[..dim], 67, &Bitmap::all(67)).expect("the query should be valid") {
                     assert_eq!(
                         hit.score.to_bits(),

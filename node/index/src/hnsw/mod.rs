@@ -187,7 +187,8 @@ mod tests {
             Err(IndexError::RecallBelowFloor { measured, floor }) => assert!(measured < floor, "{measured}"),
             other => panic!("{other:?}"),
         }
-        let good = hnsw(&rows, &HnswSettings::default()).expect("the default settings should reach the default minimum recall");
+        let good = hnsw(&rows, &HnswSettings::default())
+            .expect("the default settings should reach the default minimum recall");
         assert!(good.recall() >= 0.9 && good.recall() <= 1.0, "{}", good.recall());
     }
 
@@ -197,7 +198,10 @@ mod tests {
         let hnsw = hnsw(&rows, &HnswSettings::default()).expect("the rows should be valid");
         assert!(hnsw.should_use_graph(10, 1000));
         assert!(hnsw.should_use_graph(10, 200));
-        assert!(!hnsw.should_use_graph(10, 199), "the graph should not be used when under 20 % of the rows are allowed");
+        assert!(
+            !hnsw.should_use_graph(10, 199),
+            "the graph should not be used when under 20 % of the rows are allowed"
+        );
         assert!(!hnsw.should_use_graph(21, 1000), "the graph should not be used when k exceeds k_max");
         assert!(!hnsw.should_use_graph(0, 1000));
         let few = Bitmap::from_positions(1000, (0..1000).step_by(97));

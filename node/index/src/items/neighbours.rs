@@ -250,7 +250,7 @@ mod tests {
             assert!(matches!(built, Err(IndexError::InvalidNeighbour { .. })), "{item} {weight}");
         }
         assert!(matches!(NeighbourIndex::build(&["a", "a"], Vec::new()), Err(IndexError::DuplicateId { .. })));
-        // Two sources with the same fingerprint are a duplicate.
+        // Two source items can have the same fingerprint. The larger of their weights is used.
         let twice = [1.0, 2.0].map(|weight| NeighbourEdge { source: 1, target: 0, weight });
         let index = NeighbourIndex::build(&["a"], twice.into()).unwrap();
         assert_eq!(index.weights(&["a"], &[1]), [Some(vec![2.0])]);

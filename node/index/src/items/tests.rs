@@ -179,7 +179,11 @@ fn ties_are_ordered_by_id_bytes_across_segment_and_overlay() {
         index.upsert(id, &[1.0]).expect("the vector should be valid");
     }
     let found = index.search(&[2.0], 10, &[]).expect("the query should be valid");
-    assert_eq!(ids(&found), ["a", "b", "c", "d", "z", "é"], "ids should be sorted by their UTF-8 bytes, which puts é after z");
+    assert_eq!(
+        ids(&found),
+        ["a", "b", "c", "d", "z", "é"],
+        "ids should be sorted by their UTF-8 bytes, which puts é after z"
+    );
     assert_eq!(ids(&index.search(&[2.0], 2, &["a"]).expect("the query should be valid")), ["b", "c"]);
 }
 
@@ -191,7 +195,10 @@ fn a_hidden_item_stays_hidden_after_an_upsert_until_it_is_unhidden() {
     index.upsert("a", &[3.0]).expect("the vector should be valid");
     assert_eq!((index.len(), index.vector("a")), (0, None));
     assert!(index.unhide("a"));
-    assert_eq!(index.search(&[1.0], 5, &[]).expect("the query should be valid"), [ScoredItem { id: "a".into(), score: 3.0 }]);
+    assert_eq!(
+        index.search(&[1.0], 5, &[]).expect("the query should be valid"),
+        [ScoredItem { id: "a".into(), score: 3.0 }]
+    );
 
     assert!(!index.hide("future"), "hiding an item without a vector should return false");
     index.upsert("future", &[9.0]).expect("the vector should be valid");
@@ -204,8 +211,8 @@ fn a_hidden_item_stays_hidden_after_an_upsert_until_it_is_unhidden() {
 #[test]
 fn a_full_overlay_rejects_new_items_but_accepts_updates() {
     let settings = IndexSettings { overlay_items_max: 2, ..IndexSettings::default() };
-    let index =
-        ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])]).expect("the rows should be valid");
+    let index = ItemIndex::build(SearchEngineKind::Exact, &settings, 1, vec![("a".to_owned(), vec![1.0])])
+        .expect("the rows should be valid");
     index.upsert("a", &[2.0]).expect("the first item fits in the overlay");
     index.upsert("b", &[2.0]).expect("the second item fits in the overlay");
     assert!(matches!(index.upsert("c", &[2.0]), Err(IndexError::OverlayFull { max: 2 })));

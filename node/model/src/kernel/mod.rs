@@ -244,7 +244,10 @@ mod tests {
                     left += f64::from(*weight) * f64::from(row[i]) * product;
                     right += f64::from(*weight) * f64::from(row[i]);
                 }
-                assert!((left - right).abs() < 2e-4 * right.abs().max(1.0), "dimension {dim}, row {i}: {left} differs from {right}");
+                assert!(
+                    (left - right).abs() < 2e-4 * right.abs().max(1.0),
+                    "dimension {dim}, row {i}: {left} differs from {right}"
+                );
             }
         }
     }

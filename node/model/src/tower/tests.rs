@@ -364,8 +364,15 @@ fn the_bytes_are_the_same_for_any_workers_threads_and_instruction_sets() {
     assert!(one_worker.tables[0].rows().iter().chain(one_worker.items.weights()).all(|value| value.is_finite()));
     let first = DenseWeights::initial(&settings(), FEATURES).unwrap();
     assert_ne!(one_worker.users.weights(), first.users, "training should change the user tower's weights");
-    assert_ne!(one_worker.items.weights()[..first.items.len()], first.items, "training should change the item tower's weights");
-    assert!(one_worker.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0), "training should change the feature weights");
+    assert_ne!(
+        one_worker.items.weights()[..first.items.len()],
+        first.items,
+        "training should change the item tower's weights"
+    );
+    assert!(
+        one_worker.items.weights()[first.items.len()..].iter().any(|value| *value != 0.0),
+        "training should change the feature weights"
+    );
     assert_eq!(one_worker.hash(), FROZEN);
     let halves: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 32).collect();
     let thirds: Vec<usize> = (0..64).map(|virtual_worker| virtual_worker / 22).collect();

@@ -131,7 +131,11 @@ fn while_a_shard_is_being_restored_every_other_write_is_rejected() {
     let digest = digest_state(&source);
     let wrong = RestoreEnd { content_digest: [9; 32], ..end(BACKUP, 2, 103, digest) };
     assert_eq!(finish(&mut state, wrong), RestoreOutcome::WrongDigest);
-    assert_eq!(finish(&mut state, end(BACKUP, 1, 103, digest)), RestoreOutcome::WrongDigest, "a restore with missing chunks should fail the digest check");
+    assert_eq!(
+        finish(&mut state, end(BACKUP, 1, 103, digest)),
+        RestoreOutcome::WrongDigest,
+        "a restore with missing chunks should fail the digest check"
+    );
     assert_eq!(finish(&mut state, end(BACKUP, 3, 103, digest)), RestoreOutcome::OutOfOrder(2));
     assert_eq!(
         apply_user_command(&mut state, 9, append(Vec::new())),

@@ -501,7 +501,10 @@ fn a_later_like_undoes_the_hiding_by_a_dislike() {
         !read_history(&state, &user_id(0), &Schema::default()).unwrap().hidden.is_empty()
     };
     assert!(!is_hidden(&[("play", 1), ("skip", 2), ("play", 3)]));
-    assert!(!is_hidden(&[("add_to_cart", 3), ("remove_from_cart", 2)]), "events should be ordered by timestamp, not by arrival");
+    assert!(
+        !is_hidden(&[("add_to_cart", 3), ("remove_from_cart", 2)]),
+        "events should be ordered by timestamp, not by arrival"
+    );
     assert!(is_hidden(&[("skip", 1), ("play", 2), ("skip", 3)]));
     assert!(is_hidden(&[("skip", 2), ("play", 2)]), "a dislike should override a like with the same timestamp");
     assert!(is_hidden(&[("skip", 1), ("impression", 2)]));

@@ -303,7 +303,10 @@ mod tests {
             assert!(survived[first..].iter().all(|has_survived| !has_survived), "seed {seed}: {survived:?}");
             prefix_lengths.insert(first);
         }
-        assert!(prefix_lengths.len() > 1, "power losses should keep different numbers of writes, but all kept {prefix_lengths:?}");
+        assert!(
+            prefix_lengths.len() > 1,
+            "power losses should keep different numbers of writes, but all kept {prefix_lengths:?}"
+        );
     }
 
     #[test]

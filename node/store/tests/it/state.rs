@@ -195,7 +195,10 @@ fn a_long_lived_pin_does_not_retain_later_memtables() {
     state.digests().pin(1, &state.view().unwrap(), WriteBatch::default());
     write(&state, 32);
     let memtable_bytes = store.usage().unwrap().memtable_bytes;
-    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "the write buffers hold {memtable_bytes} bytes, which exceeds their limit");
+    assert!(
+        memtable_bytes < MAX_MEMTABLE_BYTES,
+        "the write buffers hold {memtable_bytes} bytes, which exceeds their limit"
+    );
     assert_eq!(contents(&*state.digests().pinned_state(1).unwrap()), pinned_contents);
 }
 
@@ -206,5 +209,8 @@ fn a_changed_memtable_size_applies_to_an_existing_store() {
     let store = open(dir.path());
     write(&store.shard(shard(0)).unwrap(), 24);
     let memtable_bytes = store.usage().unwrap().memtable_bytes;
-    assert!(memtable_bytes < MAX_MEMTABLE_BYTES, "the write buffers hold {memtable_bytes} bytes, which exceeds their limit");
+    assert!(
+        memtable_bytes < MAX_MEMTABLE_BYTES,
+        "the write buffers hold {memtable_bytes} bytes, which exceeds their limit"
+    );
 }

@@ -218,7 +218,11 @@ fn only_a_conflicting_merge_may_be_rejected() {
 fn an_opt_out_stops_collection_and_personalization_under_an_alias() {
     let merged = IdentityHistoryBuilder::new().done("v", event()).done("v", merge("a"));
     let not_collected = merged.done("a", opt_out(ConsentFlag::Collect));
-    assert_eq!(not_collected.done("v", event()).violations(), NO_VIOLATIONS, "a repeated event should be accepted as a duplicate");
+    assert_eq!(
+        not_collected.done("v", event()).violations(),
+        NO_VIOLATIONS,
+        "a repeated event should be accepted as a duplicate"
+    );
     let new_event = IdentityCall::Event { event_id: "new".to_owned() };
     assert_eq!(not_collected.done("v", new_event).violations(), ["collected after opt-out"]);
     assert_eq!(

@@ -119,8 +119,16 @@ fn the_event_count_includes_every_acked_event_once() {
         })
     };
     assert!(verdict_for_count(2).is_pass() && verdict_for_count(3).is_pass());
-    assert_eq!(violation_kinds(&verdict_for_count(1)), ["not linearizable"], "a count that misses an acknowledged event should be a violation");
-    assert_eq!(violation_kinds(&verdict_for_count(4)), ["not linearizable"], "a count that includes an event twice should be a violation");
+    assert_eq!(
+        violation_kinds(&verdict_for_count(1)),
+        ["not linearizable"],
+        "a count that misses an acknowledged event should be a violation"
+    );
+    assert_eq!(
+        violation_kinds(&verdict_for_count(4)),
+        ["not linearizable"],
+        "a count that includes an event twice should be a violation"
+    );
 }
 
 #[test]
@@ -285,5 +293,8 @@ fn the_generated_calls_include_both_linearizable_and_non_linearizable_cases() {
         let calls = thread_calls().new_tree(&mut runner).unwrap().current();
         verdict_counts[usize::from(is_linearizable_by_stateright(&calls))] += 1;
     }
-    assert!(verdict_counts.iter().all(|count| *count > 50), "too few histories were linearizable, or too few were not: {verdict_counts:?}");
+    assert!(
+        verdict_counts.iter().all(|count| *count > 50),
+        "too few histories were linearizable, or too few were not: {verdict_counts:?}"
+    );
 }

@@ -109,7 +109,7 @@ mod tests {
             ids in prop::collection::btree_set("[a-cé]{1,4}", 0..40),
             others in prop::collection::vec("[a-cé]{0,4}", 0..20),
         ) {
-            let table = SortedIds::new(ids.iter().map(String::as_str)).expect("the ids should be sorted, distinct and short enough");
+            let table = SortedIds::new(ids.iter().map(String::as_str)).unwrap();
             for (rank, id) in ids.iter().enumerate() {
                 prop_assert_eq!(table.get(rank), id);
                 prop_assert_eq!(table.row_index(id), Some(rank as u32));

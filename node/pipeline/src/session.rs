@@ -53,8 +53,9 @@ impl SessionToken {
 
     /// Advances the session past a response that was served at this log position and activation epoch.
     ///
-    /// A higher epoch, for which the request has waited in vain, is dropped. It may never come, for example after the
-    /// coordinators were recovered from an older state, and every later request would wait for it.
+    /// If the token has a higher epoch that this node did not reach while the request waited, that epoch is dropped. It
+    /// might never be reached, for example after the coordinators were recovered from an older state, and every later
+    /// request would wait for it.
     pub(crate) fn advance(self, position: Option<LogPosition>, activation_epoch: u64) -> SessionToken {
         let user_log_position = match (self.user_log_position, position) {
             (Some(old), Some(new)) if old.shard == new.shard => {

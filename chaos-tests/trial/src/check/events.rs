@@ -200,7 +200,7 @@ fn check_missing_event(
     violations.add("lost", message, sent.operation_ids(), last_acked.returned_us);
 }
 
-/// Checks that the acks for one event id are consistent: it is accepted as new only once.
+/// Checks that the acknowledgements for one event id are consistent: it is accepted as new only once.
 fn check_acks(
     violations: &mut ViolationCollector,
     event_id: &str,

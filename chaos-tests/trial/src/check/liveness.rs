@@ -59,7 +59,7 @@ fn observed_groups(history: &History) -> BTreeSet<GroupName> {
 }
 
 /// Returns the time at which each group first had a leader after healing, in microseconds. The evidence is a replica's
-/// report, a poll of the cluster or an acked write.
+/// report, a poll of the cluster or an acknowledged write.
 fn first_leader_times(history: &History, healed_us: u64) -> BTreeMap<GroupName, u64> {
     let mut leader_times: BTreeMap<GroupName, u64> = BTreeMap::new();
     let mut record_leader = |group: GroupName, at_us: u64| {
@@ -138,7 +138,7 @@ fn position_group(operation: &ClientOperation) -> Option<GroupName> {
     }
 }
 
-/// Checks that events sent after healing are acked in time. Returns false if none was sent.
+/// Checks that events sent after healing are acknowledged in time. Returns false if none was sent.
 fn check_writes_acked(
     history: &History,
     healed_us: u64,

@@ -28,8 +28,8 @@ impl ShardRecoveries {
         ShardRecoveries(recoveries)
     }
 
-    /// Returns true if a recovery discarded the write that was acked at `position`. A shard without a majority acks
-    /// nothing, so each acked write is clearly before or after the recovery.
+    /// Returns true if a recovery discarded the write that was acknowledged at `position`. A shard without a majority
+    /// acknowledges nothing, so each acknowledged write is clearly before or after the recovery.
     pub(super) fn has_lost(&self, write: &ClientOperation, position: RecordedLogPosition) -> bool {
         self.0.iter().any(|recovery| {
             let returned_before_recovery = write.returned_us.is_some_and(|returned_us| returned_us <= recovery.at_us);

@@ -1,5 +1,5 @@
 //! Checks that a client's view is monotonic: its log positions, a gateway's cluster metadata, and model versions. Log
-//! positions must also respect real time: an acked write precedes every write that any client began afterwards.
+//! positions must also respect real time: an acknowledged write precedes every write that any client began afterwards.
 
 use super::recoveries::ShardRecoveries;
 use super::{CheckVerdict, FaultSpan, ViolationCollector, fault_spans, format_seconds};
@@ -28,8 +28,8 @@ struct AckedWrite {
     operation_id: u64,
 }
 
-/// Checks that a new event's log position is greater than every position of its shard that was acked before it was
-/// sent.
+/// Checks that a new event's log position is greater than every position of its shard that was acknowledged before it
+/// was sent.
 fn check_log_positions_monotonic(history: &History, violations: &mut ViolationCollector) {
     let recoveries = ShardRecoveries::from_history(history);
     let mut writes_by_group: BTreeMap<GroupName, Vec<AckedWrite>> = BTreeMap::new();
@@ -169,7 +169,7 @@ fn check_metadata_monotonic(history: &History, spans: &[FaultSpan], violations: 
 const MAX_SCHEMA_PROPAGATION_US: u64 = 5_000_000;
 
 /// Checks that all gateways agree on the content of each schema revision, that a gateway's revision never decreases
-/// unless it lost its disk, and that every gateway learns the acked revision after healing.
+/// unless it lost its disk, and that every gateway learns the acknowledged revision after healing.
 fn check_schemas_monotonic(history: &History, spans: &[FaultSpan], violations: &mut ViolationCollector) {
     let mut first_seen: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
     let gateway_of_read =

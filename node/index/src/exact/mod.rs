@@ -255,11 +255,11 @@ mod tests {
             let rows: Vec<&[f32]> = (0..len).map(|row| &flat[512 + row * 7..][..dim]).collect();
             for kernel in ScanKernel::available() {
                 let exact =
-                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("the rows should be valid");
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).unwrap();
                 let all = Bitmap::all(len);
                 let batch: Vec<_> =
                     queries.iter().map(|query| SegmentQuery { query, allowed: &all, shared_subset: None }).collect();
-                for (query, hits) in queries.iter().zip(exact.search_batch(&batch, len).expect("the queries should be valid")) {
+                for (query, hits) in queries.iter().zip(exact.search_batch(&batch, len).unwrap()) {
                     prop_assert_eq!(hits.len(), len);
                     for hit in hits {
                         let expected = dot(query, rows[hit.row_index as usize]);
@@ -312,7 +312,7 @@ mod tests {
             best.truncate(k);
             for kernel in ScanKernel::available() {
                 let exact =
-                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).expect("the rows should be valid");
+                    ExactSegment::build(dim, &rows).and_then(|exact| exact.with_kernel(kernel)).unwrap();
                 prop_assert_eq!(
                     &exact.search(query, k, &Bitmap::all(len)).expect("the query should be valid"),
                     &best,

@@ -318,7 +318,7 @@ mod tests {
             for (lane, row_index) in stats[0].row_indexes.into_iter().enumerate() {
                 let score = dot(&query, &rows[row_index as usize]);
                 let [lower, upper] = bounds.map(|bounds| bounds[lane]);
-                prop_assert!(lower <= score && score <= upper, "the score {} is not between the bounds {} and {}", score, lower, upper);
+                prop_assert!(lower <= score && score <= upper, "score {} is outside {}..={}", score, lower, upper);
                 let norm_bound = quantized_query.norm * stats[0].max_norm;
                 prop_assert!(score <= norm_bound, "the score exceeds the product of the norms");
             }

@@ -94,7 +94,7 @@ proptest! {
         let index = index.with_hidden(hidden.clone()).expect("the other rows should be valid");
         let removed = hidden.iter().map(|(id, _)| id.clone()).collect();
         let mut oracle = Oracle { vectors: rows.into_iter().chain(hidden).collect(), removed };
-        oracle.removed.iter().for_each(|id| assert!(!index.hide(id), "hiding an item that is already hidden should return false"));
+        oracle.removed.iter().for_each(|id| assert!(!index.hide(id), "the item should already be hidden"));
         let exclude: Vec<&str> = exclude.iter().map(String::as_str).collect();
         for step in steps {
             let was_visible =
@@ -121,7 +121,7 @@ proptest! {
             }
         }
         let expected = oracle.search(&query, k, &exclude);
-        prop_assert_eq!(score_bits(&index.search(&query, k, &exclude[..]).expect("the query should be valid")), expected.clone());
+        prop_assert_eq!(score_bits(&index.search(&query, k, &exclude[..]).unwrap()), expected.clone());
         let batch = index
             .search_batch(
                 &[
@@ -141,7 +141,7 @@ proptest! {
         prop_assert_eq!(exported, visible);
         for (id, vector) in &oracle.vectors {
             prop_assert_eq!(index.vector(id), (!oracle.removed.contains(id)).then(|| vector.clone()));
-            prop_assert_eq!(index.row(id), Some(vector.clone()), "a row should be readable even while its item is hidden");
+            prop_assert_eq!(index.row(id), Some(vector.clone()), "a hidden item's row should stay readable");
         }
     }
 
@@ -153,9 +153,9 @@ proptest! {
         k in 0usize..30,
     ) {
         let build = |rows: Vec<(String, Vec<f32>)>| {
-            ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).expect("the rows should be valid")
+            ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), 3, rows).unwrap()
         };
-        let unsharded = build(rows.clone().into_iter().collect()).search(&query, k, &[]).expect("the query should be valid");
+        let unsharded = build(rows.clone().into_iter().collect()).search(&query, k, &[]).unwrap();
         let mut merged = Vec::new();
         for shard in 0..shards {
             let part = rows

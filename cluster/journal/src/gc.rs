@@ -1,8 +1,8 @@
 //! Garbage collection: segments are deleted oldest first, once they hold no live record.
 //!
 //! A group that rarely writes would keep its few records in an old segment forever, and so prevent the deletion of all
-//! later segments. Therefore, when more than half of the journal is dead, the oldest segment's live records are
-//! relocated: they are written again at the end of the journal.
+//! later segments. Therefore, when more than half of the journal consists of obsolete records, the oldest segment's
+//! live records are relocated: they are written again at the end of the journal.
 
 use std::collections::VecDeque;
 

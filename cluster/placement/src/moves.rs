@@ -46,9 +46,10 @@ type ZonesByNode<'a> = BTreeMap<NodeId, &'a str>;
 
 /// Returns the steps that make the placement stable, most urgent first.
 ///
-/// Evacuations come first, then missing replicas, and then moves for zone spread and balance. Within the first two
-/// groups, shards with the fewest replicas on candidates come first. Steps of different shards may run concurrently or
-/// in any order, but the steps of one shard must run in the given order.
+/// Moves off nodes that may no longer hold replicas (evacuations) come first, then missing replicas, and then moves for
+/// zone spread and balance. Within the first two groups, shards with the fewest replicas on candidates come first.
+/// Steps of different shards may run concurrently or in any order, but the steps of one shard must run in the given
+/// order.
 ///
 /// `candidates` are the nodes that may hold replicas. A replica on any other node is evacuated, unless every candidate
 /// already holds the shard. A shard grows to `replication` replicas, or to one on each candidate if there are fewer. A

@@ -437,9 +437,9 @@ impl MultiRaft {
     /// Stops a group and returns true if its replica is not a voter in the sense of [`MultiRaft::is_voter`]. Returns
     /// false if the group was not open.
     ///
-    /// After true, the replica can safely be deleted, even if a leader is about to promote it: a learner's
-    /// acknowledgements never count towards a commit, and once stopped it sends no more. After false, the caller must
-    /// reopen the group.
+    /// If it returns true, the replica can safely be deleted, even if a leader is about to promote it: a learner's
+    /// acknowledgements never count towards a commit, and once stopped it sends no more. If it returns false, the
+    /// caller must reopen the group.
     pub async fn close_and_check_non_voter(&self, group: u64, removed_at_index: Option<u64>) -> bool {
         let Some(open_group) = self.find_open_group(group) else { return false };
         self.close_group(group).await;

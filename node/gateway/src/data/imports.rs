@@ -164,7 +164,6 @@ impl Gateway {
         Ok(protocol::write_to_person(&shards, &update.user.user_id, import).await?.outcome)
     }
     /// Merges the imported users that name an account. Those whose merge is rejected are added to `outcome.skipped`.
-    /// Merges the imported users that name an account, and adds those whose merge is refused to the left-out ones.
     async fn link_imported_aliases(&self, updates: &[UserUpdate], outcome: &mut UpdateOutcome) -> Result<()> {
         let mut not_applied: BTreeSet<u32> = outcome.rejected.iter().map(|rejected| rejected.index).collect();
         not_applied.extend(&outcome.skipped);

@@ -21,8 +21,8 @@ const COPY_PAGE_EVENTS: u32 = 2_000;
 /// The cluster's user shards, for one request.
 pub(crate) struct ClusterUserShards<'a> {
     gateway: &'a Gateway,
-    /// Applies to all steps together. A gateway that was suspended must not send a step that is based on what it read
-    /// long ago, because shards remember their decisions only for a limited number of log entries.
+    /// The timeout for all steps of a merge together. A gateway that was suspended must not send a step that is based
+    /// on what it read long ago, because shards remember their decisions only for a limited number of log entries.
     deadline: Deadline,
 }
 

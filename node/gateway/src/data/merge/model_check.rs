@@ -1,12 +1,12 @@
 //! A model check of merges, erasures and snapshots. It explores every interleaving of a few concurrent operations.
 //!
-//! The model is the product's own code: [`super::protocol`] talks to real [`UserShard`] state machines, one for each
-//! id. One transition is one call to a shard. An operation is resumed by running it again on the replies that it has
+//! The check runs the production code: [`super::protocol`] talks to real [`UserShard`] state machines, one for each id.
+//! One transition is one call to a shard. An operation is resumed by running it again on the replies that it has
 //! received so far, which makes its state a value that can be compared and hashed.
 //!
-//! A crash needs no step of its own. In every reachable state the check assumes that all unfinished operations
-//! crash there, lets the shard leaders finish what is pending, and then tests the promises. A message that is delayed
-//! past such a recovery is covered by the scenarios that contain [`ModelOperation::Recover`].
+//! A crash needs no step of its own. In every reachable state the check assumes that all unfinished operations crash
+//! there, lets the shard leaders finish what is pending, and then checks the guarantees. A message that is delayed past
+//! such a recovery is covered by the scenarios that contain [`ModelOperation::Recover`].
 
 use super::protocol::{self, UserShards};
 use crate::data::users::EventsPage;

@@ -1,8 +1,9 @@
 //! Sends the steps of merges and erasures in order, and forwards writes from an alias to its account (decision 0054).
 //!
-//! Nothing here holds state. All progress is in the shards, so any caller can continue what another one began: the
-//! client's gateway, a write that finds its user frozen, a snapshot, or the shard's leader after a crash. Several of
-//! them may do so at the same time. The model check beside this file runs this code against the real shard logic.
+//! This module holds no state. All progress is in the shards, so any caller can continue what another one began: the
+//! client's gateway, a write that finds its user in the middle of a merge, a snapshot, or the shard's leader after a
+//! crash. Several of them may do so at the same time. The model check beside this file runs this code against the real
+//! shard logic.
 
 use crate::data::users::EventsPage;
 use docent_placement::hash::fingerprint;

@@ -273,7 +273,7 @@ mod tests {
         let unknown = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 120])) };
         assert!(
             matches!(machine.apply(vec![unknown], applied_at(1)), Err(StateMachineError::Unsupported { .. })),
-            "a variant"
+            "an unknown command should be reported as unsupported"
         );
         let garbage = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 0xff])) };
         assert!(matches!(machine.apply(vec![garbage], applied_at(1)), Err(StateMachineError::Corrupt { .. })));

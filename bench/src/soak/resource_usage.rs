@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_leak_is_unbounded_and_a_filling_cache_is_not() {
         let is_unbounded = |value: fn(f64) -> f64| GrowthTrend::from_series(&curve(value)).unwrap().is_unbounded();
-        assert!(is_unbounded(|t| 300.0 + 200.0 * t), "a leak");
+        assert!(is_unbounded(|t| 300.0 + 200.0 * t), "a steady leak should count as unbounded growth");
         assert!(is_unbounded(|t| 300.0 * 2.0_f64.powf(t)), "an accelerating leak should count as unbounded growth");
         assert!(
             !is_unbounded(|t| 300.0 + 400.0 * (1.0 - (-6.0 * t).exp())),
@@ -255,7 +255,7 @@ mod tests {
             !is_unbounded(|t| 300.0 + 50.0 * (t * 40.0).sin()),
             "a buffer that is emptied periodically should not count as unbounded growth"
         );
-        assert!(!is_unbounded(|t| 300.0 + 10.0 * t), "noise");
+        assert!(!is_unbounded(|t| 300.0 + 10.0 * t), "growth within the noise should not count as unbounded");
         assert_eq!(GrowthTrend::from_series(&vec![(0.0, 1.0)]), None);
     }
 

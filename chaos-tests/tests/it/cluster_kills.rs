@@ -24,7 +24,7 @@ const BATCH: u64 = 50;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn rounds() -> u64 {
-    let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS: a number"));
+    let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS must be a number"));
     given.unwrap_or(2)
 }
 

@@ -83,7 +83,7 @@ fn a_power_loss_discards_unsynced_records_and_keeps_synced_ones() {
 
 /// Returns the number of rounds: `DOCENT_ROUNDS` if it is set, and otherwise the given default.
 fn rounds(default: u64) -> u64 {
-    let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS: a number"));
+    let given = std::env::var("DOCENT_ROUNDS").ok().map(|text| text.parse().expect("DOCENT_ROUNDS must be a number"));
     given.unwrap_or(default)
 }
 

@@ -45,7 +45,7 @@ impl ReplicaIdHistory {
 
 /// Returns the number of moves to make: `DOCENT_MOVES` if it is set, and otherwise the given default.
 fn move_count(default: usize) -> usize {
-    let given = std::env::var("DOCENT_MOVES").ok().map(|text| text.parse().expect("DOCENT_MOVES: a number"));
+    let given = std::env::var("DOCENT_MOVES").ok().map(|text| text.parse().expect("DOCENT_MOVES must be a number"));
     given.unwrap_or(default)
 }
 

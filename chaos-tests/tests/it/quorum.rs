@@ -22,7 +22,9 @@ const LOAD: TrafficSpec = TrafficSpec {
 /// Returns the duration of the coordinator outage, which is well beyond the three seconds after which a node counts as
 /// down.
 fn outage_duration() -> Duration {
-    let seconds = std::env::var("DOCENT_OUTAGE_S").ok().map(|text| text.parse().expect("DOCENT_OUTAGE_S: seconds"));
+    let seconds = std::env::var("DOCENT_OUTAGE_S")
+        .ok()
+        .map(|text| text.parse().expect("DOCENT_OUTAGE_S must be a number of seconds"));
     Duration::from_secs(seconds.unwrap_or(5))
 }
 

@@ -492,7 +492,7 @@ fn a_study_tries_settings_one_after_the_other_and_ends_with_the_best() {
     fixture.log.expect_ok(CoordinatorCommand::SetStudy { study, now_ms: 0 });
     let start_next_trial = |fixture: &mut PlannerFixture| {
         let next = fixture.next(0).into_iter().find(|command| matches!(command, CoordinatorCommand::StartTrial { .. }));
-        let next = next.expect("a trial");
+        let next = next.expect("the planner should start a trial");
         fixture.log.expect_ok(next.clone());
         assert!(fixture.log.apply(next).is_err(), "a trial must not start twice");
         let metadata = fixture.log.state.metadata();

@@ -106,7 +106,11 @@ mod tests {
         let results = join_all((0..20).map(|search| batcher.submit(search, pool, run_batch))).await;
         assert_eq!(results, (0..20).map(|search| Ok(search * 10)).collect::<Vec<_>>());
         assert_eq!(*SIZES.lock(), [8, 8, 4]);
-        assert_eq!(batcher.submit(7, pool, run_batch).await, Ok(70), "alone");
+        assert_eq!(
+            batcher.submit(7, pool, run_batch).await,
+            Ok(70),
+            "a search without others to batch with should still run"
+        );
     }
 
     #[tokio::test]

@@ -389,7 +389,7 @@ mod tests {
             builder.event((0, 5), "a", Accepted, "").event((0, 5), "b", Accepted, "").done((6, 9), delete_event());
             builder.export(&[]);
         });
-        assert_eq!(violation_kinds(&other_event_missing), ["lost"], "of b");
+        assert_eq!(violation_kinds(&other_event_missing), ["lost"], "the missing event b should be reported as lost");
     }
 
     #[test]

@@ -221,8 +221,8 @@ mod tests {
         let allowed = Bitmap::all(2000);
         for query in rows.iter().step_by(50) {
             assert_eq!(
-                one.search_graph(query, 10, &allowed).expect("one"),
-                two.search_graph(query, 10, &allowed).expect("two")
+                one.search_graph(query, 10, &allowed).expect("the first graph should be searchable"),
+                two.search_graph(query, 10, &allowed).expect("the second graph should be searchable")
             );
         }
     }
@@ -232,8 +232,11 @@ mod tests {
         let rows = Arc::new(rows(4, 2000, 16));
         let hnsw = Arc::new(hnsw(&rows, &HnswSettings::default()).expect("the rows should be valid"));
         let allowed = Bitmap::from_positions(2000, (0..2000).filter(|p| p % 3 != 0));
-        let sequential: Vec<Vec<SearchHit>> =
-            rows.iter().step_by(20).map(|q| hnsw.search(q, 10, &allowed).expect("alone")).collect();
+        let sequential: Vec<Vec<SearchHit>> = rows
+            .iter()
+            .step_by(20)
+            .map(|q| hnsw.search(q, 10, &allowed).expect("the search should succeed without concurrent ones"))
+            .collect();
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
@@ -251,7 +254,10 @@ mod tests {
     fn twenty_thousand_filtered_searches_leak_nothing() {
         let resident_kib = || {
             let status = std::fs::read_to_string("/proc/self/status").expect("Linux provides /proc/self/status");
-            let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("a VmRSS line");
+            let line = status
+                .lines()
+                .find(|line| line.starts_with("VmRSS:"))
+                .expect("/proc/self/status should have a VmRSS line");
             line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("VmRSS is a number of KiB")
         };
         let rows = rows(5, 200, 4);

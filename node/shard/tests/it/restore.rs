@@ -144,7 +144,11 @@ fn while_a_shard_is_being_restored_every_other_write_is_rejected() {
     );
     assert_eq!(finish(&mut state, end(BACKUP, 2, 103, digest)), RestoreOutcome::Complete);
     assert_eq!(restore_status(&state, Keyspace::Users).unwrap(), StoredRestoreStatus::Restored(BACKUP));
-    assert_eq!(apply_user_command(&mut state, 10, append(Vec::new())), UserOutcome::Events(Vec::new()), "alive");
+    assert_eq!(
+        apply_user_command(&mut state, 10, append(Vec::new())),
+        UserOutcome::Events(Vec::new()),
+        "the restored shard should accept writes"
+    );
 }
 
 #[test]

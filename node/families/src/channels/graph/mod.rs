@@ -73,8 +73,8 @@ const DEFAULT_LENGTH_SHARE: f64 = 0.75;
 /// The default number of neighbours in a small catalog.
 const MAX_DEFAULT_NEIGHBOURS: u32 = 200;
 
-/// The default number of neighbours in a large catalog. It halves the edges, and changed NDCG@20 by between -1 % and
-/// +2 % on six datasets. A limit that follows an item's likes did much worse, because rare items say most about a user.
+/// The default number of neighbours in a large catalog. It halves the edges, and changed NDCG@20 by between -1.4 % and
+/// +2.6 % on five datasets. A limit that follows an item's likes did worse, because rare items say most about a user.
 const MIN_DEFAULT_NEIGHBOURS: u32 = 80;
 
 /// The catalog size from which a neighbourhood model keeps its minimum number of neighbours by default.

@@ -51,8 +51,8 @@ docent_types::settings! {
     }
 }
 
-/// The default number of neighbours in a large catalog. It halves the edges, and lowered NDCG@20 by at most 0.3 % on
-/// four datasets, and by 2.5 % on one with only 610 users.
+/// The default number of neighbours in a large catalog. It halves the edges, and lowered NDCG@20 by at most 0.4 % on
+/// datasets with short histories, and by up to 2.5 % on small ones with long histories.
 const MIN_DEFAULT_NEIGHBOURS: u32 = 50;
 
 impl TransitionsOptions {

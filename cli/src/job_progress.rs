@@ -60,15 +60,23 @@ impl JobProgressPrinter {
             self.reporter.update(0, format!("job {} is {}", job.id, job.state));
             return;
         };
-        let headline = match progress.steps {
-            // The number of steps depends on the algorithm, which may be chosen only after the data is loaded.
-            0 => format!("step {}: {}", progress.step, progress.activity),
-            steps => format!("step {} of {steps}: {}", progress.step, progress.activity),
-        };
-        if self.printed_steps.insert(progress.step) {
-            self.reporter.announce(&headline);
+        // The history has the steps that started and ended since the last update.
+        let earlier = job.progress_history.iter().filter_map(|sample| sample.progress.as_ref());
+        for report in earlier.chain([progress]) {
+            if self.printed_steps.insert(report.step) {
+                self.reporter.announce(&headline(report));
+            }
         }
-        self.reporter.update(0, format!("{headline}{}", percent_suffix(progress)));
+        self.reporter.update(0, format!("{}{}", headline(progress), percent_suffix(progress)));
+    }
+}
+
+/// Names a job's step, such as "step 2 of 6: counting item pairs".
+fn headline(progress: &v1::JobProgress) -> String {
+    match progress.steps {
+        // The number of steps depends on the algorithm, which may be chosen only after the data is loaded.
+        0 => format!("step {}: {}", progress.step, progress.activity),
+        steps => format!("step {} of {steps}: {}", progress.step, progress.activity),
     }
 }
 

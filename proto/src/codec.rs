@@ -63,7 +63,8 @@ impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
     }
 }
 
-/// Returns the field numbers that lead from a request of type `U` to its `RankingOptions`, whose lists count too.
+/// Returns the path of protobuf field numbers from a request of type `U` to its nested `RankingOptions`. The limit on
+/// the length of lists applies to that message as well.
 fn nested_list_path<U: 'static>() -> &'static [u32] {
     let paths: [(TypeId, &[u32]); 7] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),

@@ -410,6 +410,7 @@ impl SimRun {
         self.tick_until(AUDIT_TIMEOUT, |_| is_done.get()).map(drop)
     }
 
+    /// Exports all events through the first node that can, and records them. If none can, returns the last reason.
     fn export(&mut self) -> Result<Option<String>> {
         let mut last_error = String::new();
         for node in self.cluster.nodes() {
@@ -427,6 +428,8 @@ impl SimRun {
         Ok(Some(last_error))
     }
 
+    /// Records the replicas' digests through the first node that can compare them. If none can, returns the last
+    /// reason.
     fn compare_replicas(&mut self) -> Result<Option<String>> {
         let mut last_error = String::new();
         for node in self.cluster.nodes() {

@@ -78,19 +78,42 @@ impl SparseScores {
         vector.iter().fold(0.0, |sum, (number, weight)| sum + weight * self.get(*number))
     }
 
-    /// Returns the (number, sum) pairs whose sum is positive, in no particular order.
-    #[must_use]
-    pub fn positive(&self) -> Vec<(u32, f32)> {
-        let mut positive = vec![(EMPTY, 0.0); self.slots.len()];
-        let mut count = 0;
-        // Every slot is copied and then kept or overwritten, which avoids an unpredictable branch.
-        for slot in &self.slots {
-            positive[count] = *slot;
-            count += usize::from(slot.1 > 0.0);
-        }
-        positive.truncate(count);
-        positive
+    /// Iterates over the (number, sum) pairs in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, f32)> {
+        self.slots.iter().copied().filter(|(number, _)| *number != EMPTY)
     }
+
+    /// Returns the (number, sum) pairs with the `count` largest positive sums, largest first. Pairs that tie with the
+    /// last of them are included, in no particular order.
+    #[must_use]
+    pub fn largest(&self, count: usize) -> Vec<(u32, f32)> {
+        let mut largest = Vec::new();
+        let mut min_score = f32::MIN_POSITIVE;
+        let mut trim_at_len = count.saturating_mul(4);
+        for slot in &self.slots {
+            if slot.1 >= min_score {
+                largest.push(*slot);
+                if largest.len() > trim_at_len {
+                    min_score = keep_largest(&mut largest, count);
+                    trim_at_len = trim_at_len.max(2 * largest.len());
+                }
+            }
+        }
+        keep_largest(&mut largest, count);
+        largest.sort_unstable_by(|a, b| b.1.total_cmp(&a.1));
+        largest
+    }
+}
+
+/// Drops the pairs whose score is below the `count`-th largest, and returns the smallest score that would be kept.
+fn keep_largest(pairs: &mut Vec<(u32, f32)>, count: usize) -> f32 {
+    let min_score = match count.checked_sub(1) {
+        None => f32::INFINITY,
+        Some(last) if last < pairs.len() => pairs.select_nth_unstable_by(last, |a, b| b.1.total_cmp(&a.1)).1.1,
+        Some(_) => f32::MIN_POSITIVE,
+    };
+    pairs.retain(|(_, score)| *score >= min_score);
+    min_score
 }
 
 #[cfg(test)]
@@ -115,7 +138,12 @@ mod tests {
                 prop_assert_eq!(scores.get(number), expected.get(&number).copied().unwrap_or(0.0));
             }
             expected.retain(|_, score| *score > 0.0);
-            prop_assert_eq!(BTreeMap::from_iter(scores.positive()), expected);
+            prop_assert_eq!(&BTreeMap::from_iter(scores.largest(usize::MAX)), &expected);
+            for count in 0..5 {
+                let mut top = expected.clone();
+                top.retain(|_, score| expected.values().filter(|other| *other > score).count() < count);
+                prop_assert_eq!(BTreeMap::from_iter(scores.largest(count)), top);
+            }
         }
     }
 

@@ -241,7 +241,7 @@ impl Bench {
         let chunks: Vec<Bytes> = source.snapshot()?.chunks(1 << 20).collect::<Result<_, _>>()?;
         let bytes: usize = chunks.iter().map(Bytes::len).sum();
         taking.print(
-            &format!("a snapshot of one shard ({} chunks, {bytes} bytes), an event", chunks.len()),
+            &format!("taking a snapshot of one shard ({} chunks, {bytes} bytes), per event", chunks.len()),
             self.count / 8,
         );
         let installing = Stopwatch::start();

@@ -1,7 +1,7 @@
 //! The candidates that channels propose, and the order in which they are chosen.
 
 use crate::composite::IndexedItems;
-use docent_index::{ExclusionSet, Exclusions};
+use docent_index::{ExclusionSet, Exclusions, SparseScores};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -112,21 +112,21 @@ impl<'a> CandidateRequest<'a> {
         }
     }
 
-    /// Returns the best `count` allowed items of some (number, score) pairs in any order.
-    pub fn top_candidates(&self, count: usize, scored: impl IntoIterator<Item = (u32, f32)>) -> CandidateList {
-        let mut scored: Vec<(u32, f32)> = scored.into_iter().collect();
-        // Looking at an item costs a cache miss. With the highest scores in front, the list is soon full of good items
-        // and the others are rejected by their score alone.
-        let likely_count = 2 * count;
-        if scored.len() > likely_count {
-            scored.select_nth_unstable_by(likely_count, |a, b| b.1.total_cmp(&a.1));
-        }
-        let likely_count = likely_count.min(scored.len());
-        scored[..likely_count].sort_unstable_by(|a, b| b.1.total_cmp(&a.1));
-
+    /// Returns the `count` allowed items with the largest positive scores.
+    pub fn top_candidates(&self, count: usize, scores: &SparseScores) -> CandidateList {
+        // Testing whether an item is allowed costs a cache miss, so the items with the largest scores are tried first.
+        // They nearly always fill the list.
+        let likely = scores.largest(2 * count);
         let mut list = CandidateList::new(count);
-        for (number, score) in scored {
-            self.offer(&mut list, number, score);
+        for (number, score) in &likely {
+            self.offer(&mut list, *number, *score);
+        }
+        if list.candidates.len() < count
+            && let Some(&(_, min_tried)) = likely.last()
+        {
+            for (number, score) in scores.iter().filter(|(_, score)| 0.0 < *score && *score < min_tried) {
+                self.offer(&mut list, number, score);
+            }
         }
         list
     }

@@ -81,8 +81,11 @@ use vectors::ItemVectors;
 ///
 /// impl ChannelSearch for ChosenItems {
 ///     fn propose(&self, request: &CandidateRequest<'_>) -> docent_types::Result<Vec<CandidateList>> {
-///         let scored = self.0.iter().map(|number| (*number, 1.0));
-///         Ok(vec![request.top_candidates(request.depth, scored)])
+///         let mut list = CandidateList::new(request.depth);
+///         for number in &self.0 {
+///             request.offer(&mut list, *number, 1.0);
+///         }
+///         Ok(vec![list])
 ///     }
 ///
 ///     fn score(&self, _number: u32, _scores: &mut ChannelScores) {}

@@ -58,8 +58,8 @@ impl CatalogStatistics {
 /// How much of the catalog a query may read.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SearchLimits {
-    /// The `search_items_max` setting: the number of vectors, and of content postings, across all shards.
-    pub(crate) max_items: usize,
+    /// The `search_items_max` setting: the number of vectors that a query reads across all shards.
+    max_items: usize,
     /// True if the model has more items than that, so that retrieval is approximate.
     pub(crate) is_pruned: bool,
 }
@@ -72,9 +72,14 @@ impl SearchLimits {
         SearchLimits { max_items: max_items as usize, is_pruned: item_count > max_items as usize }
     }
 
+    /// Returns the number of content postings that a query reads in a large catalog, across all shards.
+    pub(crate) fn max_postings(self) -> usize {
+        self.max_items / 2
+    }
+
     /// Returns the number of items that the content channel lists for a common term.
     pub(crate) fn max_champions(self) -> u32 {
-        if self.is_pruned { self.max_items.div_ceil(Self::MIN_TERMS_PER_QUERY) as u32 } else { u32::MAX }
+        if self.is_pruned { self.max_postings().div_ceil(Self::MIN_TERMS_PER_QUERY) as u32 } else { u32::MAX }
     }
 
     /// Returns the number of items that the vector channel scans.

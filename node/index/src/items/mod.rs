@@ -253,6 +253,20 @@ impl ItemIndex {
         segment_row.or_else(|| self.hidden.get(id).map(|vector| vector.to_vec()))
     }
 
+    /// Returns the position of an item's vector in the segment, or `None` if the item was not visible when the index
+    /// was built.
+    #[must_use]
+    pub fn segment_row_index(&self, id: &str) -> Option<u32> {
+        self.fingerprints.row_index(&self.base.ids, id)
+    }
+
+    /// Returns the vector that was at a [`Self::segment_row_index`] when the index was built. It is much faster than
+    /// [`Self::row`], but ignores later changes.
+    #[must_use]
+    pub fn segment_row(&self, row_index: u32) -> Vec<f32> {
+        self.base.row(row_index)
+    }
+
     /// Iterates over a snapshot of the visible items and their vectors, in ascending order of id.
     #[must_use]
     pub fn iter(&self) -> ItemIndexIter {

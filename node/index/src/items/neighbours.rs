@@ -160,7 +160,7 @@ impl NeighbourScores<'_> {
         let allowed: Cow<'_, Bitmap> = excluded.allowed_rows(&index.ids, &index.fingerprints, overlay.live_rows());
 
         let mut top = TopK::new(k.min(index.ids.len()));
-        for (row_index, score) in self.scores.positive() {
+        for (row_index, score) in self.scores.iter().filter(|(_, score)| *score > 0.0) {
             if allowed.contains(row_index) {
                 top.offer(SearchHit { row_index, score });
             }

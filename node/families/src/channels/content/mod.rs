@@ -32,7 +32,7 @@ impl Channel for ContentChannel {
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
         let limits = input.model.search_limits;
-        let max_postings = if limits.is_pruned { limits.max_items } else { MAX_POSTINGS_OF_SMALL_CATALOG };
+        let max_postings = if limits.is_pruned { limits.max_postings() } else { MAX_POSTINGS_OF_SMALL_CATALOG };
         Ok(Box::new(ContentIndex {
             model: input.model.clone(),
             champions: HashMap::new(),
@@ -206,8 +206,8 @@ impl ChannelSearch for ContentSearch<'_> {
         // Cold-start items get a list of their own, because few other channels can find them.
         let cold_start = self.index.score_cold_start_items(&self.query.profile, self.items.len());
         Ok(vec![
-            request.top_candidates(request.depth, trained.positive()),
-            request.top_candidates(request.limit.max(request.depth), cold_start.positive()),
+            request.top_candidates(request.depth, &trained),
+            request.top_candidates(request.limit.max(request.depth), &cold_start),
         ])
     }
 

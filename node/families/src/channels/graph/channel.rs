@@ -69,7 +69,7 @@ struct GraphSearch(SparseScores);
 
 impl ChannelSearch for GraphSearch {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        Ok(vec![request.top_candidates(2 * request.depth, self.0.positive())])
+        Ok(vec![request.top_candidates(2 * request.depth, &self.0)])
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {

@@ -137,8 +137,10 @@ mod tests {
             let request = CandidateRequest::new(&items, Exclusions::default(), 8, 8);
 
             let found = index.search(&query, &items).propose(&request).unwrap();
-            let scores = locations.iter().map(|location| -squared_km(center.into(), (*location).into()));
-            let expected = request.top_candidates(8, (0..).zip(scores));
+            let mut expected = CandidateList::new(8);
+            for (number, location) in (0..).zip(locations) {
+                request.offer(&mut expected, number, -squared_km(center.into(), location.into()));
+            }
             prop_assert_eq!(Vec::from_iter(found[0].numbers()), Vec::from_iter(expected.numbers()));
         }
     }

@@ -78,7 +78,7 @@ struct TransitionsSearch([SparseScores; 2]);
 
 impl ChannelSearch for TransitionsSearch {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        Ok(self.0.iter().map(|scores| request.top_candidates(request.depth, scores.positive())).collect())
+        Ok(self.0.iter().map(|scores| request.top_candidates(request.depth, scores)).collect())
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {

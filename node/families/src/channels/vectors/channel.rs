@@ -63,7 +63,8 @@ impl Channel for VectorChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(VectorIndex(input.vectors.clone())))
+        let row_indexes = input.items.iter().map(|(_, entry)| input.vectors.trained_row_index(&entry.id)).collect();
+        Ok(Box::new(VectorIndex { vectors: input.vectors.clone(), row_indexes }))
     }
 }
 
@@ -74,16 +75,20 @@ impl ChannelTrainer for VectorChannel {
 }
 
 #[derive(Debug)]
-struct VectorIndex(Arc<ItemVectors>);
+struct VectorIndex {
+    vectors: Arc<ItemVectors>,
+    /// The [`ItemVectors::trained_row_index`] of each trained item, by item number.
+    row_indexes: Vec<Option<u32>>,
+}
 
 impl ChannelIndex for VectorIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        Box::new(VectorSearch { vectors: &self.0, items, query, inverse_user_norm: inverse_norm(&query.vector) })
+        Box::new(VectorSearch { index: self, items, query, inverse_user_norm: inverse_norm(&query.vector) })
     }
 }
 
 struct VectorSearch<'a> {
-    vectors: &'a ItemVectors,
+    index: &'a VectorIndex,
     items: &'a IndexedItems,
     query: &'a CompositeQuery,
     inverse_user_norm: f32,
@@ -92,7 +97,7 @@ struct VectorSearch<'a> {
 impl VectorSearch<'_> {
     /// Returns the `count` nearest items, best first.
     fn nearest(&self, request: &CandidateRequest<'_>, count: usize) -> Result<Vec<Candidate>> {
-        let hits = self.vectors.nearest(&self.query.vector, request.exclusions, count, request.is_exhaustive)?;
+        let hits = self.index.vectors.nearest(&self.query.vector, request.exclusions, count, request.is_exhaustive)?;
         let mut candidates = Vec::with_capacity(hits.len());
         for hit in hits {
             if let Some(number) = self.items.number(&hit.id) {
@@ -128,7 +133,12 @@ impl ChannelSearch for VectorSearch<'_> {
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {
-        let Some(row) = self.vectors.row(&self.items.entry(number).id) else { return };
+        let VectorIndex { vectors, row_indexes } = self.index;
+        let row = match row_indexes.get(number as usize) {
+            Some(Some(row_index)) => Some(vectors.trained_row(*row_index)),
+            _ => vectors.row(&self.items.entry(number).id),
+        };
+        let Some(row) = row else { return };
         let inverse_row_norm = inverse_norm(&row);
         scores.inner_product = dot(&self.query.vector, &row);
         scores.cosine = scores.inner_product * self.inverse_user_norm * inverse_row_norm;

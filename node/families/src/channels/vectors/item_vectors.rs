@@ -86,6 +86,17 @@ impl ItemVectors {
         self.all.row(id)
     }
 
+    /// Returns the position at which [`Self::trained_row`] finds a trained item's vector, or `None` if it can only be
+    /// found by id.
+    pub(crate) fn trained_row_index(&self, id: &str) -> Option<u32> {
+        self.all.index().segment_row_index(id)
+    }
+
+    /// Returns the same as [`Self::row`], without the cost of looking up an id.
+    pub(crate) fn trained_row(&self, row_index: u32) -> Vec<f32> {
+        self.all.index().segment_row(row_index)
+    }
+
     /// Returns the number of visible items that have a vector.
     pub(crate) fn len(&self) -> usize {
         self.all.len()

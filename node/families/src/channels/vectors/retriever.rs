@@ -143,6 +143,11 @@ impl VectorRetriever {
         self.index.row(id)
     }
 
+    /// Returns the index itself, to read the rows of trained items by their position.
+    pub(crate) fn index(&self) -> &ItemIndex {
+        &self.index
+    }
+
     /// Returns true if searches can return the item.
     pub(crate) fn is_visible(&self, id: &str) -> bool {
         self.index.vector(id).is_some()

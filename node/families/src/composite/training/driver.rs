@@ -43,6 +43,7 @@ pub(in crate::composite) async fn run_job(
         _ => train_channels(job, channel_count, channel_count, &mut saved).await?,
     };
     let key = trained.input.key;
+    job.report_progress(TrainingPhase::Publish, trained.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
     let StatisticsReport(metrics) = build_global_part(job, &trained, Some(ranker)).await?;
     job.evaluation_results.metrics.extend(metrics);
@@ -114,13 +115,16 @@ async fn fit_and_evaluate(
     let key = trained.input.key;
     let item_counts = trained.input.item_counts.clone();
     let user_nodes = job.plan.assignment.user_nodes();
+    // The following steps take long, so their start is reported as well as their end.
+    job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     build_global_part(job, trained, None).await?;
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
     job.exchange(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key)).await?;
+    let fitted: FittedRanker = call_chief(job, key, CompositeRequest::FitRanker).await?;
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
 
-    let fitted: FittedRanker = call_chief(job, key, CompositeRequest::FitRanker).await?;
+    job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
     job.evaluate(trained).await?;
 

@@ -9,6 +9,7 @@ use crate::channels::CandidateList;
 use crate::composite::index::CompositeIndex;
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
 use crate::part::CompositePart;
+use bytes::Bytes;
 use docent_index::{Exclusions, IndexSettings, SearchEngineKind};
 use docent_model::parallel;
 use docent_model::ranker::FeatureVector;
@@ -42,8 +43,8 @@ pub(super) enum OwnerCall {
     LookUp(Vec<Arc<str>>),
     /// Asks for candidates for responses of `limit` items. The response has [`ChannelLists`] for each query.
     Propose { queries: Vec<ReplayQuery>, limit: usize, is_exhaustive: bool },
-    /// Asks for the features of items, whose numbers must be ascending. The response has, for each query, the number
-    /// and the features of each item that the owner has.
+    /// Asks for the features of items, whose numbers must be ascending. The response has an [`OwnedFeatures`] for
+    /// each query.
     ComputeFeatures(Vec<(Arc<CompositeQuery>, Vec<u32>)>),
 }
 
@@ -58,6 +59,15 @@ pub(super) struct FoundItem {
     pub(super) number: u32,
     /// What a query needs to know about the item if it is in the history.
     pub(super) payload: Vec<f32>,
+}
+
+/// The features of those of a query's items that one owner has.
+#[derive(Serialize, Deserialize)]
+pub(super) struct OwnedFeatures {
+    pub(super) numbers: Vec<u32>,
+    /// The feature vectors as [packed](wire::pack_floats) numbers, which are much faster to encode than a list.
+    #[serde(with = "docent_train::packed")]
+    pub(super) features: Bytes,
 }
 
 /// The lists of candidates of each channel for one query.
@@ -150,17 +160,18 @@ impl OwnerIndex {
         Ok(merged)
     }
 
-    fn features(&self, query: &CompositeQuery, model_numbers: &[u32]) -> Vec<(u32, FeatureVector)> {
-        let mut features = Vec::new();
+    fn features(&self, query: &CompositeQuery, model_numbers: &[u32]) -> OwnedFeatures {
+        let mut owned_numbers = Vec::new();
+        let mut features: Vec<FeatureVector> = Vec::new();
         for segment in &self.segments {
             let indexes = model_numbers.iter().filter_map(|number| segment.model_numbers.binary_search(number).ok());
             let numbers: Vec<u32> = indexes.map(|index| index as u32).collect();
             if !numbers.is_empty() {
-                let found = numbers.iter().map(|number| segment.model_numbers[*number as usize]);
-                features.extend(found.zip(segment.index.compute_features(query, &numbers)));
+                owned_numbers.extend(numbers.iter().map(|number| segment.model_numbers[*number as usize]));
+                features.extend(segment.index.compute_features(query, &numbers));
             }
         }
-        features
+        OwnedFeatures { numbers: owned_numbers, features: wire::pack_floats(features.as_flattened()) }
     }
 }
 

@@ -1,11 +1,11 @@
 //! A user worker's client of the item owners. It sends each call to all of them and merges their responses.
 
-use super::owner_index::{ChannelLists, FoundItem, OwnerCall, ReplayQuery, merge_lists};
+use super::owner_index::{ChannelLists, FoundItem, OwnedFeatures, OwnerCall, ReplayQuery, merge_lists};
 use crate::composite::CompositeQuery;
 use crate::composite::index::add_candidates;
 use crate::part::decode_exact;
 use docent_model::ranker::FeatureVector;
-use docent_train::TrainError;
+use docent_train::{TrainError, wire};
 use docent_train::worker::TrainingSession;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeSet, HashMap};
@@ -68,19 +68,27 @@ impl RemoteOwners<'_> {
         self,
         queries: Vec<(Arc<CompositeQuery>, Vec<u32>)>,
     ) -> Result<Vec<ScoredCandidates>, TrainError> {
-        let mut merged: Vec<Vec<(u32, FeatureVector)>> = vec![Vec::new(); queries.len()];
-        for response in self.call::<Vec<(u32, FeatureVector)>>(OwnerCall::ComputeFeatures(queries)).await? {
-            for (merged, features) in merged.iter_mut().zip(response) {
-                merged.extend(features);
+        let mut by_query: Vec<Vec<OwnedFeatures>> = queries.iter().map(|_| Vec::new()).collect();
+        for response in self.call(OwnerCall::ComputeFeatures(queries)).await? {
+            for (by_owner, owned) in by_query.iter_mut().zip(response) {
+                by_owner.push(owned);
             }
         }
-        let mut candidates = Vec::with_capacity(merged.len());
-        for mut features in merged {
-            features.sort_by_key(|(number, _)| *number);
-            let (numbers, features) = features.into_iter().unzip();
-            candidates.push(ScoredCandidates { numbers, features });
-        }
-        Ok(candidates)
+        self.0.compute(move || by_query.iter().map(|by_owner| merge_features(by_owner)).collect()).await
+    }
+}
+
+/// Merges the owners' features for one query.
+fn merge_features(by_owner: &[OwnedFeatures]) -> ScoredCandidates {
+    let values: Vec<Vec<f32>> = by_owner.iter().map(|owned| wire::unpack_floats(&owned.features)).collect();
+    let mut numbered: Vec<(u32, &FeatureVector)> = Vec::new();
+    for (owned, values) in by_owner.iter().zip(&values) {
+        numbered.extend(owned.numbers.iter().copied().zip(values.as_chunks().0));
+    }
+    numbered.sort_by_key(|(number, _)| *number);
+    ScoredCandidates {
+        numbers: numbered.iter().map(|(number, _)| *number).collect(),
+        features: numbered.iter().map(|(_, features)| **features).collect(),
     }
 }
 

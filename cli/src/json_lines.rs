@@ -78,11 +78,7 @@ impl<'a> ItemLine<'a> {
     /// because a cluster derives it from the events and an import ignores it.
     pub fn from_stored(item: &'a v1::Item, declared: &AttributeTypes) -> ItemLine<'a> {
         let attributes = Attributes::new(item.attributes.clone(), &lossless_types(&item.attributes, declared));
-        ItemLine {
-            attributes,
-            is_taken_down: Some(item.is_taken_down),
-            ..ItemLine::from_metadata(item)
-        }
+        ItemLine { attributes, is_taken_down: Some(item.is_taken_down), ..ItemLine::from_metadata(item) }
     }
 }
 

@@ -49,7 +49,11 @@ pub(crate) fn detect(
 }
 
 /// Returns the age of the last heartbeat of each member that is down, unless this leader has never had one from it.
-pub(crate) fn seconds_since_last_seen(metadata: &ClusterMetadata, liveness: &LivenessTracker, now: Duration) -> BTreeMap<NodeId, u64> {
+pub(crate) fn seconds_since_last_seen(
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
+    now: Duration,
+) -> BTreeMap<NodeId, u64> {
     let members = metadata.coordinators.values().chain(metadata.nodes.values());
     members
         .filter(|member| !member.is_alive && liveness.has_seen(member.id))

@@ -77,7 +77,7 @@ impl ServingRecommender {
         let query = self.user_queries.build_offline_query(liked, attributes, history.now_ms, version, deadline).await?;
         let Some(query) = query else { return Ok(Vec::new()) };
 
-        let excluded_ids: Vec<ItemId> = history.excluded.iter().map(|id| ItemId::new(id)).collect::<Result<_>>()?;
+        let excluded_ids: Vec<ItemId> = history.excluded.iter().map(ItemId::new).collect::<Result<_>>()?;
         let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?.into_iter().collect();
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let hits = self.gateway.search_model_version(version, &query, &excluded, limit, deadline).await?;

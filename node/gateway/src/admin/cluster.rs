@@ -60,7 +60,7 @@ impl Gateway {
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         let work = async {
             let (not_ready_reason, health) = tokio::join!(self.not_ready_reason(), self.fetch_health_report());
- let HealthReport { problems, seconds_since_last_seen } = health;
+            let HealthReport { problems, seconds_since_last_seen } = health;
             let is_ready = not_ready_reason.is_none()
                 && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
             let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
@@ -72,7 +72,7 @@ impl Gateway {
                 node_id: self.inner.router.local_node_id,
                 leaders,
                 problems,
- seconds_since_last_seen,
+                seconds_since_last_seen,
             })
         };
         self.admit(Operation::GetCluster, work).await
@@ -96,7 +96,7 @@ impl Gateway {
                     member: None,
                     message: message.to_owned(),
                 };
-HealthReport { problems: vec![problem], ..HealthReport::default() }
+                HealthReport { problems: vec![problem], ..HealthReport::default() }
             }
         }
     }

@@ -300,16 +300,6 @@ impl<'a> GraphScorer<'a> {
         top_n(scored, n)
     }
 
-    /// Returns the score of each of `targets`, in order. A target that is no neighbour of the history scores 0.
-    pub fn scores(&mut self, history: &[u32], targets: &[u32]) -> Vec<f32> {
-        self.accumulate(history);
-        let scores = targets.iter().map(|target| self.scores.get(*target as usize).copied().unwrap_or(0.0)).collect();
-        for target in self.touched.drain(..) {
-            self.scores[target as usize] = 0.0;
-        }
-        scores
-    }
-
     fn accumulate(&mut self, history: &[u32]) {
         for source in history.iter().filter(|source| (**source as usize) < self.by_source.row_count()) {
             let (targets, weights) = self.by_source.row(*source as usize);
@@ -445,9 +435,6 @@ mod tests {
                 // The list is sorted by descending score, and then by item.
                 prop_assert!(top.is_sorted_by(|a, b| a.1 > b.1 || (a.1 == b.1 && a.0 < b.0)), "{:?}", top);
                 prop_assert_eq!(&scorer.top(&list, 2)[..], &top[..top.len().min(2)]);
-                let (targets, scores): (Vec<u32>, Vec<f32>) = top.iter().copied().unzip();
-                prop_assert_eq!(scorer.scores(&list, &targets), scores);
-                prop_assert_eq!(scorer.scores(&[], &[0, ITEMS + 9]), [0.0, 0.0], "earlier scores are cleared");
             }
         }
     }

@@ -12,8 +12,8 @@ use docent_proto::convert::error::to_status;
 use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
 use docent_proto::v1;
 use docent_types::health::HealthProblem;
-use docent_types::metadata::ClusterMember;
 use docent_types::listing::PageRequest;
+use docent_types::metadata::ClusterMember;
 use docent_types::{Error, ItemId, UserId, codec};
 use tonic::Status;
 

@@ -5,7 +5,7 @@ use super::{HttpState, JsonResult};
 use axum::extract::State;
 use docent_api::items::{Item, ListItemsResponse};
 use docent_api::jobs::ListJobsResponse;
-use docent_api::users::{User, ListUsersResponse};
+use docent_api::users::{ListUsersResponse, User};
 use docent_types::listing::PageRequest;
 
 pub(super) async fn items(

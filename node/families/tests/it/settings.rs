@@ -21,7 +21,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("split", "split=fair"),
     ("power", "algorithm=graph power=0.0"),
     ("user_exponent", "algorithm=graph user_exponent=NaN"),
-    ("neighbours", "algorithm=graph neighbours=0"),
+    ("neighbours", "algorithm=graph neighbours=10001"),
     ("dim", "algorithm=graph dim=64"),
     ("temperature", "algorithm=softmax temperature=0.0"),
     ("folds", "algorithm=softmax folds=1"),

@@ -52,8 +52,8 @@ docent_types::settings! {
         target_exponent: f32 = number(0.0, 2.0), Fixed("0");
         /// Power to which each edge weight is raised; above 1 favors the strongest neighbours
         power: f32 = positive(4.0), Fixed("1.8");
-        /// Number of strongest neighbours kept per item
-        neighbours: Option<u32> = integer(1, 10_000), Unset("8 million / items, but from 80 to 200");
+        /// Number of strongest neighbours kept per item; 0 keeps 8 million / items, but from 80 to 200
+        neighbours: u32 = integer(0, 10_000), Fixed("0");
         /// Divides the outgoing weights of a history item by their sum to this power
         source_mass_exponent: f32 = number(0.0, 2.0), Fixed("0.7");
         /// Divides the incoming weights of a recommended item by their sum to this power
@@ -80,9 +80,14 @@ const MIN_DEFAULT_NEIGHBOURS: u32 = 80;
 /// The catalog size from which a neighbourhood model keeps its minimum number of neighbours by default.
 const LARGE_CATALOG_ITEMS: usize = 100_000;
 
-/// Returns the default number of neighbours. It is `min_neighbours` in a large catalog, where edges are most of a
-/// model's memory. A smaller catalog gets as many more as fit into the same memory.
-pub(crate) fn default_neighbours(min_neighbours: u32, item_count: usize) -> u32 {
+/// Returns the number of neighbours for a value of the setting `neighbours`.
+///
+/// The default, 0, gives `min_neighbours` in a large catalog, where edges are most of a model's memory. A smaller
+/// catalog gets as many more as fit into the same memory.
+pub(crate) fn neighbour_count(setting: u32, min_neighbours: u32, item_count: usize) -> u32 {
+    if setting > 0 {
+        return setting;
+    }
     let affordable = min_neighbours as usize * LARGE_CATALOG_ITEMS / item_count.max(1);
     (affordable as u32).clamp(min_neighbours, MAX_DEFAULT_NEIGHBOURS)
 }
@@ -167,7 +172,7 @@ impl PairCounting for CooccurrenceCounting {
             source_exponent: options.source_exponent,
             target_exponent: options.target_exponent,
             power: options.power,
-            neighbours: options.neighbours.unwrap_or(default_neighbours(MIN_DEFAULT_NEIGHBOURS, item_count)),
+            neighbours: neighbour_count(options.neighbours, MIN_DEFAULT_NEIGHBOURS, item_count),
             source_mass_exponent: options.source_mass_exponent,
             target_mass_exponent: options.target_mass_exponent,
             idf_power: options.idf_power,
@@ -249,7 +254,7 @@ mod tests {
         for (item_count, expected) in [(0, 200), (40_000, 200), (50_000, 160), (100_000, 80), (10_000_000, 80)] {
             assert_eq!(counting.settings(item_count).neighbours, expected, "{item_count} items");
         }
-        counting.options.neighbours = Some(500);
+        counting.options.neighbours = 500;
         assert_eq!(counting.settings(10_000_000).neighbours, 500);
     }
 }

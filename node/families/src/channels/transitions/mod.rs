@@ -14,7 +14,7 @@ pub use channel::TransitionsChannel;
 
 use crate::channels::graph::memory::estimate_neighbour_memory;
 use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
-use crate::channels::graph::{NeighbourDriver, default_neighbours};
+use crate::channels::graph::{NeighbourDriver, neighbour_count};
 use crate::part::{self, GlobalPart};
 use docent_model::AdjacencyMatrix;
 use docent_model::graph::{FIXED_POINT_ONE, GraphFilterSettings, HistoryIndex, PairWeights};
@@ -26,7 +26,7 @@ use docent_train::message::OpenSessionRequest;
 use docent_train::timeline::UserTimeline;
 use docent_train::user_side::UserSide;
 use docent_train::worker::TrainingSession;
-use docent_types::training::SettingDefault::{Fixed, Unset};
+use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::{AlgorithmSettings, AlgorithmSpec, SettingsTable, integer, number, positive};
 use model::TransitionsModel;
 use std::sync::Arc;
@@ -46,8 +46,8 @@ docent_types::settings! {
         source_exponent: f32 = number(0.0, 2.0), Fixed("0.6");
         /// Down-weights popular recommended items: weights are divided by their likes to this power
         target_exponent: f32 = number(0.0, 2.0), Fixed("0");
-        /// Number of strongest neighbours kept per item
-        neighbours: Option<u32> = integer(1, 10_000), Unset("5 million / items, but from 50 to 200");
+        /// Number of strongest neighbours kept per item; 0 keeps 5 million / items, but from 50 to 200
+        neighbours: u32 = integer(0, 10_000), Fixed("0");
     }
 }
 
@@ -58,7 +58,7 @@ const MIN_DEFAULT_NEIGHBOURS: u32 = 50;
 impl TransitionsOptions {
     /// Returns the number of neighbours per item in a model of `item_count` items.
     fn neighbours_for(&self, item_count: usize) -> u32 {
-        self.neighbours.unwrap_or(default_neighbours(MIN_DEFAULT_NEIGHBOURS, item_count))
+        neighbour_count(self.neighbours, MIN_DEFAULT_NEIGHBOURS, item_count)
     }
 }
 

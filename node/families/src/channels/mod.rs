@@ -14,6 +14,7 @@
 
 mod candidates;
 pub mod content;
+mod continuation;
 pub mod gradient;
 pub mod graph;
 pub mod ials;
@@ -23,6 +24,7 @@ pub mod transitions;
 pub mod vectors;
 
 pub use candidates::{Candidate, CandidateList, CandidateRequest};
+pub use continuation::{Continuation, EarlierParts};
 
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
 use crate::part::PartRange;
@@ -126,6 +128,30 @@ pub trait ChannelTrainer: Sync {
     /// Creates one worker's side of the run.
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         self.algorithm(&session.request.algorithm)?.worker_trainer(session)
+    }
+
+    /// Returns true if the channel can continue from this kind of earlier model. Otherwise it trains from scratch.
+    fn can_continue(&self, _settings: &AlgorithmSettings, _continuation: Continuation) -> bool {
+        false
+    }
+
+    /// Creates the driver's side of a run that [continues](Self::can_continue) from an earlier model.
+    fn continued_driver_trainer(
+        &self,
+        request: &OpenSessionRequest,
+        _continuation: Continuation,
+    ) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        self.driver_trainer(request)
+    }
+
+    /// Creates one worker's side of a run that [continues](Self::can_continue) from an earlier model.
+    fn continued_worker_trainer(
+        &self,
+        session: Arc<TrainingSession>,
+        _continuation: Continuation,
+        _earlier: Arc<dyn EarlierParts>,
+    ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        self.worker_trainer(session)
     }
 
     /// Estimates the memory of the run; see [`TrainableAlgorithm::estimate_memory`].

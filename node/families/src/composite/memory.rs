@@ -18,6 +18,8 @@ pub(super) fn estimate_composite_memory(share: &WorkerShare, channels: &[MemoryE
         total.training_bytes = total.training_bytes.max(total.part_bytes + channel.training_bytes);
         total.index_bytes += channel.index_bytes;
     }
+    // The refit of the last channel continues from its evaluated parts, which are retained until then.
+    total.training_bytes += channels.last().map_or(0, |channel| channel.part_bytes);
     // Each owner indexes only its own items, while the last channel's session is still open.
     let last_channel_bytes = channels.last().map_or(0, |channel| channel.training_bytes);
     let replay_bytes = (share.users * REPLAY_BYTES_PER_USER).min(MAX_REPLAY_BYTES);

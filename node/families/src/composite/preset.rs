@@ -3,10 +3,10 @@
 use super::memory::estimate_composite_memory;
 use super::parameters::ModelParameters;
 use super::serving_model::CompositeModel;
-use super::training::{CompositeWorker, run_job};
+use super::training::{CompositeWorker, EarlierChannelParts, run_job};
 use crate::channels::graph::GraphAlgorithm;
-use crate::channels::vectors::{VectorChannel, VectorModelChoice};
-use crate::channels::{Channel, ChannelTrainer};
+use crate::channels::vectors::{ContinuedVectorOptions, VectorChannel, VectorModelChoice};
+use crate::channels::{Channel, ChannelTrainer, Continuation};
 use crate::part::PartFormatError;
 use crate::ranker::RankerKind;
 use crate::ranker::learned::LearnedRankerOptions;
@@ -77,6 +77,18 @@ impl CompositePreset {
         self.trainers().nth(self.trained_channel_index(run)).unwrap_or(&VectorChannel)
     }
 
+    /// Returns true if the final run of the channel that `run` trains continues from its evaluation run.
+    pub(super) fn refits_by_continuing(&self, run: u8, settings: &AlgorithmSettings) -> bool {
+        self.trainer_for_run(run).can_continue(settings, Continuation::Refit)
+    }
+
+    /// Returns the model from which a run continues, or `None` if it starts from scratch.
+    fn continuation(&self, request: &OpenSessionRequest) -> Option<Continuation> {
+        let run = request.key.run;
+        let is_final_run = run >= self.model_count();
+        (is_final_run && self.refits_by_continuing(run, &request.algorithm)).then_some(Continuation::Refit)
+    }
+
     /// Returns the index of the [`VectorChannel`] in [`Self::channels`].
     pub(super) fn vector_channel_index(&self) -> usize {
         self.channels.iter().rposition(|channel| channel.trainer().is_some()).unwrap_or(0)
@@ -111,8 +123,10 @@ impl AlgorithmSpec for CompositePreset {
 
     fn tables(&self) -> &'static [SettingsTable] {
         match self.ranker {
-            RankerKind::Learned => &[LearnedRankerOptions::TABLE, RetrievalOptions::TABLE],
-            RankerKind::Blend => &[VectorModelChoice::TABLE, RetrievalOptions::TABLE],
+            RankerKind::Learned => {
+                &[LearnedRankerOptions::TABLE, RetrievalOptions::TABLE, ContinuedVectorOptions::TABLE]
+            }
+            RankerKind::Blend => &[VectorModelChoice::TABLE, RetrievalOptions::TABLE, ContinuedVectorOptions::TABLE],
         }
     }
 
@@ -156,11 +170,23 @@ impl AlgorithmSpec for CompositePreset {
 #[async_trait]
 impl TrainableAlgorithm for CompositePreset {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        self.trainer_for_run(request.key.run).driver_trainer(request)
+        let trainer = self.trainer_for_run(request.key.run);
+        match self.continuation(request) {
+            Some(continuation) => trainer.continued_driver_trainer(request, continuation),
+            None => trainer.driver_trainer(request),
+        }
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        let channel_worker = self.trainer_for_run(session.request.key.run).worker_trainer(session.clone())?;
+        let run = session.request.key.run;
+        let trainer = self.trainer_for_run(run);
+        let channel_worker = match self.continuation(&session.request) {
+            Some(continuation) => {
+                let earlier = EarlierChannelParts::new(session.clone(), self.trained_channel_index(run))?;
+                trainer.continued_worker_trainer(session.clone(), continuation, Arc::new(earlier))?
+            }
+            None => trainer.worker_trainer(session.clone())?,
+        };
         Ok(Arc::new(CompositeWorker::new(*self, channel_worker, session)?))
     }
 

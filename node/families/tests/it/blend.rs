@@ -41,7 +41,7 @@ async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     let data = TestDataset::planted(400, 120);
     let cluster = TrainingFixture::healthy(3, &data);
     // With so few neighbours, the graph filter leaves room for the other channels.
-    let plan = with_settings(blend_plan(random_assignment(3, 0)), "neighbours=2");
+    let plan = with_settings(blend_plan(random_assignment(3, 0)), "neighbours=2 refit_epochs=0");
     let blended = cluster.run(plan.clone()).await.unwrap();
     let JobPlan { settings, .. } = plan;
     let train_standalone = |name: &str, epoch| {
@@ -67,6 +67,18 @@ async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     let blend_ndcg = blended.reports[1].means.ndcg;
     let graph_ndcg = graph.reports[1].means.ndcg;
     assert!(has_nonzero_weights && blend_ndcg > graph_ndcg, "blend {blend_ndcg}, graph {graph_ndcg}, {:?}", blend);
+}
+
+#[tokio::test]
+async fn the_refit_continues_from_the_evaluated_vectors() {
+    let data = TestDataset::planted(400, 120);
+    let continued = train_on_one_node(&data, blend_plan).await;
+    let from_scratch =
+        train_on_one_node(&data, |assignment| with_settings(blend_plan(assignment), "refit_epochs=0")).await;
+    assert_eq!((continued.losses.len(), from_scratch.losses.len()), (3, 5));
+    assert!(continued.losses[2] < from_scratch.losses[4] * 1.01, "{:?} {:?}", continued.losses, from_scratch.losses);
+    assert!(continued.losses[0] < from_scratch.losses[0] * 0.9, "{:?} {:?}", continued.losses, from_scratch.losses);
+    assert_eq!((continued.counts, continued.reports), (from_scratch.counts, from_scratch.reports));
 }
 
 #[tokio::test]

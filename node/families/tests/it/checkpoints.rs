@@ -160,7 +160,7 @@ async fn a_hybrid_has_the_same_bytes_whether_a_worker_dies_before_or_after_the_r
     let expected = train_on_one_node(&data, hybrid_plan).await;
     assert_eq!(expected.metrics["ranker.enabled"], 1.0);
     // Runs 0 to 2 come before the ranker is fitted, and runs 3 to 5 after it.
-    for failing_run in [0, 2, 4] {
+    for failing_run in [0, 2, 4, 5] {
         let job = InterruptedJob::run(&data, hybrid_plan, move |key, step| key.run == failing_run && step == 2).await;
         assert_same_result(&expected, &job.resume(hybrid_plan).await);
         assert_eq!(job.resumed_at(failing_run), Some(2));
@@ -178,10 +178,11 @@ async fn a_blend_resumes_the_model_that_was_in_progress() {
         let job = InterruptedJob::run(&data, blend_plan, should_fail).await;
         assert_same_result(&expected, &job.resume(blend_plan).await);
 
-        // Runs 0 and 1 are the evaluation runs, which are skipped once the weights have been fitted.
+        // Runs 0 and 1 are the evaluation runs. Once the weights have been fitted, only the vectors of run 1 are trained
+        // again, because the refit continues from them.
         let were_weights_fitted = failing_run >= 2;
         for run in 0..4 {
-            let expected_step = if run < 2 && were_weights_fitted {
+            let expected_step = if run == 0 && were_weights_fitted {
                 None
             } else if run == failing_run {
                 Some(failing_step)

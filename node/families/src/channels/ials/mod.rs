@@ -20,11 +20,14 @@ mod worker;
 
 pub use worker::{IalsBlob, IalsRequest};
 
+use crate::channels::EarlierParts;
 use crate::channels::vectors::{
     VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, means::MeanVectors,
     memory::estimate_vector_memory,
 };
 use crate::part::{self, GlobalPart};
+use async_trait::async_trait;
+use bytes::Bytes;
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{FoldInSolver, IalsHyperparameters, TrainingKernel, gramian};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
@@ -85,16 +88,13 @@ struct IalsRunSettings {
 }
 
 impl IalsRunSettings {
-    fn from_request(request: &OpenSessionRequest) -> Result<IalsRunSettings, TrainError> {
+    /// Reads the settings of a run. `warm_epochs` replaces `epochs` if the run continues from earlier rows.
+    fn new(request: &OpenSessionRequest, warm_epochs: Option<u16>) -> Result<IalsRunSettings, TrainError> {
         let VectorOptions { dim, epochs } = VectorOptions::read(&request.algorithm)?;
         let options = IalsOptions::read(&request.algorithm)?;
-        let epochs = match WarmStartOptions::read(&request.algorithm)?.warm_epochs {
-            Some(warm_epochs) if request.warm_start_parts.is_some() => warm_epochs,
-            _ => epochs,
-        };
         let settings = IalsHyperparameters {
             dim,
-            epochs,
+            epochs: warm_epochs.unwrap_or(epochs),
             alpha0: options.unobserved_weight,
             regularization: options.regularization,
             frequency_exponent: options.frequency_scaling,
@@ -104,6 +104,41 @@ impl IalsRunSettings {
         settings.validate()?;
         let precision = if options.row_precision == "f32" { RowPrecision::F32 } else { RowPrecision::Bf16 };
         Ok(IalsRunSettings { settings, popularity_exponent: options.popularity_exponent, precision })
+    }
+}
+
+impl IalsAlgorithm {
+    /// Creates the driver's side of a run that continues from earlier item rows for `epochs` epochs.
+    pub(crate) fn warm_driver_trainer(
+        request: &OpenSessionRequest,
+        epochs: u16,
+    ) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        Ok(Box::new(driver::IalsDriver::new(IalsRunSettings::new(request, Some(epochs))?)))
+    }
+
+    /// Creates one worker's side of a run that continues from the item rows in `earlier` for `epochs` epochs.
+    pub(crate) fn warm_worker_trainer(
+        session: Arc<TrainingSession>,
+        epochs: u16,
+        earlier: Arc<dyn EarlierParts>,
+    ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        let run = IalsRunSettings::new(&session.request, Some(epochs))?;
+        Ok(Arc::new(worker::IalsWorker::new(run, session, Some(earlier))))
+    }
+}
+
+/// Returns the number of epochs if the run continues from an earlier iALS version.
+fn warm_epochs(request: &OpenSessionRequest) -> Result<Option<u16>, TrainError> {
+    Ok(WarmStartOptions::read(&request.algorithm)?.warm_epochs.filter(|_| request.warm_start_parts.is_some()))
+}
+
+/// The parts of the earlier iALS version from which a session continues.
+struct StoredParts(Arc<TrainingSession>);
+
+#[async_trait]
+impl EarlierParts for StoredParts {
+    async fn fetch(&self) -> Result<Vec<Bytes>, TrainError> {
+        Ok(self.0.fetch_warm_start_parts().await?.into_iter().map(Bytes::from).collect())
     }
 }
 
@@ -139,11 +174,14 @@ impl AlgorithmSpec for IalsAlgorithm {
 
 impl TrainableAlgorithm for IalsAlgorithm {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        Ok(Box::new(driver::IalsDriver::new(IalsRunSettings::from_request(request)?)))
+        Ok(Box::new(driver::IalsDriver::new(IalsRunSettings::new(request, warm_epochs(request)?)?)))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        Ok(Arc::new(worker::IalsWorker::new(IalsRunSettings::from_request(&session.request)?, session)))
+        if let Some(epochs) = warm_epochs(&session.request)? {
+            return Self::warm_worker_trainer(session.clone(), epochs, Arc::new(StoredParts(session)));
+        }
+        Ok(Arc::new(worker::IalsWorker::new(IalsRunSettings::new(&session.request, None)?, session, None)))
     }
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {

@@ -5,6 +5,7 @@ use super::{
     panel::{self, PanelIndexes, PanelSource, RowPanel},
     precision::RowPrecision,
 };
+use crate::channels::EarlierParts;
 use crate::channels::vectors::{means, ranker::VectorRanker};
 use crate::part::VectorPart;
 use async_trait::async_trait;
@@ -79,6 +80,8 @@ impl AlgorithmMessage for IalsBlob {
 pub(super) struct IalsWorker {
     pub(super) session: Arc<TrainingSession>,
     pub(super) run: IalsRunSettings,
+    /// The item rows from which the run continues, or `None` if it starts from random rows.
+    earlier: Option<Arc<dyn EarlierParts>>,
     state: Mutex<IalsWorkerState>,
 }
 
@@ -143,7 +146,7 @@ fn initial_rows(
     kernel: TrainingKernel,
     threads: usize,
     side: &ItemSide,
-    warm_start_parts: &[Vec<u8>],
+    warm_start_parts: &[Bytes],
 ) -> Result<(Vec<f32>, PartialSums), TrainError> {
     let IalsRunSettings { settings, popularity_exponent, precision } = run;
     let dim = usize::from(settings.dim);
@@ -163,7 +166,7 @@ fn initial_rows(
             remaining = after;
             tasks.push((part, &side.items[range.clone()], part_rows));
         }
-        let results = parallel::map(threads, tasks, |(part, items, rows): (&Vec<u8>, &[ItemKey], &mut [f32])| {
+        let results = parallel::map(threads, tasks, |(part, items, rows): (&Bytes, &[ItemKey], &mut [f32])| {
             copy_warm_start_rows(part, items, dim, rows)
         });
         results.into_iter().collect::<Result<(), TrainError>>()?;
@@ -203,7 +206,10 @@ impl WorkerTrainer for IalsWorker {
         let run = self.run;
         let kernel = self.session.kernel();
         let threads = self.session.threads();
-        let warm_start_parts = self.session.fetch_warm_start_parts().await?;
+        let warm_start_parts = match &self.earlier {
+            Some(earlier) => earlier.fetch().await?,
+            None => Vec::new(),
+        };
         let (rows, sums) =
             self.session.compute(move || initial_rows(run, kernel, threads, &items, &warm_start_parts)).await??;
 
@@ -284,8 +290,12 @@ impl WorkerTrainer for IalsWorker {
 }
 
 impl IalsWorker {
-    pub(super) fn new(run: IalsRunSettings, session: Arc<TrainingSession>) -> Self {
-        Self { session, run, state: Mutex::default() }
+    pub(super) fn new(
+        run: IalsRunSettings,
+        session: Arc<TrainingSession>,
+        earlier: Option<Arc<dyn EarlierParts>>,
+    ) -> Self {
+        Self { session, run, earlier, state: Mutex::default() }
     }
 
     pub(super) fn dim(&self) -> usize {
@@ -328,7 +338,7 @@ impl IalsWorker {
         // The extra half pass before the evaluation solves exactly, as fold-in does in serving.
         let start = match step {
             step if step == u32::from(self.run.settings.epochs) => SolverStart::Exact,
-            0 if self.session.request.warm_start_parts.is_some() => SolverStart::RefineTwice,
+            0 if self.earlier.is_some() => SolverStart::RefineTwice,
             0 => SolverStart::From(Arc::new(vec![0.0; users.side.adjacency.row_count() * self.dim()])),
             step => SolverStart::From(self.take_rows(MatrixSide::Users, step)?),
         };

@@ -1,19 +1,22 @@
 //! A vector model as a channel of a composite model.
 
 use super::item_vectors::ItemVectors;
-use super::{VectorAlgorithm, VectorParameters};
+use super::{VectorAlgorithm, VectorOptions, VectorParameters};
 use crate::channels::gradient::GradientAlgorithm;
 use crate::channels::ials::IalsAlgorithm;
 use crate::channels::{
     Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
-    ChannelTrainer,
+    ChannelTrainer, Continuation, EarlierParts,
 };
 use crate::composite::{CompositeQuery, IndexedItems};
 use crate::part::{self, PartFormatError};
 use docent_model::arithmetic::{dot, inverse_norm};
-use docent_train::algorithm::TrainableAlgorithm;
+use docent_train::TrainError;
+use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::message::OpenSessionRequest;
+use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
-use docent_types::training::{AlgorithmSettings, choice};
+use docent_types::training::{AlgorithmSettings, AlgorithmSpec, choice, integer};
 use docent_types::{Error, Result};
 use std::sync::Arc;
 
@@ -24,6 +27,24 @@ docent_types::settings! {
         /// Algorithm that is blended with graph; the settings of both apply
         blend_with: String = choice(&["ials", "softmax", "tower"]), Fixed("ials");
     }
+}
+
+docent_types::settings! {
+    /// Two epochs match a training from scratch when a tenth of the data is new (decision 0025).
+    pub(crate) struct ContinuedVectorOptions {
+        /// Epochs for which the refit continues from the evaluated ials vectors, at most `epochs`. With 0, and with
+        /// another vector model, it trains from scratch
+        refit_epochs: u16 = integer(0, 1_000), Fixed("3");
+    }
+}
+
+/// Returns the number of epochs of a run that continues from earlier vectors.
+fn continued_epochs(settings: &AlgorithmSettings, continuation: Continuation) -> Result<u16> {
+    let options = ContinuedVectorOptions::read(settings)?;
+    let epochs = match continuation {
+        Continuation::Refit => options.refit_epochs,
+    };
+    Ok(epochs.min(VectorOptions::read(settings)?.epochs))
 }
 
 const VECTOR_ALGORITHMS: [&dyn VectorAlgorithm; 3] =
@@ -71,6 +92,29 @@ impl Channel for VectorChannel {
 impl ChannelTrainer for VectorChannel {
     fn algorithm(&self, settings: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm> {
         Ok(VectorChannel::vector_algorithm(settings)?)
+    }
+
+    fn can_continue(&self, settings: &AlgorithmSettings, continuation: Continuation) -> bool {
+        let is_ials = Self::vector_algorithm(settings).is_ok_and(|algorithm| algorithm.name() == IalsAlgorithm.name());
+        is_ials && continued_epochs(settings, continuation).is_ok_and(|epochs| epochs > 0)
+    }
+
+    fn continued_driver_trainer(
+        &self,
+        request: &OpenSessionRequest,
+        continuation: Continuation,
+    ) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        IalsAlgorithm::warm_driver_trainer(request, continued_epochs(&request.algorithm, continuation)?)
+    }
+
+    fn continued_worker_trainer(
+        &self,
+        session: Arc<TrainingSession>,
+        continuation: Continuation,
+        earlier: Arc<dyn EarlierParts>,
+    ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        let epochs = continued_epochs(&session.request.algorithm, continuation)?;
+        IalsAlgorithm::warm_worker_trainer(session, epochs, earlier)
     }
 }
 

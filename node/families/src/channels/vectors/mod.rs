@@ -12,7 +12,7 @@ pub(crate) mod ranker;
 pub(crate) mod retriever;
 
 pub use channel::VectorChannel;
-pub(crate) use channel::VectorModelChoice;
+pub(crate) use channel::{ContinuedVectorOptions, VectorModelChoice};
 pub use item_vectors::ItemVectors;
 
 use crate::part;

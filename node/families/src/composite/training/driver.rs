@@ -1,5 +1,5 @@
 //! The driver's side of a composite model. It trains a version on the holdout split, fits the ranker by replaying the
-//! holdout against that version, and then retrains the channels on all data.
+//! holdout against that version, and then refits the channels on all data. The vectors continue from the evaluated ones.
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use crate::composite::CompositePreset;
@@ -32,6 +32,12 @@ pub(in crate::composite) async fn run_job(
     {
         // An earlier attempt has already fitted the ranker.
         job.evaluation_results.clone_from(results);
+        // The models from which the refit continues were only in the memory of that attempt.
+        for run in 0..channel_count {
+            if preset.refits_by_continuing(run, &job.plan.settings.algorithm) {
+                train_channel(job, run, &mut saved).await?;
+            }
+        }
     } else {
         let trained = train_channels(job, 0, channel_count, &mut saved).await?;
         fit_and_evaluate(job, &trained, should_retrain).await?;

@@ -5,6 +5,7 @@
 //! | `driver` | the order of the phases |
 //! | `message` | the phases, and the blobs that workers pull from each other |
 //! | `worker` | one worker's side of the phases |
+//! | `retained` | the parts that an owner keeps from one run to the next |
 //! | `statistics` | fitting the vocabulary and the context priors from the workers' summaries |
 //! | `owner_index` | an item owner's share of the evaluated version, which answers the calls of user workers |
 //! | `owners` | a user worker's client of all owners |
@@ -18,10 +19,12 @@ mod message;
 mod owner_index;
 mod owners;
 mod replay;
+mod retained;
 mod statistics;
 mod timeline;
 mod worker;
 
 pub(super) use driver::run_job;
 pub use message::{CompositeBlob, CompositeRequest};
+pub(super) use retained::EarlierChannelParts;
 pub(super) use worker::CompositeWorker;

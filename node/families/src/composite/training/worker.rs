@@ -5,6 +5,7 @@ use super::evaluation::CompositeRanker;
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
 use super::replay::{REPLAY_POINTS_PER_VIRTUAL_WORKER, Replayer};
+use super::retained::{RetainedParts, RetainingPartSink};
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
@@ -22,9 +23,7 @@ use docent_train::blob::BlobContent;
 use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::{ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates};
-use docent_train::{
-    PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, TrainResponse, VIRTUAL_WORKERS, wire,
-};
+use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, wire};
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -34,31 +33,6 @@ use std::sync::Arc;
 
 /// The number of blobs that a worker pulls concurrently.
 const MAX_CONCURRENT_PULLS: usize = 4;
-
-/// What earlier runs of an attempt retain for the last one.
-#[derive(Default)]
-struct RetainedParts {
-    /// The encoded parts, by virtual worker and by the index of their channel among the trained ones.
-    parts: Mutex<BTreeMap<(u16, usize), Bytes>>,
-}
-
-/// Retains one channel's parts instead of storing them.
-struct RetainingPartSink {
-    retained: Arc<RetainedParts>,
-    channel: usize,
-}
-
-impl PartSink for RetainingPartSink {
-    fn put(&self, parts: &mut dyn Iterator<Item = (PublishedPart, Vec<u8>)>) -> Result<(), TrainError> {
-        for (part, mut bytes) in parts {
-            if let Some((first_slot, _)) = part.slots {
-                bytes.shrink_to_fit();
-                self.retained.parts.lock().insert((first_slot / SLOTS_PER_VIRTUAL_WORKER, self.channel), bytes.into());
-            }
-        }
-        Ok(())
-    }
-}
 
 /// The results of a session's phases.
 #[derive(Default)]
@@ -421,9 +395,15 @@ impl WorkerTrainer for CompositeWorker {
     }
 
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {
-        let channel = self.preset.trained_channel_index(self.session.request.key.run);
+        let request = &self.session.request;
+        let channel = self.preset.trained_channel_index(request.key.run);
+        self.retained.release_earlier(channel);
         writer.sink = Arc::new(RetainingPartSink { retained: self.retained.clone(), channel });
-        self.channel.publish(writer).await
+        let output = self.channel.publish(writer).await?;
+        if request.hold_out.is_some() && self.preset.refits_by_continuing(request.key.run, &request.algorithm) {
+            self.retained.keep_for_refit(channel);
+        }
+        Ok(output)
     }
 
     async fn initialize_items(&self, items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {

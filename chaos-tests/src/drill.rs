@@ -267,6 +267,9 @@ impl FaultBackend for DrillBackend {
             }
             FaultKind::Pause | FaultKind::Continue => self.require_for_all("pause and resume", DrillProcess::can_pause),
             FaultKind::Drain | FaultKind::Resume | FaultKind::MoveShard | FaultKind::Heal => Ok(()),
+            FaultKind::SplitShard | FaultKind::CancelSplit => {
+                Err("a drill does not split shards, because a split cannot be undone".to_owned())
+            }
             FaultKind::TransferLeader => {
                 Err("the API cannot transfer leadership directly; use `drain` instead".to_owned())
             }

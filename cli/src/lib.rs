@@ -50,4 +50,5 @@ pub mod scenarios;
 pub mod schedules;
 pub mod schema;
 mod settings_file;
+pub mod shard_splits;
 pub mod snapshot;

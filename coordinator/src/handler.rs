@@ -20,7 +20,7 @@ use docent_runtime::{Clock, Deadline};
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
+use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -133,7 +133,8 @@ impl CoordinatorHandler {
         }
     }
 
-    /// Applies an operator's placement change and returns the moves that follow from it. A dry run only returns them.
+    /// Applies an operator's placement change and returns the moves and splits that follow from it. A dry run only
+    /// returns them.
     async fn change_placement(
         &self,
         change: PlacementChange,
@@ -142,27 +143,32 @@ impl CoordinatorHandler {
     ) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         let now = self.clock.monotonic();
-        let (command, planned) = self.leader_view.with_state_and_liveness(|state, liveness| {
+        let (command, moves, mut output) = self.leader_view.with_state_and_liveness(|state, liveness| {
             let command = placement_command(state.metadata(), change)?;
             let mut trial_state = state.clone();
-            trial_state.apply(state.metadata().index + 1, command.clone())?;
+            let output = trial_state.apply(state.metadata().index + 1, command.clone())?;
             let planned = match change {
                 PlacementChange::Move { shard, from, to } => {
                     vec![PlannedMove { shard, from: Some(from), to, cause: MoveCause::Command }]
                 }
-                PlacementChange::Cancel(_) => Vec::new(),
+                PlacementChange::Cancel(_) | PlacementChange::Split(_) => Vec::new(),
                 _ => {
                     let desired = moves::desired_moves(&self.policy, trial_state.metadata(), liveness, now);
                     desired.into_iter().map(|desired| desired.planned).collect()
                 }
             };
-            Ok::<_, Error>((command, planned))
+            Ok::<_, Error>((command, planned, output))
         })?;
         if !is_dry_run {
-            self.propose(command, deadline).await?;
+            output = self.propose(command, deadline).await?;
             tracing::info!(?change, "an operator changed the placement");
         }
-        Ok(CoordinatorResponse::Moves(planned))
+        let splits = match output {
+            CommandOutput::Splits(splits) => splits,
+            _ => Vec::new(),
+        };
+        let metadata_index = self.leader_view.with_state(|state| state.metadata().index);
+        Ok(CoordinatorResponse::Placement(PlacementPlan { moves, splits, metadata_index }))
     }
 
     async fn join(&self, join: JoinRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
@@ -233,6 +239,7 @@ impl CoordinatorHandler {
         let report = self.leader_view.with_state_and_liveness(|state, liveness| HealthReport {
             problems: problems::detect(&self.policy, state, liveness, now),
             seconds_since_last_seen: problems::seconds_since_last_seen(state.metadata(), liveness, now),
+            split_progress: liveness.split_progress(),
         });
         Ok(CoordinatorResponse::Problems(report))
     }
@@ -252,9 +259,18 @@ impl CoordinatorHandler {
             liveness.record_replica_reports(heartbeat.node, heartbeat.replicas);
             liveness.record_limits_reached(heartbeat.node, heartbeat.reached_limits);
             liveness.record_undeclared_types(heartbeat.node, heartbeat.undeclared_types);
+            liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
         });
         for command in commands {
+            let ended_split = match command {
+                CoordinatorCommand::FinishSplit { parent, .. } => Some((parent, "completed")),
+                CoordinatorCommand::AbandonSplit { parent, .. } => Some((parent, "cancelled")),
+                _ => None,
+            };
             self.propose(command, deadline).await?;
+            if let Some((shard, result)) = ended_split {
+                tracing::info!(%shard, result, "a shard split has ended");
+            }
         }
         Ok(self.metadata_index_response())
     }
@@ -339,6 +355,10 @@ fn placement_command(metadata: &ClusterMetadata, change: PlacementChange) -> Res
         PlacementChange::Drain(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Draining },
         PlacementChange::Resume(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Active },
         PlacementChange::Remove(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Removed },
+        PlacementChange::Split(target) => CoordinatorCommand::QueueSplits(target),
+        PlacementChange::Cancel(shard) if metadata.shard_splits.contains_key(&shard) => {
+            CoordinatorCommand::CancelSplit(shard)
+        }
         PlacementChange::Cancel(shard) => CoordinatorCommand::CancelMove(shard),
         PlacementChange::Move { shard, from, to } => {
             let placement = metadata.shards.get(&shard);
@@ -355,7 +375,7 @@ fn placement_command(metadata: &ClusterMetadata, change: PlacementChange) -> Res
 }
 
 fn hosts_shard(metadata: &ClusterMetadata, node: NodeId, shard: ShardId) -> bool {
-    metadata.shards.get(&shard).is_some_and(|placement| placement.is_on_node(node))
+    metadata.hosted_shard(shard).is_some_and(|placement| placement.is_on_node(node))
 }
 
 /// Rejects a heartbeat that is larger than any node would send.
@@ -366,7 +386,9 @@ fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
             format!("a heartbeat may name at most {MAX_HEARTBEAT_VERSIONS} versions"),
         ));
     }
-    if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS {
+    if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS
+        || heartbeat.splits.len() + heartbeat.shard_sizes.len() > MAX_HEARTBEAT_REPLICAS
+    {
         return Err(Error::invalid(
             "replicas",
             format!("a heartbeat may name at most {MAX_HEARTBEAT_REPLICAS} replicas"),
@@ -424,6 +446,10 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
             truncate_utf8(&mut error, MAX_TEXT_BYTES);
             commands.push(CoordinatorCommand::RejectVersion { node, version: *version, error });
         }
+    }
+
+    for (parent, report) in &heartbeat.splits {
+        commands.extend(crate::splits::command_for_report(metadata, *parent, *report));
     }
 
     let mut replicas = heartbeat.deleted_replicas.clone();

@@ -42,6 +42,7 @@ pub mod proposer;
 mod reconciler;
 pub mod secret;
 pub mod settings;
+mod splits;
 mod state_file;
 pub mod state_machine;
 

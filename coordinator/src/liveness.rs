@@ -5,6 +5,7 @@
 
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
+use docent_types::split::{SplitProgress, SplitReport};
 use docent_types::{Keyspace, NodeId, ReplicaId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,6 +33,9 @@ pub struct LivenessTracker {
     event_counts: BTreeMap<ShardId, u64>,
     limits_reached: BTreeMap<NodeId, Vec<String>>,
     undeclared_types: BTreeMap<NodeId, Vec<String>>,
+    split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
+    /// The approximate number of events or items in each shard.
+    shard_sizes: BTreeMap<ShardId, u64>,
 }
 
 /// The job fields watched for progress; a job is stuck if none of them changes.
@@ -118,6 +122,33 @@ impl LivenessTracker {
         self.undeclared_types.values().flatten().map(String::as_str).collect()
     }
 
+    /// Records a node's reports on splits, and the sizes of the shards that it leads.
+    pub fn record_split_reports(
+        &mut self,
+        node: NodeId,
+        splits: Vec<(ShardId, SplitReport)>,
+        sizes: &[(ShardId, u64)],
+    ) {
+        self.split_reports.insert(node, splits);
+        self.shard_sizes.extend(sizes.iter().copied());
+    }
+
+    /// Returns the progress of each split that a leader is working on, by parent.
+    pub(crate) fn split_progress(&self) -> BTreeMap<ShardId, SplitProgress> {
+        let mut progress_by_parent = BTreeMap::new();
+        for (parent, report) in self.split_reports.values().flatten() {
+            if let SplitReport::Running(progress) = report {
+                progress_by_parent.insert(*parent, *progress);
+            }
+        }
+        progress_by_parent
+    }
+
+    /// Returns the approximate number of events or items in a shard, if its leader has reported it.
+    pub(crate) fn shard_size(&self, shard: ShardId) -> Option<u64> {
+        self.shard_sizes.get(&shard).copied()
+    }
+
     /// Records a user shard's event count, as reported by its leader.
     pub fn record_event_count(&mut self, shard: ShardId, events: u64) {
         self.event_counts.insert(shard, events);
@@ -136,6 +167,7 @@ impl LivenessTracker {
         self.replica_reports.retain(|node, _| metadata.is_node_alive(*node));
         self.limits_reached.retain(|node, _| metadata.is_node_alive(*node));
         self.undeclared_types.retain(|node, _| metadata.is_node_alive(*node));
+        self.split_reports.retain(|node, _| metadata.is_node_alive(*node));
 
         self.dead_since.retain(|node, _| metadata.nodes.get(node).is_some_and(|node| !node.is_alive));
         for node in metadata.nodes.values().filter(|node| !node.is_alive) {
@@ -152,10 +184,11 @@ impl LivenessTracker {
         }
 
         let existing: BTreeSet<ReplicaId> =
-            metadata.shards.values().flat_map(|shard| shard.all_replicas().map(|replica| replica.id)).collect();
+            metadata.hosted_shards().flat_map(|shard| shard.all_replicas().map(|replica| replica.id)).collect();
         self.acknowledged_indexes.retain(|replica, _| existing.contains(replica));
         self.stale_replicas.retain(|replica| existing.contains(replica));
         self.lagging_replicas.retain(|replica, _| existing.contains(replica));
+        self.shard_sizes.retain(|shard, _| metadata.shards.contains_key(shard));
         for shard in metadata.shards.keys() {
             self.update_lagging_replicas(*shard, now);
         }
@@ -218,7 +251,7 @@ impl LivenessTracker {
     ) -> (Vec<(ShardId, ReplicaId, u64)>, bool) {
         let mut stale = Vec::new();
         let mut may_have_more = false;
-        for shard in metadata.shards.values() {
+        for shard in metadata.hosted_shards() {
             let Some(replica) = shard.replicas.iter().find(|replica| replica.node == node) else { continue };
             let Some(acknowledged_index) = self.acknowledged_indexes.get(&replica.id).copied() else { continue };
             let last_index = logs.iter().find(|(id, _)| *id == shard.id).map(|(_, last)| *last);

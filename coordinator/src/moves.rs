@@ -91,13 +91,13 @@ fn moves_to_start(
         metadata.shards.values().filter(|shard| counts_toward_move_limit(policy, shard, liveness, now)).count();
     let max_new_moves = policy.moves_in_flight_max.saturating_sub(in_flight);
 
-    // Balancing is optional, so it waits while a job is running or a node that may return is down.
+    // Balancing is optional, so it waits for jobs, for splits, and for a node that is down and may return.
     let are_nodes_stable = metadata
         .nodes
         .values()
         .all(|node| node.is_alive || is_excluded_from_placement(policy, metadata, liveness, now, node.id));
     let is_training = metadata.jobs.values().any(|job| job.state == JobState::Running);
-    let may_balance = policy.auto_balance && are_nodes_stable && !is_training;
+    let may_balance = policy.auto_balance && are_nodes_stable && !is_training && metadata.shard_splits.is_empty();
 
     let mut commands = Vec::new();
     let mut started_shards = BTreeSet::new();
@@ -108,7 +108,12 @@ fn moves_to_start(
         let DesiredMove { planned, replaced_replica } = redirect_to_alive_node(metadata, desired);
         let PlannedMove { shard, to, cause, .. } = planned;
         let is_target_alive = metadata.is_node_alive(to);
-        let is_allowed = cause != MoveCause::Balance || may_balance;
+        let is_allowed = match cause {
+            MoveCause::Balance => may_balance,
+            MoveCause::Repair => true,
+            // The shard is about to be deleted, and its children are moved instead.
+            MoveCause::Drain | MoveCause::Command => !metadata.shard_splits.contains_key(&shard),
+        };
         let is_shard_ready = metadata
             .shards
             .get(&shard)
@@ -166,7 +171,7 @@ fn is_excluded_from_placement(
 }
 
 /// Returns true if the shard has a leader whose committed membership matches the metadata.
-fn has_stable_leader(shard: &ShardPlacement, liveness: &LivenessTracker) -> bool {
+pub(crate) fn has_stable_leader(shard: &ShardPlacement, liveness: &LivenessTracker) -> bool {
     let membership = liveness.reported_membership(shard.id);
     membership.is_some_and(|membership| {
         membership.is_stable && replica_ids(&membership.voters) == replica_ids(&shard.replicas)

@@ -10,6 +10,7 @@ use crate::metadata::{
 };
 use crate::moves;
 use crate::planner_policy::PlannerPolicy;
+use crate::splits;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::schedule::ScheduleState;
 use docent_types::study::StudyState;
@@ -45,6 +46,7 @@ pub fn next_commands(
     due.extend(plan_liveness_changes(policy, metadata, liveness, now));
     due.extend(plan_initial_placement(metadata));
     due.extend(moves::due_commands(policy, metadata, liveness, now));
+    due.extend(splits::splits_to_start(policy, metadata, liveness));
     due.extend(plan_scheduled_jobs(metadata, liveness, time.wall_ms));
     due.extend(plan_study_trials(metadata, time.wall_ms));
     due.extend(plan_job_assignment(policy, metadata, liveness, now));
@@ -132,7 +134,7 @@ fn plan_study_step(metadata: &ClusterMetadata, state: &StudyState, now_ms: i64) 
 }
 
 /// Reassigns the running job if its driver is down, or fails its attempt if it has stalled. If no job is running,
-/// starts the oldest one that is due.
+/// starts the oldest one that is due, unless shards are waiting to be split.
 fn plan_job_assignment(
     policy: &PlannerPolicy,
     metadata: &ClusterMetadata,
@@ -152,6 +154,9 @@ fn plan_job_assignment(
             error: format!("no progress for {} s", stalled_for.as_secs()),
             is_retryable: true,
         });
+    }
+    if !metadata.shard_splits.is_empty() {
+        return None;
     }
     let is_due =
         |job: &&TrainingJob| job.epoch == 0 || liveness.time_without_progress(job, now) >= policy.job_retry_delay;

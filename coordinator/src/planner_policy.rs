@@ -25,10 +25,14 @@ pub struct PlannerPolicy {
     pub staged_models_max: u32,
     /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,
-    /// The maximum number of shards that may move a replica concurrently.
+    /// The maximum number of shards that may move a replica concurrently, and of those that may be split concurrently.
     pub moves_in_flight_max: usize,
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after: Duration,
     /// Whether replicas are moved to balance the load, and not just for drains and repairs.
     pub auto_balance: bool,
+    /// The number of events in a user shard above which a split is advised.
+    pub split_advice_events: u64,
+    /// The number of items in an item shard above which a split is advised.
+    pub split_advice_items: u64,
 }

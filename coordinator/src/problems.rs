@@ -4,10 +4,11 @@
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
 use crate::planner_policy::PlannerPolicy;
-use docent_types::NodeId;
+use crate::splits::split_advice;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
+use docent_types::{Keyspace, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ pub(crate) fn detect(
         problems.extend(write_availability_problem(policy, metadata, shard, liveness, now));
         problems.extend(lagging_replica_problems(policy, metadata, shard, liveness, now));
         problems.extend(slow_move_problem(policy, shard, liveness, now));
+        problems.extend(stalled_split_problem(metadata, shard, liveness));
     }
     problems.extend(coordinator_problem(policy, metadata, liveness, now));
     problems.extend(
@@ -44,6 +46,9 @@ pub(crate) fn detect(
             .map(|(node, limits)| limit_reached_problem(node, limits)),
     );
     problems.extend(undeclared_types_problem(metadata, liveness));
+    for keyspace in [Keyspace::Users, Keyspace::Items] {
+        problems.extend(split_advice(policy, metadata, liveness, keyspace));
+    }
     problems.sort();
     problems
 }
@@ -175,6 +180,28 @@ fn slow_move_problem(
         message,
     };
     (elapsed > policy.repair_after).then_some(problem)
+}
+
+/// Reports a split of `shard` that cannot continue. The replicas of a child are not repaired before the split has ended.
+fn stalled_split_problem(
+    metadata: &ClusterMetadata,
+    shard: &ShardPlacement,
+    liveness: &LivenessTracker,
+) -> Option<HealthProblem> {
+    let split = metadata.shard_splits.get(&shard.id).filter(|split| split.has_started())?;
+    let is_working =
+        |replica: &&ReplicaPlacement| metadata.is_node_alive(replica.node) && !liveness.is_lost(replica.id);
+    let child = split
+        .children
+        .iter()
+        .find(|child| 2 * child.replicas.iter().filter(is_working).count() <= child.replicas.len())?;
+    let id = shard.id;
+    let message = format!(
+        "the split of shard {id} cannot continue, and training waits for it: the new shard {} has no quorum; restart \
+         its nodes, or run `docent shards cancel {id}` and split again",
+        child.id
+    );
+    Some(HealthProblem { kind: HealthProblemKind::SplitStalled, shard: Some(id), member: None, message })
 }
 
 fn coordinator_problem(

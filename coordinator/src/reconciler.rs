@@ -186,6 +186,7 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
             let nodes: Vec<u64> = replicas.iter().map(|replica| replica.node.0).collect();
             tracing::info!(%shard, index, ?nodes, "a shard's replicas changed");
         }
+        CoordinatorCommand::StartSplit(shard) => tracing::info!(%shard, "starting a shard split"),
         CoordinatorCommand::RemoveNode(node) => tracing::info!(%node, "removing a node from the cluster"),
         CoordinatorCommand::FailModel { version, error } => tracing::warn!(version, error, "a model version failed"),
         _ => {}
@@ -200,6 +201,7 @@ fn update_gauges(metadata: &ClusterMetadata, is_leader: bool) {
     metrics::gauge!("docent_cluster_nodes").set(metadata.nodes.len() as f64);
     metrics::gauge!("docent_cluster_nodes_alive").set(count_alive(&metadata.nodes));
     metrics::gauge!("docent_cluster_coordinators_alive").set(count_alive(&metadata.coordinators));
+    metrics::gauge!("docent_cluster_splits").set(metadata.shard_splits.len() as f64);
     metrics::gauge!("docent_cluster_models").set(metadata.models.len() as f64);
     metrics::gauge!("docent_cluster_live_version").set(metadata.live.map_or(0, |live| live.version) as f64);
 }

@@ -38,9 +38,9 @@ pub struct CoordinatorSettings {
     pub expect_nodes: u16,
     /// The number of replicas per shard, limited by the number of nodes.
     pub replication: u8,
-    /// The number of user shards, 1 to 64. It cannot be changed later.
+    /// The initial number of user shards, 1 to 64. `docent shards split` adds more.
     pub user_shards: u16,
-    /// The number of item shards, 1 to 64. It cannot be changed later.
+    /// The initial number of item shards, 1 to 64. `docent shards split` adds more.
     pub item_shards: u16,
     /// The key of the slot hash, as 32 hexadecimal digits. By default it is generated at bootstrap.
     pub placement_key: Option<String>,
@@ -60,12 +60,17 @@ pub struct CoordinatorSettings {
     pub staged_models_max: u32,
     /// The number of retired and failed versions whose records are retained.
     pub model_records_max: u32,
-    /// The most shards that may move a replica concurrently, for drains, repairs and balancing together. At least 1.
+    /// The most shards that may move a replica concurrently, for drains, repairs and balancing together, and the
+    /// most shards that may be split concurrently. At least 1.
     pub moves_in_flight_max: usize,
     /// The replicas of a node that has been down for this long are rebuilt on other nodes.
     pub repair_after_ms: u64,
     /// Whether replicas are moved to balance the load, for example after a join, and not just for drains and repairs.
     pub auto_balance: bool,
+    /// `docent status` advises splitting a user shard that has accepted more events than this.
+    pub split_advice_events: u64,
+    /// `docent status` advises splitting an item shard that has more items than this.
+    pub split_advice_items: u64,
     /// The coordinators' raft group.
     pub raft: docent_raft::RaftOptions,
     /// The coordinator's journal.
@@ -114,6 +119,8 @@ impl Default for CoordinatorSettings {
             moves_in_flight_max: 2,
             repair_after_ms: 300_000,
             auto_balance: true,
+            split_advice_events: 20_000_000,
+            split_advice_items: 500_000,
             raft: docent_raft::RaftOptions::default(),
             journal: CoordinatorJournalSettings::default(),
             telemetry: telemetry::TelemetrySettings::default(),
@@ -233,6 +240,8 @@ impl CoordinatorSettings {
             moves_in_flight_max: self.moves_in_flight_max,
             repair_after: Duration::from_millis(self.repair_after_ms),
             auto_balance: self.auto_balance,
+            split_advice_events: self.split_advice_events,
+            split_advice_items: self.split_advice_items,
         })
     }
 }

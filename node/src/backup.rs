@@ -49,9 +49,11 @@ pub fn ensure_not_restoring(replica: &LocalReplica) -> Result<()> {
 }
 
 /// Returns the offset that is added to this shard's log indexes to give the sequence numbers of its events. It is zero
-/// unless the shard was restored from a backup.
+/// unless the shard was restored from a backup or created by a split.
 pub fn sequence_base(view: &dyn StateView, shard: ShardId) -> Result<u64> {
-    Ok(restore::read_lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.sequence_base))
+    let restored = restore::read_lineage(view, shard.keyspace)?.map_or(0, |lineage| lineage.sequence_base);
+    let split = docent_shard::split::read_split_record(view, shard.keyspace)?.unwrap_or_default();
+    Ok(restored.saturating_add(split.sequence_base()))
 }
 
 /// Reads the shard's restore status on the leader.

@@ -103,7 +103,7 @@ pub async fn verify_periodically(
 ) -> Result<()> {
     let mut schedule = VerifySchedule::default();
     while !supervisor.is_cancelled() {
-        for replica in replicas.all() {
+        for replica in replicas.owning_slots() {
             if !replica.group.status().is_leader() {
                 schedule.due_at.remove(&replica.shard_id);
             } else if schedule.is_due(replica.shard_id, clock.monotonic(), interval)

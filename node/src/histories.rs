@@ -15,7 +15,7 @@ use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
-use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, TenantId, UserId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -32,8 +32,8 @@ const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
 pub struct HistorySummary {
     /// A copy of the user's restrictions, so that a cache hit needs no read from the store.
     restrictions: UserRestrictions,
-    /// The fingerprints of the items that the user's events currently hide, by item shard.
-    pub hidden: Vec<(ShardId, Fingerprints)>,
+    /// The fingerprints of the items that the user's events currently hide, by the slots of each item shard.
+    pub hidden: Vec<(SlotRange, Fingerprints)>,
     /// The expiry of `hidden`, in milliseconds since the Unix epoch.
     hidden_until_ms: i64,
     /// The user's likes and dislikes.

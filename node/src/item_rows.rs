@@ -10,8 +10,8 @@ use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, Sha
 use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{ItemPayloadKind, RowsByItem};
-use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, TenantId, codec};
+use docent_types::metadata::{ClusterMetadata, ShardPlacement};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange, TenantId, codec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -73,6 +73,9 @@ impl ItemRowFetcher {
                     format!("no replica of shard {missing_shard} returned its rows of model version {version}");
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
+            // An item shard may have been split since the ids were grouped.
+            let remaining_ids: Vec<ItemId> = remote.into_values().flatten().collect();
+            remote = self.group_by_shard(tenant, &remaining_ids)?;
             let shards_by_node = self.group_by_node(&remote, attempt);
             // Split the remaining time, so that a replica that hangs leaves time for the others.
             let attempts_left = u32::try_from(MAX_FETCH_ATTEMPTS - attempt).unwrap_or(1);
@@ -92,29 +95,34 @@ impl ItemRowFetcher {
         Ok(rows)
     }
 
-    /// Returns the fingerprints of `ids`, grouped by item shard.
-    pub fn fingerprints(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<Vec<(ShardId, Fingerprints)>> {
+    /// Returns the fingerprints of `ids`, grouped by the slots of each item shard.
+    pub fn fingerprints(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<Vec<(SlotRange, Fingerprints)>> {
         let cluster_metadata = self.cluster_metadata.borrow().clone();
-        let mut by_shard: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<SlotRange, Vec<u64>> = BTreeMap::new();
         for id in ids {
             by_shard
-                .entry(self.shard_for_item(&cluster_metadata, tenant, id)?)
+                .entry(self.shard_for_item(&cluster_metadata, tenant, id)?.slots)
                 .or_default()
                 .push(fingerprint(id.as_str()));
         }
-        Ok(by_shard.into_iter().map(|(shard, fingerprints)| (shard, Fingerprints::new(fingerprints))).collect())
+        Ok(by_shard.into_iter().map(|(slots, fingerprints)| (slots, Fingerprints::new(fingerprints))).collect())
     }
 
-    fn shard_for_item(&self, cluster_metadata: &ClusterMetadata, tenant: &TenantId, id: &ItemId) -> Result<ShardId> {
+    fn shard_for_item<'a>(
+        &self,
+        cluster_metadata: &'a ClusterMetadata,
+        tenant: &TenantId,
+        id: &ItemId,
+    ) -> Result<&'a ShardPlacement> {
         let shard = cluster_metadata.shard_for_slot(Keyspace::Items, self.hasher.slot(tenant, id.as_str()));
-        shard.map(|shard| shard.id).ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))
+        shard.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))
     }
 
     fn group_by_shard(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<BTreeMap<ShardId, Vec<ItemId>>> {
         let cluster_metadata = self.cluster_metadata.borrow().clone();
         let mut by_shard: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
         for id in ids {
-            by_shard.entry(self.shard_for_item(&cluster_metadata, tenant, id)?).or_default().push(id.clone());
+            by_shard.entry(self.shard_for_item(&cluster_metadata, tenant, id)?.id).or_default().push(id.clone());
         }
         Ok(by_shard)
     }

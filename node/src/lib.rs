@@ -23,6 +23,7 @@
 //! | [`backup`] | streams a shard's state for a backup, and reports the status of a restore |
 //! | [`user_snapshots`] | pins a user shard's state for backups and exports |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
+//! | [`split`] | splits the shards that this node leads |
 //! | `stale_data_dir` | detects a data directory that was rolled back |
 //! | `disk_monitor` | handles a full or corrupt disk |
 //! | [`digest`] | computes digests and compares replicas periodically |
@@ -57,6 +58,7 @@ mod replica_blocks;
 mod replica_manager;
 pub mod settings;
 pub mod shard_service;
+pub mod split;
 pub mod staging;
 mod stale_data_dir;
 pub mod startup;

@@ -2,6 +2,7 @@
 
 use crate::histories::HistorySummary;
 use crate::popularity_counter::ShardPopularity;
+use crate::split::replica_state::ReplicaSplitState;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError};
@@ -9,10 +10,12 @@ use docent_runtime::Deadline;
 use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::ItemTable;
+use docent_shard::split::SplitPhase;
 use docent_shard::view::StateView;
 use docent_shard::{ItemShard, UserShard};
 use docent_store::ShardStore;
 use docent_types::metadata::ReplicaPlacement;
+use docent_types::split::SplitReport;
 use docent_types::{Error, ErrorKind, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +34,8 @@ pub struct LocalReplica {
     /// The durable state that results from applying the log.
     pub store: ShardStore,
     pub state: ReplicaState,
+    /// The replica's phase in a split, which decides whether it may serve.
+    pub split: Arc<ReplicaSplitState>,
     /// Nodes whose replicas recently left the group.
     pub removed_nodes: RemovedReplicaNodes,
     /// Caches that the replica is not being restored. Once set it stays set, because only an empty shard can be
@@ -150,6 +155,29 @@ impl LocalReplica {
         Ok((LogPosition { shard: self.shard_id, index: committed.index }, committed.response))
     }
 
+    /// Waits briefly if a split has paused writes at this leader, and fails with `WrongShard` if the shard still accepts
+    /// none.
+    pub(crate) async fn wait_until_writable(&self, deadline: Deadline) -> Result<()> {
+        let phase = self.split.record().phase;
+        if phase.accepts_writes() {
+            return Ok(());
+        }
+        let status = self.group.status();
+        if status.is_leader() {
+            self.split.wait_for_handover(deadline).await;
+        } else if !matches!(phase, SplitPhase::Retired(_)) {
+            return Err(self.not_leader_error(status.leader.map(|leader| NodeId(leader.node))));
+        }
+        if self.split.record().phase.accepts_writes() { Ok(()) } else { Err(self.split.not_serving_error()) }
+    }
+
+    /// Returns the error for a write that a split kept from being applied. It first waits for the split to end, so that the
+    /// error tells the gateway where to send the write next.
+    pub(crate) async fn paused_write_error(&self, deadline: Deadline) -> Error {
+        self.split.wait_for_handover(deadline).await;
+        self.split.not_serving_error()
+    }
+
     /// Waits until this replica has applied the entry at `log_index`.
     ///
     /// # Errors
@@ -194,16 +222,26 @@ impl LocalReplica {
     /// `read` runs behind a Raft read barrier, and its result is discarded if leadership was lost in the meantime.
     ///
     /// # Errors
-    /// Returns `NotLeader` on a follower, `Unavailable` if the barrier fails, or the error of `read`.
+    /// Returns `NotLeader` on a follower, `Unavailable` if the barrier fails, `WrongShard` if the shard does not own its
+    /// slots because of a split, or the error of `read`.
     pub async fn read_at_leader<T>(
         &self,
         deadline: Deadline,
         read: impl FnOnce(&dyn StateView) -> Result<T>,
     ) -> Result<(T, u64)> {
+        // A retired shard may have lost its quorum, because its replicas are being deleted.
+        if matches!(self.split.record().phase, SplitPhase::Retired(_)) {
+            return Err(self.split.not_serving_error());
+        }
+        if !self.split.owns_slots() && self.group.status().is_leader() {
+            self.split.wait_for_activation(deadline).await;
+        }
         let guard = self.group.read_barrier(deadline.remaining()).await.map_err(|error| match error {
             ReadError::NotLeader { hint, .. } => self.not_leader_error(hint.map(|member| NodeId(member.node))),
             other => Error::new(ErrorKind::Unavailable, format!("shard {}: {other}", self.shard_id)),
         })?;
+        // This check must follow the barrier: once the retirement is committed, the children may have newer data.
+        self.split.ensure_owns_slots()?;
         let value = read(&*self.view()?)?;
         if !guard.is_still_leader().await {
             return Err(self.not_leader_error(None));
@@ -217,6 +255,8 @@ pub struct LocalReplicas {
     open_replicas: RwLock<BTreeMap<ShardId, Arc<LocalReplica>>>,
     /// Replicas that can never be opened again, each with the reason.
     lost_replicas: RwLock<BTreeMap<ShardId, (ReplicaId, String)>>,
+    /// The shards that splits have replaced, according to the cluster metadata.
+    retired_shards: RwLock<BTreeSet<ShardId>>,
     /// Incremented to request an immediate heartbeat.
     heartbeat_trigger: watch::Sender<u64>,
     /// Sends operators' requests to the task that opens and closes replicas. The receiver is kept here until that task
@@ -242,6 +282,7 @@ impl Default for LocalReplicas {
         LocalReplicas {
             open_replicas: RwLock::default(),
             lost_replicas: RwLock::default(),
+            retired_shards: RwLock::default(),
             heartbeat_trigger: watch::channel(0).0,
             recovery_sender,
             recovery_receiver: Mutex::new(Some(recovery_receiver)),
@@ -250,10 +291,20 @@ impl Default for LocalReplicas {
 }
 
 impl LocalReplicas {
-    /// Returns the replica of a shard, or `WrongShard`, which makes the caller try another node.
+    /// Returns the replica of a shard, or `WrongShard`, which makes the caller try another node or, if the shard has
+    /// been split, its children.
     pub fn get(&self, shard: ShardId) -> Result<Arc<LocalReplica>> {
         let replica = self.open_replicas.read().get(&shard).cloned();
-        replica.ok_or_else(|| Error::new(ErrorKind::WrongShard, format!("shard {shard} is not on this node")))
+        match replica {
+            Some(replica) => Ok(replica),
+            None if self.retired_shards.read().contains(&shard) => Err(Error::shard_retired(shard)),
+            None => Err(Error::new(ErrorKind::WrongShard, format!("shard {shard} is not on this node"))),
+        }
+    }
+
+    /// Records shards that splits have replaced. This must precede the deletion of their replicas.
+    pub fn record_retired(&self, shards: impl Iterator<Item = ShardId>) {
+        self.retired_shards.write().extend(shards);
     }
 
     /// Returns the replica of an item shard with its in-memory state.
@@ -277,6 +328,11 @@ impl LocalReplicas {
     /// Returns all open replicas, ordered by shard.
     pub fn all(&self) -> Vec<Arc<LocalReplica>> {
         self.open_replicas.read().values().cloned().collect()
+    }
+
+    /// Returns the open replicas without the parents that have retired and the children that are still being filled.
+    pub fn owning_slots(&self) -> Vec<Arc<LocalReplica>> {
+        self.all().into_iter().filter(|replica| replica.split.owns_slots()).collect()
     }
 
     /// Registers a replica that has been opened.
@@ -358,11 +414,29 @@ impl LocalReplicas {
         open_reports.chain(lost_reports).collect()
     }
 
+    /// Returns the state of the splits in which the open replicas are the parent, for the heartbeat.
+    pub fn split_reports(&self) -> Vec<(ShardId, SplitReport)> {
+        self.all().iter().filter_map(|replica| Some((replica.shard_id, replica.split.report()?))).collect()
+    }
+
+    /// Returns the approximate number of events or items in each shard that this node leads.
+    pub fn shard_sizes(&self) -> Vec<(ShardId, u64)> {
+        let mut sizes = self.event_counts();
+        for replica in self.owning_slots() {
+            if let ReplicaState::Items(items) = &replica.state
+                && replica.group.status().is_leader()
+            {
+                sizes.push((replica.shard_id, items.serving.visible_count()));
+            }
+        }
+        sizes
+    }
+
     /// Returns the number of events that each user shard led by this node has ever accepted. A shard that cannot be
     /// read is omitted.
     pub fn event_counts(&self) -> Vec<(ShardId, u64)> {
         let mut counts = Vec::new();
-        for replica in self.all() {
+        for replica in self.owning_slots() {
             if replica.group.status().is_leader()
                 && matches!(replica.state, ReplicaState::Users(_))
                 && let Ok(view) = replica.view()

@@ -14,6 +14,7 @@ use docent_proto::internal::coordinator::{
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::metadata::ClusterMetadata;
+use docent_types::placement::PlacementChange;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -176,6 +177,7 @@ fn is_idempotent(request: &CoordinatorRequest) -> bool {
     match request {
         CoordinatorRequest::StartTraining(_)
         | CoordinatorRequest::Rollback
+        | CoordinatorRequest::ChangePlacement { change: PlacementChange::Split(_), is_dry_run: false }
         | CoordinatorRequest::RemoveSchedule(_)
         | CoordinatorRequest::RemoveStudy(_) => false,
         // An import without a number would be assigned a new one on each attempt.
@@ -359,6 +361,7 @@ fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
         && a.nodes == b.nodes
         && a.coordinators == b.coordinators
         && a.shards == b.shards
+        && a.shard_splits == b.shard_splits
         && a.live == b.live
         && a.models == b.models
         && a.schema == b.schema
@@ -425,6 +428,8 @@ impl HeartbeatSender {
             deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
             undeclared_types: self.recent_alerts.undeclared_types(),
+            splits: self.replicas.split_reports(),
+            shard_sizes: self.replicas.shard_sizes(),
         }
     }
 

@@ -271,6 +271,10 @@ impl MembershipReconciler {
         let started_at = Instant::now();
         let result = match &step {
             ReconcileStep::Wait => return None,
+            // A new leader would have to start the split's copy again.
+            ReconcileStep::BalanceLeadership(_) if cluster_metadata.shard_splits.contains_key(&shard.id) => {
+                return None;
+            }
             ReconcileStep::BalanceLeadership(_) if tenure < MIN_LEADER_TENURE => {
                 return Some(MIN_LEADER_TENURE - tenure);
             }

@@ -21,7 +21,7 @@ pub(crate) async fn run(replicas: Arc<LocalReplicas>, gateway: Gateway) -> Resul
         // A crashed gateway sends no signal, so the only way to notice its unfinished work is to poll.
         tokio::time::sleep(CHECK_INTERVAL).await;
         let mut pending = BTreeSet::new();
-        for replica in replicas.all() {
+        for replica in replicas.owning_slots() {
             let ReplicaState::Users(users) = &replica.state else { continue };
             users.snapshots.expire();
             if !replica.group.status().is_leader() {

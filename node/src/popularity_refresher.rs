@@ -8,10 +8,10 @@ use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::command::ItemCommand;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Keyspace, Result, ShardId, TenantId, codec};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// Timeout for a user shard's response. A count that takes longer is picked up in the next round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,13 +25,27 @@ struct LocalItemReplica {
     items: Arc<ItemReplicaState>,
 }
 
+/// The retired user shards whose counts a local replica still has, and the shards that now own their slots.
+struct CountHandover {
+    retired: BTreeSet<ShardId>,
+    successors: BTreeSet<ShardId>,
+}
+
+impl CountHandover {
+    fn new(metadata: &ClusterMetadata, item_replicas: &[LocalItemReplica]) -> CountHandover {
+        let counted = item_replicas.iter().flat_map(|local| local.items.serving.counted_user_shards());
+        let retired: BTreeSet<ShardId> = counted.filter(|shard| metadata.retired_shards.contains_key(shard)).collect();
+        let successors = retired.iter().flat_map(|shard| metadata.successors(*shard)).collect();
+        CountHandover { retired, successors }
+    }
+}
+
 /// The task that refreshes popularity.
 pub(crate) struct PopularityRefresher {
     pub(crate) replicas: Arc<LocalReplicas>,
-    /// The gateway, which is used to find the leaders of user shards.
+    /// The gateway, which knows the user shards and finds their leaders.
     pub(crate) gateway: Gateway,
-    /// The cluster metadata, which lists the user shards.
-    pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+
     /// The clock for the decay of old likes and for the availability windows of items.
     pub(crate) clock: Arc<dyn Clock>,
     /// Time between rounds.
@@ -62,10 +76,18 @@ impl PopularityRefresher {
             local.items.serving.advance_to(now_ms);
         }
 
-        let user_shards: Vec<ShardId> =
-            self.cluster_metadata.borrow().shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
-        let results = join_all(user_shards.into_iter().map(|shard| self.fetch_counts(shard, &item_replicas))).await;
-        let is_complete = results.iter().all(Result::is_ok);
+        let metadata = self.gateway.routing_metadata();
+        let handover = CountHandover::new(&metadata, &item_replicas);
+        let user_shards = metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
+        let fetches = user_shards
+            .filter(|shard| !handover.successors.contains(shard))
+            .map(|shard| self.fetch_counts(shard, &item_replicas));
+        let (results, handover_result) =
+            tokio::join!(join_all(fetches), self.hand_over_counts(&handover, &item_replicas));
+        if let Err(error) = &handover_result {
+            tracing::debug!(%error, "could not fetch the popularity counts of the new shards of a split; retrying");
+        }
+        let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
         for local in &item_replicas {
             local.items.serving.record_count_fetch_round(is_complete);
         }
@@ -94,6 +116,50 @@ impl PopularityRefresher {
         }
     }
 
+    /// Replaces the counts of retired user shards with those of their successors. Nothing changes until all successors have
+    /// responded, or the likes of some users would be counted twice or not at all.
+    async fn hand_over_counts(&self, handover: &CountHandover, item_replicas: &[LocalItemReplica]) -> Result<()> {
+        if handover.retired.is_empty() {
+            return Ok(());
+        }
+        let virtual_workers: BTreeSet<u16> =
+            item_replicas.iter().flat_map(|local| local.items.serving.virtual_workers()).collect();
+        let fetches = handover.successors.iter().map(|shard| self.fetch_all_counts(*shard, &virtual_workers));
+        let successor_counts = try_join_all(fetches).await?;
+
+        for local in item_replicas {
+            for virtual_worker in local.items.serving.virtual_workers() {
+                let no_counts = PopularityCountsChunk { virtual_worker, ..PopularityCountsChunk::default() };
+                let mut chunks = Vec::new();
+                for (shard, counts) in handover.successors.iter().zip(&successor_counts) {
+                    chunks.push((*shard, counts.get(&virtual_worker).unwrap_or(&no_counts).clone()));
+                }
+                chunks.extend(handover.retired.iter().map(|shard| (*shard, no_counts.clone())));
+                local.items.serving.merge_counts(chunks)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches a user shard's counts for the items of these virtual workers. Those without events are left out.
+    async fn fetch_all_counts(
+        &self,
+        user_shard: ShardId,
+        virtual_workers: &BTreeSet<u16>,
+    ) -> Result<BTreeMap<u16, PopularityCountsChunk>> {
+        let deadline = Deadline::after(REQUEST_TIMEOUT);
+        let mut counts = BTreeMap::new();
+        loop {
+            let missing = virtual_workers.iter().filter(|virtual_worker| !counts.contains_key(*virtual_worker));
+            let known_digests = missing.map(|virtual_worker| (*virtual_worker, 0)).collect();
+            let chunks = self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await?;
+            if chunks.is_empty() {
+                return Ok(counts);
+            }
+            counts.extend(chunks.into_iter().map(|chunk| (chunk.virtual_worker, chunk)));
+        }
+    }
+
     /// Fetches changed chunks from one user shard until the local replicas have all of its counts.
     async fn fetch_counts(&self, user_shard: ShardId, item_replicas: &[LocalItemReplica]) -> Result<()> {
         let deadline = Deadline::after(REQUEST_TIMEOUT);
@@ -113,17 +179,15 @@ impl PopularityRefresher {
     }
 }
 
-/// Passes each chunk to the replica that owns its virtual worker.
+/// Passes each chunk to the replicas that have its virtual worker. During a split these are a parent and a child.
 fn merge_chunks(
     user_shard: ShardId,
     chunks: Vec<PopularityCountsChunk>,
     item_replicas: &[LocalItemReplica],
 ) -> Result<()> {
     for chunk in chunks {
-        if let Some(owner) =
-            item_replicas.iter().find(|local| local.items.serving.has_virtual_worker(chunk.virtual_worker))
-        {
-            owner.items.serving.merge_counts(user_shard, chunk)?;
+        for owner in item_replicas.iter().filter(|local| local.items.serving.has_virtual_worker(chunk.virtual_worker)) {
+            owner.items.serving.merge_counts(vec![(user_shard, chunk.clone())])?;
         }
     }
     Ok(())
@@ -133,7 +197,7 @@ fn merge_chunks(
 /// does this, but it may have crashed first.
 async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
     let item_ids = items.serving.orphan_items(MAX_STUBS_PER_ROUND);
-    if item_ids.is_empty() || !replica.group.status().is_leader() {
+    if item_ids.is_empty() || !replica.split.owns_slots() || !replica.group.status().is_leader() {
         return;
     }
     let command = ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };

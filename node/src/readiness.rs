@@ -55,7 +55,7 @@ impl ReadinessMonitor {
 
     /// Names a shard that has no leader, or whose local replica is partitioned from the leader.
     fn leaderless_reason(&self) -> Option<String> {
-        for replica in self.replicas.all() {
+        for replica in self.replicas.owning_slots() {
             if let Some(elapsed_ms) = replica.group.millis_since_leader_contact()
                 && elapsed_ms > self.refuse_after_ms
             {

@@ -68,7 +68,7 @@ impl RecommendationExpiry {
                 return Ok(());
             }
             known_days = retention_days(&self.cluster_metadata.borrow());
-            for replica in self.replicas.all() {
+            for replica in self.replicas.owning_slots() {
                 if replica.shard_id.keyspace == Keyspace::Users
                     && replica.group.status().is_leader()
                     && let Err(error) = self.expire_shard(&replica).await

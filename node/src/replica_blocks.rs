@@ -4,7 +4,10 @@ use crate::backup::ensure_not_restoring;
 use crate::local_replica::{LocalReplica, UserReplicaState};
 use crate::state_machine::applied_index;
 use docent_proto::internal::shard::ReplicaBlocks;
-use docent_types::{Error, ErrorKind, ReplicaId, Result, TenantId, UserId, codec};
+use docent_shard::split::read_split_record;
+use docent_types::command::UserCommand;
+use docent_types::split::SplitCommand;
+use docent_types::{Error, ErrorKind, Keyspace, ReplicaId, Result, TenantId, UserId, codec};
 
 /// Returns every item that a user may have blocked, from this replica's state and the unapplied tail of its log.
 ///
@@ -18,6 +21,7 @@ pub(crate) fn read(
     user_id: &UserId,
 ) -> Result<ReplicaBlocks> {
     ensure_not_restoring(replica)?;
+    replica.split.ensure_owns_slots()?;
     // Take the view of the state before reading the end of the log, so that an entry that is applied in between appears
     // in at least one of them.
     let view = replica.store.view()?;
@@ -30,6 +34,14 @@ pub(crate) fn read(
         if let Some(payload) = command.payload {
             pending.push((command.index, codec::decode("a command of a user shard", &payload)?));
         }
+    }
+    // Once the retirement is committed, the children may have newer blocks. The stored phase is read from
+    // the same view, because the one in memory is updated a moment later.
+    let retirement_is_pending =
+        pending.iter().any(|(_, command)| matches!(command, UserCommand::Split(SplitCommand::Retire { .. })));
+    let stored_phase = read_split_record(&view, Keyspace::Users)?.unwrap_or_default().phase;
+    if retirement_is_pending || !stored_phase.owns_slots() {
+        return Err(replica.split.not_serving_error());
     }
     let possible = users.machine.possible_blocks(&view, tenant, user_id, pending)?;
     Ok(ReplicaBlocks {

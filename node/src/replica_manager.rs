@@ -10,6 +10,7 @@ use crate::local_replica::{
 };
 use crate::membership_reconciler::{MembershipReconciler, PreferredLeaders, replica_key, to_raft_member};
 use crate::settings::NodeSettings;
+use crate::split::replica_state::ReplicaSplitState;
 use crate::state_machine::ShardStateMachine;
 use docent_gateway::Gateway;
 use docent_journal::Journal;
@@ -25,7 +26,7 @@ use docent_shard::{ItemShard, UserShard};
 use docent_store::{ShardStore, StateStore};
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::PendingDeletion;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, SLOTS, ShardId, SlotRange};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -101,14 +102,18 @@ impl ReplicaManager {
         self.clean_up_deleted_replicas().await;
         loop {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
+            self.replicas.record_retired(cluster_metadata.retired_shards.keys().copied());
+
             // Delete first, because a new replica of a shard uses the same storage as the old one.
             let are_deletions_done = self.process_pending_deletions(&cluster_metadata, &metadata_watch).await;
-            for shard in cluster_metadata.shards.values() {
+            for shard in cluster_metadata.hosted_shards() {
                 match self.assigned_replica(&cluster_metadata, shard) {
                     Some(replica) => self.ensure_open(&cluster_metadata, shard, replica, &metadata_watch).await?,
                     None => self.delete_if_unassigned(&cluster_metadata, shard.id).await?,
                 }
             }
+
+            self.delete_former_shards(&cluster_metadata).await?;
 
             let pause = if are_deletions_done { Duration::MAX } else { RETRY_INTERVAL };
             tokio::select! {
@@ -285,6 +290,18 @@ impl ReplicaManager {
         Ok(())
     }
 
+    /// Deletes the replicas of retired shards, and of the children of cancelled splits, that came back with an old copy of
+    /// the data directory.
+    async fn delete_former_shards(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
+        let mut shards: BTreeSet<ShardId> = cluster_metadata.retired_shards.keys().copied().collect();
+        shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));
+        shards.retain(|shard| cluster_metadata.hosted_shard(*shard).is_none());
+        for shard in shards {
+            self.delete_if_unassigned(cluster_metadata, shard).await?;
+        }
+        Ok(())
+    }
+
     /// Executes this node's pending deletions. Returns false if any must be retried.
     async fn process_pending_deletions(
         &self,
@@ -427,15 +444,14 @@ impl ReplicaManager {
         let opened = self.threads.run_blocking(move || state_store.shard(shard_id)).await;
         let store = opened.map_err(internal_error)?.map_err(Error::from)?;
 
-        // Each cache's budget is divided evenly among the shards of its keyspace.
-        let shard_count =
-            cluster_metadata.shards.keys().filter(|id| id.keyspace == shard_id.keyspace).count().max(1) as u64;
         let state = match shard_id.keyspace {
-            Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard_count))),
-            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store, shard_count)?)),
+            Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard.slots))),
+            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store)?)),
         };
 
-        let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone())?);
+        let is_child = !cluster_metadata.ancestors(shard_id).is_empty();
+        let split = Arc::new(ReplicaSplitState::open(shard_id, is_child, &store.view().map_err(Error::from)?)?);
+        let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone())?);
         let group = self.multi_raft.open_group(shard_id.group(), replica.id.0, machine).await;
         let group = group.map_err(|error| classify_open_error(shard, replica, error))?;
         // Only a shard's initial replicas start a log. Later ones receive it from the leader.
@@ -452,6 +468,7 @@ impl ReplicaManager {
             group,
             store,
             state,
+            split,
             removed_nodes: RemovedReplicaNodes::default(),
             is_complete: AtomicBool::new(false),
         });
@@ -469,9 +486,9 @@ impl ReplicaManager {
         Ok(())
     }
 
-    fn new_user_state(&self, shard_count: u64) -> UserReplicaState {
+    fn new_user_state(&self, slots: SlotRange) -> UserReplicaState {
         // Half of the shard's budget is for queries and half for histories.
-        let cache_bytes = self.settings.serving.user_cache_bytes / shard_count / 2;
+        let cache_bytes = cache_share(self.settings.serving.user_cache_bytes, slots) / 2;
         let changes = Arc::new(ChangeTracker::new(MAX_TRACKED_USER_CHANGES));
         UserReplicaState {
             machine: UserShard::new(self.hasher),
@@ -484,20 +501,21 @@ impl ReplicaManager {
         }
     }
 
-    fn load_item_state(
-        &self,
-        shard: &ShardPlacement,
-        store: &ShardStore,
-        shard_count: u64,
-    ) -> Result<ItemReplicaState> {
+    fn load_item_state(&self, shard: &ShardPlacement, store: &ShardStore) -> Result<ItemReplicaState> {
         let view = store.view().map_err(Error::from)?;
         let engine = (self.settings.serving.engine, self.settings.index.clone());
         let serving = ItemTable::open(shard.slots, engine, &view, self.clock.now_ms())?;
         // Callers only ask whether any item has changed, so no ids are tracked.
         let changes = Arc::new(ChangeTracker::new(0));
-        let record_cache = ItemRecordCache::new(self.settings.serving.item_cache_bytes / shard_count, changes.clone());
+        let record_cache =
+            ItemRecordCache::new(cache_share(self.settings.serving.item_cache_bytes, shard.slots), changes.clone());
         Ok(ItemReplicaState { machine: ItemShard::new(self.hasher), changes, record_cache, serving })
     }
+}
+
+/// Returns a shard's share of a cache's budget, which is divided evenly among the slots of the keyspace.
+fn cache_share(budget_bytes: u64, slots: SlotRange) -> u64 {
+    budget_bytes / u64::from(SLOTS) * u64::from(slots.end - slots.first)
 }
 
 /// Rejects a recovery that is unnecessary because a majority is alive, or that is based on an outdated view of the

@@ -30,7 +30,8 @@ use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
-use docent_types::command::{ItemCommand, ItemOutcome, UserOutcome};
+use docent_shard::split::SplitPhase;
+use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
 use docent_types::query::PopularityScope;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, TenantId, UserId, codec};
@@ -110,9 +111,13 @@ impl ShardService {
             ShardRequest::WriteUsers { shard, command } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 users.snapshots.wait_if_merges_paused(&command).await;
+                if !matches!(command, UserCommand::Split(_)) {
+                    replica.wait_until_writable(deadline).await?;
+                }
                 let (position, bytes) = replica.propose(ShardRequest::user_command(body)?, deadline).await?;
                 match codec::decode("a write's outcome", &bytes)? {
                     UserOutcome::Restoring => Err(restoring_error(shard)),
+                    UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
                     outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
                 }
             }
@@ -201,8 +206,18 @@ impl ShardService {
             ShardRequest::ListUsers(list) => listing::list_users(&self.replicas, list, self.threads, deadline).await,
 
             // Reads of item shards.
-            ShardRequest::Search(search) => self.search(search, deadline).await,
-            ShardRequest::ReadItems(read) => block_in_place_if(is_long_read(&read), || self.read_items(read)),
+            ShardRequest::Search(search) => {
+                for exclusions in &search.shards {
+                    self.wait_for_activation(exclusions.shard, deadline).await;
+                }
+                self.search(search, deadline).await
+            }
+            ShardRequest::ReadItems(read) => {
+                for (shard, _) in &read.shards {
+                    self.wait_for_activation(*shard, deadline).await;
+                }
+                block_in_place_if(is_long_read(&read), || self.read_items(read))
+            }
             ShardRequest::FoldIn { shard, basket } => {
                 let result = self.user_queries.fold_in(basket, deadline).await;
                 Ok(ShardResponse::FoldIn(vec![(shard, result)]))
@@ -210,6 +225,11 @@ impl ShardService {
             ShardRequest::GetAppliedIndexes { shards } => {
                 let indexes = shards.into_iter().map(|shard| (shard, self.applied_index(shard))).collect();
                 Ok(ShardResponse::AppliedIndexes(indexes))
+            }
+
+            ShardRequest::IsReadyToServe { shard, versions } => {
+                let replica = self.replicas.get(shard)?;
+                Ok(ShardResponse::IsReadyToServe(crate::split::is_ready_to_serve(&replica, &versions)))
             }
 
             // Verification and recovery.
@@ -228,7 +248,7 @@ impl ShardService {
 
             // Training snapshots.
             ShardRequest::CreateTrainingSnapshot { job, epoch, schema } => {
-                for replica in self.replicas.all() {
+                for replica in self.replicas.owning_slots() {
                     ensure_not_restoring(&replica)?;
                 }
                 let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
@@ -243,6 +263,13 @@ impl ShardService {
             ShardRequest::ListPinnedShards { job } => {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
             }
+        }
+    }
+
+    /// Waits briefly if the shard is the child of a split and a gateway has learned of its parent's retirement first.
+    async fn wait_for_activation(&self, shard: ShardId, deadline: Deadline) {
+        if let Ok(replica) = self.replicas.get(shard) {
+            replica.split.wait_for_activation(deadline).await;
         }
     }
 
@@ -262,6 +289,9 @@ impl ShardService {
 
     async fn write_items(&self, shard: ShardId, command: ItemCommand, deadline: Deadline) -> Result<ShardResponse> {
         let (replica, items) = self.replicas.item_replica(shard)?;
+        if !matches!(command, ItemCommand::Split(_)) {
+            replica.wait_until_writable(deadline).await?;
+        }
         let Some(command) = stubs::without_existing_items(&items.serving, command) else {
             let position = LogPosition { shard, index: replica.group.applied_index() };
             return Ok(ShardResponse::WroteItems {
@@ -273,6 +303,7 @@ impl ShardService {
         let (position, bytes) = replica.propose(codec::encode(&command), deadline).await?;
         match codec::decode("a write's outcome", &bytes)? {
             ItemOutcome::Restoring => Err(restoring_error(shard)),
+            ItemOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
             outcome => Ok(ShardResponse::WroteItems { position, outcome, holders: replica.item_holders() }),
         }
     }
@@ -455,6 +486,10 @@ impl ShardService {
     /// Returns the replica's applied log index. Fails if the replica is too stale to serve its items.
     fn applied_index(&self, shard: ShardId) -> Result<u64> {
         let replica = self.replicas.get(shard)?;
+        // A child that is not active yet reports its index, because it may be activated before it has caught up.
+        if matches!(replica.split.record().phase, SplitPhase::Retired(_)) {
+            return Err(replica.split.not_serving_error());
+        }
         self.staleness.check(&replica)?;
         Ok(replica.group.applied_index())
     }
@@ -527,6 +562,7 @@ impl ShardService {
         search: impl FnOnce(&ItemReplicaState) -> Result<(T, u64)>,
     ) -> Result<(T, ShardHits)> {
         let (replica, items) = self.readable_item_replica(shard)?;
+        replica.split.ensure_owns_slots()?;
         let is_stale = self.staleness.check(&replica)?;
         let applied_index = replica.group.applied_index();
 
@@ -547,6 +583,7 @@ impl ShardService {
 
     fn read_item_states(&self, tenant: &TenantId, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
         let (replica, items) = self.readable_item_replica(shard)?;
+        replica.split.ensure_owns_slots()?;
         self.staleness.check(&replica)?;
         ids.iter().map(|id| read_item_state(&replica, &items, tenant, id)).collect()
     }

@@ -88,7 +88,7 @@ impl ModelStager {
     /// Returns true if nothing is left to do for a version: every replica assigned to this node can serve it, or it has
     /// failed.
     fn is_staged(&self, cluster_metadata: &ClusterMetadata, version: u64) -> bool {
-        let assigned_count = cluster_metadata.shards.values().filter(|shard| shard.is_on_node(self.node)).count();
+        let assigned_count = cluster_metadata.hosted_shards().filter(|shard| shard.is_on_node(self.node)).count();
         let has_failed = self.staged.borrow().failed_versions.contains_key(&version);
         has_failed || (self.models.contains(version) && self.ready_shards(version).len() == assigned_count)
     }
@@ -123,7 +123,9 @@ impl ModelStager {
         }
         let loaded = self.models.get(version)?;
         for replica in self.replicas.all() {
+            // An index leaves out the items that its shard lacks, so the child of a split must have been filled first.
             if let ReplicaState::Items(items) = &replica.state
+                && !replica.split.record().is_partial
                 && items.serving.needs_index_build(version)
             {
                 self.build_index(cluster_metadata, model, &replica, items, &loaded).await?;
@@ -208,7 +210,7 @@ impl ModelStager {
 
 /// Returns the versions that a node must be able to serve: the live one, its rollback target, and those awaiting
 /// activation.
-fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<u64> {
+pub(crate) fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<u64> {
     let mut required: BTreeSet<u64> = cluster_metadata
         .models
         .values()

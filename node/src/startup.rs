@@ -578,7 +578,6 @@ impl NodeDependencies {
         let refresher = PopularityRefresher {
             replicas: shared.replicas.clone(),
             gateway: gateway.clone(),
-            cluster_metadata: shared.cluster_metadata.clone(),
             clock: self.platform.clock.clone(),
             interval: Duration::from_millis(self.settings.serving.popularity_interval_ms),
         };
@@ -591,6 +590,15 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("recommendation expiry", OnExit::Fatal, expiry.run());
+
+        let split_driver = crate::split::SplitDriver {
+            replicas: shared.replicas.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            gateway: gateway.clone(),
+            hasher: shared.hasher,
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("splits", OnExit::Fatal, split_driver.run());
 
         let merge_recovery = crate::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);

@@ -2,6 +2,7 @@
 //! to the store atomically, and the replica's caches are updated afterwards.
 
 use crate::local_replica::{ReplicaState, UserReplicaState};
+use crate::split::replica_state::ReplicaSplitState;
 use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
 use docent_shard::view::{StateView, Transaction};
@@ -15,18 +16,23 @@ use std::sync::Arc;
 pub struct ShardStateMachine {
     store: ShardStore,
     replica_state: ReplicaState,
+    split: Arc<ReplicaSplitState>,
 }
 
 type StateMachineResult<T> = Result<T, StateMachineError>;
 
 impl ShardStateMachine {
-    /// Creates a state machine over `store` that keeps the caches in `replica_state` up to date.
+    /// Creates a state machine over `store` that keeps the caches in `replica_state` and `split` up to date.
     ///
     /// # Errors
     /// Returns `Corrupt` if the stored applied state cannot be decoded.
-    pub fn new(store: ShardStore, replica_state: ReplicaState) -> docent_types::Result<ShardStateMachine> {
+    pub fn new(
+        store: ShardStore,
+        replica_state: ReplicaState,
+        split: Arc<ReplicaSplitState>,
+    ) -> docent_types::Result<ShardStateMachine> {
         replica_state.changes().reset(applied_index(store.applied())?);
-        Ok(ShardStateMachine { store, replica_state })
+        Ok(ShardStateMachine { store, replica_state, split })
     }
 
     /// Applies one command to the batch's transaction, and returns its encoded outcome.
@@ -66,6 +72,10 @@ impl ShardStateMachine {
             }
         }
         Ok(())
+    }
+
+    fn reload_split_record(&self) -> StateMachineResult<()> {
+        self.split.reload(&self.store.view().map_err(store_error)?).map_err(machine_error)
     }
 
     /// Discards the replica's in-memory state and rebuilds it from the store.
@@ -192,8 +202,13 @@ impl StateMachine for ShardStateMachine {
         let writes = tx.into_batch();
         // Release the view before the commit, so that the store need not preserve the old state for it.
         drop(view);
+        let changed_keys = self.split.keys_to_track(&writes);
         self.store.commit(writes, &encode_applied_state(&applied)).map_err(store_error)?;
+        self.split.record_changes(changed_keys);
         self.update_caches(&applied, &effects)?;
+        if effects.iter().any(|effect| effect.is_split_step) {
+            self.reload_split_record()?;
+        }
         Ok(responses)
     }
 
@@ -210,8 +225,10 @@ impl StateMachine for ShardStateMachine {
     ) -> StateMachineResult<()> {
         let chunks = chunks
             .map(|chunk| chunk.map_err(|error| docent_types::Error::new(ErrorKind::Unavailable, error.to_string())));
+        self.split.stop_tracking_changes();
         self.store.install(&encode_applied_state(&applied), chunks).map_err(store_error)?;
-        self.reload_caches(&applied)
+        self.reload_caches(&applied)?;
+        self.reload_split_record()
     }
 
     fn flushed_index(&self) -> StateMachineResult<Option<u64>> {

@@ -27,6 +27,7 @@ const MIN_OBSERVATION_COUNTS: &[(ObservationKind, u64)] = &[
     (ObservationKind::SnapshotInstalls, 1),
     (ObservationKind::MembershipChanges, 1),
     (ObservationKind::Moves, 3),
+    (ObservationKind::Splits, 3),
     (ObservationKind::Truncations, 3),
     (ObservationKind::LostUnsyncedWrites, 5),
     (ObservationKind::TornWrites, 2),

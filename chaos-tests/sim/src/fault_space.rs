@@ -1,17 +1,63 @@
 //! Generates the fault schedule of a seed from the faults of its [theme](crate::theme).
 
 use crate::directed_schedules;
-use crate::theme::{CHAOS_MS, FaultTheme, theme_for_seed};
+use crate::rng::SimRng;
+use crate::theme::{CHAOS_MS, FaultTheme, has_splits, theme_for_seed};
 use crate::topology::SimTopology;
-use docent_trial::FaultSchedule;
-use docent_trial::fault::FaultKind;
-use docent_trial::schedule::{FaultSpace, FaultSpaceError};
+use docent_trial::fault::{Fault, FaultKind};
+use docent_trial::schedule::{FaultSpace, FaultSpaceError, FaultStep};
+use docent_trial::{FaultSchedule, GroupName};
+
+/// The longest time by which a split precedes the fault that is meant to interrupt it. An undisturbed split takes about
+/// this long.
+const MAX_SPLIT_LEAD_MS: u64 = 1_200;
 
 /// Generates the fault schedule of a seed.
 ///
 /// # Errors
 /// Fails if the fault space is invalid, which would be a bug in this function.
 pub fn schedule_for_seed(seed: u64, topology: &SimTopology) -> Result<FaultSchedule, FaultSpaceError> {
+    let mut steps = schedule_for_theme(seed, topology)?.steps;
+    if has_splits(seed) {
+        steps.extend(split_steps(seed, topology, &steps));
+    }
+    Ok(FaultSchedule::new(seed, steps))
+}
+
+/// Returns two to four splits, each shortly before one of `faults`. Some of them split the child of an earlier split,
+/// and some are cancelled.
+fn split_steps(seed: u64, topology: &SimTopology, faults: &[FaultStep]) -> Vec<FaultStep> {
+    let mut rng = SimRng::for_purpose(seed, "splits");
+    let split_count = 2 + rng.below(3);
+    let mut times: Vec<u64> = (0..split_count)
+        .map(|_| {
+            let fault_ms = faults.get(rng.below(faults.len() as u64) as usize).map_or(0, |fault| fault.at_ms);
+            fault_ms.saturating_sub(rng.below(MAX_SPLIT_LEAD_MS))
+        })
+        .collect();
+    times.sort_unstable();
+
+    let mut user_shards: Vec<u16> = (0..topology.user_shards as u16).collect();
+    let mut item_shards: Vec<u16> = (0..topology.item_shards as u16).collect();
+    let step = |at_ms: u64, fault: Fault| FaultStep { at_ms, duration_ms: None, trigger: None, fault };
+    let mut steps = Vec::new();
+    for (position, at_ms) in times.into_iter().enumerate() {
+        let is_user_shard = rng.with_probability_percent(60);
+        let indexes = if is_user_shard { &mut user_shards } else { &mut item_shards };
+        let first_child = indexes.iter().max().map_or(0, |index| index + 1);
+        let index = indexes.swap_remove(rng.below(indexes.len() as u64) as usize);
+        indexes.extend([first_child, first_child + 1]);
+
+        let shard = if is_user_shard { GroupName::Users(index) } else { GroupName::Items(index) };
+        steps.push(step(at_ms, Fault::SplitShard(shard)));
+        if position > 0 && rng.with_probability_percent(25) {
+            steps.push(step(at_ms + rng.below(MAX_SPLIT_LEAD_MS), Fault::CancelSplit(shard)));
+        }
+    }
+    steps
+}
+
+fn schedule_for_theme(seed: u64, topology: &SimTopology) -> Result<FaultSchedule, FaultSpaceError> {
     let theme = theme_for_seed(seed);
     if let Some(steps) = directed_schedules::steps_for_theme(theme, seed, topology) {
         return Ok(FaultSchedule::new(seed, steps));

@@ -44,6 +44,8 @@ const SUPPORTED_FAULTS: &[FaultKind] = &[
     FaultKind::Drain,
     FaultKind::Resume,
     FaultKind::MoveShard,
+    FaultKind::SplitShard,
+    FaultKind::CancelSplit,
     FaultKind::Train,
     FaultKind::Activate,
     FaultKind::RollBack,
@@ -108,6 +110,14 @@ impl SimCluster {
                         "no source has a replica of {shard}, or every target already has one"
                     )),
                 }
+            }
+            Fault::SplitShard(shard) | Fault::CancelSplit(shard) => {
+                let action = if fault.kind() == FaultKind::SplitShard { "split" } else { "cancel" };
+                self.queue_operator_request(
+                    fault,
+                    "/v1/placement",
+                    json!({ "action": action, "shard": shard.to_string() }),
+                )
             }
             Fault::Train => self.queue_operator_request(fault, "/v1/jobs", json!({})),
             Fault::RollBack => self.queue_operator_request(fault, "/v1/models:rollback", json!({})),

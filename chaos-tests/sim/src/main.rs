@@ -28,6 +28,9 @@ enum SimCommand {
         /// Inclusive range of seeds, such as 1..200
         #[arg(long, value_name = "A..B", default_value = "")]
         seeds: String,
+        /// Treat --seeds as indexes into the seeds that split shards
+        #[arg(long)]
+        splits: bool,
         /// File of seeds that failed in the past, one per line
         #[arg(long, value_name = "FILE")]
         regressions: Option<PathBuf>,
@@ -92,7 +95,9 @@ struct SimRunArgs {
 fn main() -> Result<ExitCode> {
     match SimArgs::parse().command {
         SimCommand::Run(args) => run_one(&args),
-        SimCommand::Batch { seeds, regressions, jobs, json } => run_batch(&seeds, regressions.as_deref(), jobs, json),
+        SimCommand::Batch { seeds, splits, regressions, jobs, json } => {
+            run_batch(&seeds, splits, regressions.as_deref(), jobs, json)
+        }
         SimCommand::Twice { seed } => {
             let report = batch::check_determinism(&program()?, seed)?;
             println!("seed {seed}: {} lines, trace {}, twice", report.trace_lines, report.trace);
@@ -168,7 +173,7 @@ fn print_report(report: &SimReport) {
     );
 }
 
-fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -> Result<ExitCode> {
+fn run_batch(seeds: &str, has_splits: bool, regressions: Option<&Path>, jobs: usize, json: bool) -> Result<ExitCode> {
     let mut all_seeds = Vec::new();
     if let Some(path) = regressions {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
@@ -183,7 +188,7 @@ fn run_batch(seeds: &str, regressions: Option<&Path>, jobs: usize, json: bool) -
         let range =
             seeds.split_once("..").and_then(|(from, to)| Some((from.parse::<u64>().ok()?, to.parse::<u64>().ok()?)));
         let Some((from, to)) = range else { bail!("--seeds {seeds:?}: expected a range such as 1..200") };
-        all_seeds.extend(from..=to);
+        all_seeds.extend((from..=to).map(|seed| if has_splits { theme::nth_seed_with_splits(seed) } else { seed }));
     }
     if all_seeds.is_empty() {
         bail!("no seeds: give --seeds A..B, --regressions FILE, or both");

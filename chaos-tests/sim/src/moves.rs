@@ -4,14 +4,16 @@ use crate::cluster::{ProcessState, SimCluster, group_name};
 use crate::move_tracker::TrackedMove;
 use crate::topology;
 use docent_raft::GroupStatus;
+use docent_trial::history::Observation;
 use docent_trial::schedule::MovePhase;
 use docent_trial::{GroupName, MemberName};
-use docent_types::NodeId;
 use docent_types::metadata::{ClusterMetadata, ModelState};
+use docent_types::{NodeId, ShardId};
 use std::collections::BTreeSet;
 
 impl SimCluster {
-    /// Reads the latest cluster metadata of the running coordinators, and records the moves that started or finished.
+    /// Reads the latest cluster metadata of the running coordinators, and records the moves and splits that started
+    /// or finished.
     pub fn track_moves(&mut self) {
         let newest =
             self.hosts.values().filter_map(|host| host.handle.cluster_metadata()).max_by_key(|metadata| metadata.index);
@@ -19,6 +21,10 @@ impl SimCluster {
             return;
         };
         let now = self.now();
+        let shards = observe_shards(&metadata);
+        if shards != observe_shards(&self.moves.cluster_metadata) {
+            self.observations.push((now, shards));
+        }
         let previous_moves = std::mem::take(&mut self.moves.in_progress);
         for shard in metadata.shards.values() {
             let Some(change) = shard.active_move else { continue };
@@ -126,5 +132,13 @@ impl SimCluster {
     /// Returns true if a model version is staged and waiting for activation.
     pub fn has_staged_model(&self) -> bool {
         self.moves.cluster_metadata.models.values().any(|model| model.state == ModelState::Staged)
+    }
+}
+
+fn observe_shards(metadata: &ClusterMetadata) -> Observation {
+    let name = |shard: &ShardId| group_name(shard.group());
+    Observation::Shards {
+        shards: metadata.shards.keys().map(name).collect(),
+        splitting: metadata.shard_splits.keys().map(name).collect(),
     }
 }

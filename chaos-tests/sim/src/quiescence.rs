@@ -11,11 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 type ReplicaStatuses = BTreeMap<(u64, u64), (MemberName, GroupStatus)>;
 
 impl SimCluster {
-    /// Describes the first unfinished job, move or catch-up that it finds. Returns `None` if the cluster is quiescent.
+    /// Describes the first unfinished job, split, move or catch-up. Returns `None` if the cluster is quiescent.
     pub fn pending_work(&self) -> Option<String> {
         let metadata = self.moves.cluster_metadata();
         if let Some(job) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
             return Some(format!("job {} has not finished", job.id));
+        }
+        if let Some(parent) = metadata.shard_splits.keys().next() {
+            return Some(format!("{parent} is still being split"));
         }
         if let Some(problem) = metadata.shards.values().find_map(|shard| self.check_fully_replicated(shard).err()) {
             return Some(problem);

@@ -70,3 +70,15 @@ pub fn nth_seed(theme: FaultTheme, nth: u64) -> u64 {
     let first = if index == 0 { THEMES.len() as u64 } else { index };
     first + nth.saturating_sub(1) * THEMES.len() as u64
 }
+
+/// Returns true if the seed splits shards in addition to its theme's faults. Every second cycle through the themes does.
+pub fn has_splits(seed: u64) -> bool {
+    (seed / THEMES.len() as u64) % 2 == 1
+}
+
+/// Returns the `nth` seed that splits shards, counted from 1.
+pub fn nth_seed_with_splits(nth: u64) -> u64 {
+    let theme_count = THEMES.len() as u64;
+    let index = nth.saturating_sub(1);
+    (2 * (index / theme_count) + 1) * theme_count + index % theme_count
+}

@@ -108,6 +108,7 @@ pub const PLANS: &[DetectionPlan] = {
         plan("sole-replica-never-moves", &[theme("few-replicas", 4)], &[Liveness]),
         plan("catalog-goes-back", &[probe("lagging-coordinator", 3)], &[Sessions]),
         plan("merge-without-freeze", &[sim(16)], &[Merges]),
+        plan("split-skips-changes", &[sim(24)], &[Events, Linearizability, Merges]),
         plan("snapshot-ignores-merges", &[sim(16)], &[Backups]),
     ]
 };

@@ -79,14 +79,22 @@ impl<'a> ClusterMonitor<'a> {
         }
     }
 
-    /// Records started and finished replica moves and membership changes, and reports departed nodes to the gateway
-    /// tracker.
+    /// Records started and finished splits, replica moves and membership changes, and reports departed nodes to the
+    /// gateway tracker.
     fn poll_metadata(&self, recorded: &mut RecordedPlacement) {
         let gateways = self.gateway_tracker.all();
         let usable = self.gateway_tracker.usable();
         let Ok(cluster) = topology::fetch_from_any(usable.iter().map(|(_, gateway)| gateway.addr.as_str())) else {
             return;
         };
+
+        let shards = Observation::Shards {
+            shards: cluster.shards.iter().map(|shard| shard.id).collect(),
+            splitting: cluster.shards.iter().filter(|shard| shard.split.is_some()).map(|shard| shard.id).collect(),
+        };
+        if recorded.shards.replace(shards.clone()).as_ref() != Some(&shards) {
+            self.history_writer.record_observation(shards);
+        }
 
         let current_moves = cluster.moves();
         let finished = recorded
@@ -133,6 +141,7 @@ impl<'a> ClusterMonitor<'a> {
 /// The moves and memberships already recorded, so that only changes are added to the history.
 #[derive(Debug, Default)]
 struct RecordedPlacement {
+    shards: Option<Observation>,
     moves: BTreeMap<GroupName, TopologyMove>,
     voters: BTreeMap<GroupName, BTreeSet<MemberName>>,
 }

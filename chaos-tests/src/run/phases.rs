@@ -286,6 +286,9 @@ impl<'a> PhaseRunner<'a> {
         if let Some(shard) = cluster.shards.iter().find(|shard| shard.active_move.is_some()) {
             return Some(format!("a replica of {} is still moving", shard.id));
         }
+        if let Some(shard) = cluster.shards.iter().find(|shard| shard.split.is_some()) {
+            return Some(format!("{} is still being split", shard.id));
+        }
         if let Some(shard) = cluster.shards.iter().find(|shard| cluster.is_under_replicated(shard)) {
             return Some(format!("{} has replicas on dead nodes", shard.id));
         }

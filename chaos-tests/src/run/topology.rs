@@ -57,6 +57,9 @@ pub struct TopologyShard {
     /// The replica move in progress, if any.
     #[serde(rename = "move", default)]
     pub active_move: Option<TopologyMove>,
+    /// Present while a split of the shard is queued or in progress.
+    #[serde(default)]
+    pub split: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Clone, Debug, Deserialize)]

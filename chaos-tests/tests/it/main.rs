@@ -50,6 +50,7 @@ mod round_trip;
 mod schedule;
 mod sharding;
 mod smoke;
+mod splits;
 mod stale_data_dirs;
 mod storage;
 mod support;

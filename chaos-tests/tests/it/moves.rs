@@ -117,7 +117,7 @@ const KILL_TARGETS: [KillTarget; 4] =
     [KillTarget::Coordinator, KillTarget::Source, KillTarget::Target, KillTarget::Leader];
 
 /// Returns the index of the coordinator whose log reports leadership in the highest term.
-fn leading_coordinator(cluster: &TestCluster) -> usize {
+pub(crate) fn leading_coordinator(cluster: &TestCluster) -> usize {
     let term = |text: String| -> Option<u64> {
         let line = text.lines().rfind(|line| line.contains("this coordinator became the leader"))?.to_owned();
         let term = line.split("term").nth(1)?;
@@ -202,7 +202,12 @@ fn has_ended(state: &Value, started: u64) -> bool {
 }
 
 /// Kills a node with SIGKILL and restarts it, either immediately or after the coordinators have marked it as down.
-fn kill_and_restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, node: u64, waits_for_failover: bool) {
+pub(crate) fn kill_and_restart_node(
+    cluster: &mut TestCluster,
+    gateways: &GatewayPool,
+    node: u64,
+    waits_for_failover: bool,
+) {
     let index = (0..cluster.nodes.len())
         .find(|index| node_id(cluster, *index) == node)
         .expect("the node belongs to the test cluster");

@@ -16,6 +16,7 @@ const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "mach
 const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("look", &["(ready)", "node 104", "users/7", "items/3"]),
     ("move", &["1 replica would move", "1 replica moved"]),
+    ("split", &["4 shards would be split", "1 shard split"]),
     ("drain", &["would move", "is empty"]),
     ("remove", &["0 replicas moved"]),
     ("replace", &["users/0"]),

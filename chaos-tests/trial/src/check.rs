@@ -17,6 +17,7 @@ mod register_writes;
 mod replicas;
 mod responses;
 mod sessions;
+mod shard_sets;
 
 pub use crate::expectations::CheckerKind;
 pub use fault_spans::{FaultSpan, fault_spans};

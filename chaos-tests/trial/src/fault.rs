@@ -95,6 +95,10 @@ named! {
         LosePermanently = "lose-permanently",
         /// Moves a replica from one node to another.
         MoveShard = "move-shard",
+        /// Splits a shard in two.
+        SplitShard = "split-shard",
+        /// Cancels the split of a shard.
+        CancelSplit = "cancel-split",
         /// Transfers the leadership of a group.
         TransferLeader = "transfer-leader",
         /// Starts a training job.
@@ -169,6 +173,8 @@ impl FaultKind {
             | FaultKind::Remove
             | FaultKind::Replace
             | FaultKind::MoveShard
+            | FaultKind::SplitShard
+            | FaultKind::CancelSplit
             | FaultKind::LosePermanently
             | FaultKind::TransferLeader
             | FaultKind::Train
@@ -312,6 +318,8 @@ pub enum Fault {
         from: FaultTarget,
         to: FaultTarget,
     },
+    SplitShard(GroupName),
+    CancelSplit(GroupName),
     TransferLeader {
         group: GroupName,
         to: FaultTarget,
@@ -374,6 +382,8 @@ impl Fault {
             Fault::Replace(_) => FaultKind::Replace,
             Fault::LosePermanently(_) => FaultKind::LosePermanently,
             Fault::MoveShard { .. } => FaultKind::MoveShard,
+            Fault::SplitShard(_) => FaultKind::SplitShard,
+            Fault::CancelSplit(_) => FaultKind::CancelSplit,
             Fault::TransferLeader { .. } => FaultKind::TransferLeader,
             Fault::Train => FaultKind::Train,
             Fault::Activate { .. } => FaultKind::Activate,
@@ -426,7 +436,12 @@ impl Fault {
             | Fault::OneWay { from: on, .. }
             | Fault::MoveShard { from: on, .. }
             | Fault::TransferLeader { to: on, .. } => Some(on),
-            Fault::Join { .. } | Fault::Train | Fault::Activate { .. } | Fault::RollBack => None,
+            Fault::Join { .. }
+            | Fault::Train
+            | Fault::Activate { .. }
+            | Fault::RollBack
+            | Fault::SplitShard(_)
+            | Fault::CancelSplit(_) => None,
         }
     }
 
@@ -474,7 +489,12 @@ impl Fault {
             | Fault::OneWay { from: on, .. }
             | Fault::MoveShard { from: on, .. }
             | Fault::TransferLeader { to: on, .. } => *on = target,
-            Fault::Join { .. } | Fault::Train | Fault::Activate { .. } | Fault::RollBack => {}
+            Fault::Join { .. }
+            | Fault::Train
+            | Fault::Activate { .. }
+            | Fault::RollBack
+            | Fault::SplitShard(_)
+            | Fault::CancelSplit(_) => {}
         }
         fault
     }

@@ -111,11 +111,18 @@ async fn download_all_shards(
     let (users, items): (Vec<_>, Vec<_>) = shards.iter().cloned().partition(|shard| shard.id.starts_with("users/"));
     let mut files = Vec::new();
     // Download items last, so that the backup has every item that its events refer to.
-    for group in [users, items] {
-        let downloads =
-            futures::stream::iter(group).map(|shard| download_shard(cluster, dir, shard, snapshot, &progress));
-        let mut downloaded: Vec<ShardFile> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
-        files.append(&mut downloaded);
+    for mut group in [users, items] {
+        while !group.is_empty() {
+            let downloads = futures::stream::iter(std::mem::take(&mut group))
+                .map(|shard| download_shard(cluster, dir, shard, snapshot, &progress));
+            let results: Vec<ShardDownload> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
+            for result in results {
+                match result {
+                    ShardDownload::Complete(file) => files.push(file),
+                    ShardDownload::Split(children) => group.extend(children),
+                }
+            }
+        }
     }
     Ok(files)
 }
@@ -183,6 +190,24 @@ impl BackupProgress {
     }
 }
 
+/// The result of [`download_shard`].
+enum ShardDownload {
+    Complete(ShardFile),
+    /// The shard was split after the backup began. These shards must be downloaded instead.
+    Split(Vec<v1::Shard>),
+}
+
+/// Returns the shards that have replaced `shard`, or none if it has not been split.
+async fn fetch_successors(cluster: &ClusterClient, shard: &v1::Shard) -> Result<Vec<v1::Shard>> {
+    let request = v1::DescribePlacementRequest { with_key: false };
+    let mut shards = cluster.call_idempotent(GrpcClient::describe_placement, request).await?.shards;
+    shards.retain(|other| {
+        let is_within = shard.slot_first <= other.slot_first && other.slot_end <= shard.slot_end;
+        is_within && other.id != shard.id && other.id.starts_with("users/") == shard.id.starts_with("users/")
+    });
+    Ok(shards)
+}
+
 /// Downloads one shard into its file. The download restarts after a transient error, such as a change of leader.
 async fn download_shard(
     cluster: &ClusterClient,
@@ -190,7 +215,7 @@ async fn download_shard(
     shard: v1::Shard,
     snapshot: &v1::Snapshot,
     progress: &Mutex<BackupProgress>,
-) -> Result<ShardFile> {
+) -> Result<ShardDownload> {
     let Some(file) = manifest::shard_file_name(&shard.id) else {
         return Err(CliError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id)));
     };
@@ -201,6 +226,12 @@ async fn download_shard(
         match stream_shard_to_file(cluster, &shard.id, snapshot, &mut writer, progress).await {
             Ok(trailer) => break (writer.finish()?, trailer),
             Err(DownloadError::Stream(error)) if attempt < MAX_ATTEMPTS && is_transient(&error) => {
+                let successors = fetch_successors(cluster, &shard).await.unwrap_or_default();
+                if !successors.is_empty() {
+                    let path = dir.join(&file);
+                    std::fs::remove_file(&path).map_err(|error| CliError::io("remove", &path, &error))?;
+                    return Ok(ShardDownload::Split(successors));
+                }
                 output::print_note(format!("{}: {}; retrying", shard.id, error.message));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -211,7 +242,7 @@ async fn download_shard(
         }
     };
     progress.lock().finish_shard();
-    Ok(ShardFile {
+    Ok(ShardDownload::Complete(ShardFile {
         shard: shard.id,
         slot_first: shard.slot_first,
         slot_end: shard.slot_end,
@@ -223,7 +254,7 @@ async fn download_shard(
         bytes: summary.bytes,
         blake3: encode_hex(&summary.blake3),
         content: encode_hex(&trailer.content),
-    })
+    }))
 }
 
 /// The side that failed while a shard was streamed to its file.

@@ -2,9 +2,11 @@
 
 use crate::backup::{decode_hex, encode_hex, shard_file};
 use crate::error::{CliError, Result};
+use docent_placement::split::initial_shard_count;
 use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
 use docent_types::command::BackupId;
 use docent_types::import::ImportEntry;
+use docent_types::{Keyspace, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -99,10 +101,20 @@ impl ShardFile {
 }
 
 impl BackupManifest {
-    /// Returns the numbers of user shards and of item shards.
+    /// Returns the slots of the backup's user shards or item shards.
+    pub fn slot_ranges(&self, keyspace: Keyspace) -> Vec<SlotRange> {
+        let files = self.shards.iter().filter(|file| file.is_user_shard() == (keyspace == Keyspace::Users));
+        files.map(|file| slot_range(file.slot_first, file.slot_end)).collect()
+    }
+
+    /// Returns the numbers of user shards and of item shards with which a cluster must be created to restore this backup.
+    /// They are lower than the backup's own if only some of its shards had been split; the restore repeats those splits.
     pub fn shard_counts(&self) -> (usize, usize) {
-        let users = self.shards.iter().filter(|file| file.is_user_shard()).count();
-        (users, self.shards.len() - users)
+        let initial_count = |keyspace| {
+            let ranges = self.slot_ranges(keyspace);
+            initial_shard_count(&ranges).map_or(ranges.len(), usize::from)
+        };
+        (initial_count(Keyspace::Users), initial_count(Keyspace::Items))
     }
 
     /// Returns the total size of the shard files.
@@ -164,6 +176,11 @@ impl BackupManifest {
         }
         Ok(())
     }
+}
+
+/// Converts the bounds of a shard's slots. A bound that is out of range gives a range that no shard has.
+pub fn slot_range(first: u32, end: u32) -> SlotRange {
+    SlotRange { first: u16::try_from(first).unwrap_or(u16::MAX), end: u16::try_from(end).unwrap_or(u16::MAX) }
 }
 
 /// Returns a shard's file name, such as `users-3.part` for `users/3`, or `None` if `shard` is not a valid shard id.

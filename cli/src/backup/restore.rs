@@ -6,11 +6,12 @@ use crate::backup::{decode_hex, shard_file};
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
 use crate::output::{self, ProgressReporter};
-use crate::{scenarios, schema};
+use crate::{scenarios, schema, shard_splits};
 use docent_client::{ClusterClient, GrpcClient};
+use docent_placement::split::can_reach_by_splits;
 use docent_proto::v1;
-use docent_types::ErrorKind;
 use docent_types::command::BackupId;
+use docent_types::{ErrorKind, Keyspace};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use tokio::time::Instant;
 const MAX_CONCURRENT_SHARDS: usize = 3;
 /// Time limit for retrying a step that the cluster does not accept.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for splitting an empty shard.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay between two attempts, during which an election may finish.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
@@ -76,9 +79,21 @@ pub async fn restore_backup(
     let mut progress = ByteProgress::new("verifying", manifest);
     manifest.verify_files(dir, &mut |bytes| progress.add(bytes))?;
     drop(progress);
-    check_target(cluster, manifest).await?;
-    let statuses = fetch_restore_statuses(cluster, manifest).await?;
-    check_empty(manifest, backup_id, &statuses)?;
+    let mut shards = check_target(cluster, manifest).await?;
+    let mut statuses = fetch_restore_statuses(cluster, &shards).await?;
+    check_empty(backup_id, &statuses)?;
+    while let Some(shard) = shards.iter().find(|shard| file_for_shard(manifest, shard).is_none()) {
+        output::print_note(format!("splitting the empty shard {}, as in the backup", shard.id));
+        let plan = shard_splits::request(cluster, &shard.id, false).await?;
+        shard_splits::wait(cluster, &plan, SPLIT_TIMEOUT).await?;
+        shards = check_target(cluster, manifest).await?;
+        statuses = fetch_restore_statuses(cluster, &shards).await?;
+    }
+    // Splits give new ids to shards, so each file goes to the shard that has its slots.
+    let files: Vec<ShardFile> = shards
+        .iter()
+        .filter_map(|shard| Some(ShardFile { shard: shard.id.clone(), ..file_for_shard(manifest, shard)?.clone() }))
+        .collect();
     if statuses.values().all(|status| status.state == "restored") {
         return Ok(RestoreResult::AlreadyRestored);
     }
@@ -94,7 +109,7 @@ pub async fn restore_backup(
     let progress = Mutex::new(ByteProgress::new("restoring", manifest));
     let restorer = BackupRestorer { cluster, dir, backup_id, progress };
     // Close every shard to clients before sending any record, so that no write is applied to a half-restored cluster.
-    for file in &manifest.shards {
+    for file in &files {
         let has_started = statuses.get(&file.shard).is_some_and(|status| *status.backup == backup_id);
         if !has_started {
             restorer.send_chunk(&file.shard, 0, Vec::new(), None).await?;
@@ -103,8 +118,7 @@ pub async fn restore_backup(
     output::print_note("all files are verified and all shards are closed to other writes; sending the records");
 
     // Restore items first, because a user shard publishes its item counts as soon as it is complete.
-    let (users, items): (Vec<&ShardFile>, Vec<&ShardFile>) =
-        manifest.shards.iter().partition(|file| file.is_user_shard());
+    let (users, items): (Vec<&ShardFile>, Vec<&ShardFile>) = files.iter().partition(|file| file.is_user_shard());
     for group in [items, users] {
         let shards = futures::stream::iter(group).map(|file| restorer.restore_shard(file, statuses.get(&file.shard)));
         shards.buffer_unordered(MAX_CONCURRENT_SHARDS).try_collect::<()>().await?;
@@ -112,8 +126,23 @@ pub async fn restore_backup(
     Ok(RestoreResult::Restored)
 }
 
-/// Checks that the cluster has the backup's placement key and the same shards.
-async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<()> {
+/// Returns the file with the records of the shard's slots.
+fn file_for_shard<'a>(manifest: &'a BackupManifest, shard: &v1::Shard) -> Option<&'a ShardFile> {
+    manifest.shards.iter().find(|file| {
+        file.is_user_shard() == shard.id.starts_with("users/")
+            && (file.slot_first, file.slot_end) == (shard.slot_first, shard.slot_end)
+    })
+}
+
+/// Returns true if the cluster's shards of one keyspace have the backup's slots, or can be split so that they do.
+fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspace: Keyspace) -> bool {
+    let shards = shards.iter().filter(|shard| shard.id.starts_with("users/") == (keyspace == Keyspace::Users));
+    let ranges: Vec<_> = shards.map(|shard| manifest::slot_range(shard.slot_first, shard.slot_end)).collect();
+    can_reach_by_splits(&ranges, &manifest.slot_ranges(keyspace))
+}
+
+/// Checks that the cluster has the backup's placement key and suitable shards, and returns those shards.
+async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<Vec<v1::Shard>> {
     let target = cluster
         .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: false })
         .await?;
@@ -122,11 +151,10 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
     if target.placement_key_fingerprint != manifest.placement_key_fingerprint {
         return Err(CliError::failed("the cluster has a different placement key than the backup").with_hint(hint));
     }
-    let target_slots: BTreeMap<&str, (u32, u32)> =
-        target.shards.iter().map(|shard| (shard.id.as_str(), (shard.slot_first, shard.slot_end))).collect();
-    let backup_slots: BTreeMap<&str, (u32, u32)> =
-        manifest.shards.iter().map(|file| (file.shard.as_str(), (file.slot_first, file.slot_end))).collect();
-    if target_slots != backup_slots {
+    if ![Keyspace::Users, Keyspace::Items]
+        .into_iter()
+        .all(|keyspace| can_restore_keyspace(manifest, &target.shards, keyspace))
+    {
         let (users, items) = manifest.shard_counts();
         let message = format!(
             "the cluster's {} shards do not match the backup's: {users} of users and {items} of items",
@@ -134,24 +162,23 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
         );
         return Err(CliError::failed(message).with_hint(hint));
     }
-    Ok(())
+    Ok(target.shards)
 }
 
-async fn fetch_restore_statuses(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<RestoreStatusByShard> {
+async fn fetch_restore_statuses(cluster: &ClusterClient, shards: &[v1::Shard]) -> Result<RestoreStatusByShard> {
     let mut statuses = RestoreStatusByShard::new();
-    for file in &manifest.shards {
-        let request = v1::GetRestoreStatusRequest { shard: file.shard.clone() };
+    for shard in shards {
+        let request = v1::GetRestoreStatusRequest { shard: shard.id.clone() };
         let status = cluster.call_idempotent(GrpcClient::get_restore_status, request).await?;
-        statuses.insert(file.shard.clone(), status);
+        statuses.insert(shard.id.clone(), status);
     }
     Ok(statuses)
 }
 
 /// Checks that every shard is empty or belongs to this restore, because a restore never overwrites data.
-fn check_empty(manifest: &BackupManifest, backup_id: BackupId, statuses: &RestoreStatusByShard) -> Result<()> {
+fn check_empty(backup_id: BackupId, statuses: &RestoreStatusByShard) -> Result<()> {
     let hint = "a restore never overwrites: start a new, empty cluster for it";
-    for file in &manifest.shards {
-        let Some(status) = statuses.get(&file.shard) else { continue };
+    for (shard, status) in statuses {
         let is_same_backup = *status.backup == backup_id;
         let reason = match status.state.as_str() {
             "empty" => continue,
@@ -162,7 +189,7 @@ fn check_empty(manifest: &BackupManifest, backup_id: BackupId, statuses: &Restor
             "restored" => "was restored from another backup",
             _ => "has data of its own",
         };
-        let message = format!("the cluster is not empty: shard {} {reason}; nothing was sent", file.shard);
+        let message = format!("the cluster is not empty: shard {shard} {reason}; nothing was sent");
         return Err(CliError::failed(message).with_hint(hint));
     }
     Ok(())
@@ -230,7 +257,6 @@ impl BackupRestorer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::sample_manifest;
 
     const NO_BACKUP: BackupId = [0; 16];
     const THIS_BACKUP: BackupId = [1; 16];
@@ -240,7 +266,7 @@ mod tests {
     fn check_shard_status(state: &str, backup: BackupId, next_seq: u64) -> Result<()> {
         let status = v1::RestoreStatus { state: state.to_owned(), backup: backup.to_vec().into(), next_seq };
         let statuses = RestoreStatusByShard::from([("users/0".to_owned(), status)]);
-        check_empty(&sample_manifest(), THIS_BACKUP, &statuses)
+        check_empty(THIS_BACKUP, &statuses)
     }
 
     #[test]

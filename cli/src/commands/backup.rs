@@ -34,7 +34,7 @@ pub enum BackupCommand {
         #[arg(long)]
         settings: bool,
     },
-    /// Restore into a new, empty cluster of any size that has the backup's placement key and shards. If interrupted,
+    /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. If interrupted,
     /// run it again to resume. Erasures and opt-outs made after the backup are not included and must be repeated
     Restore {
         /// Directory of the backup

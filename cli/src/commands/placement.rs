@@ -1,4 +1,4 @@
-//! `docent nodes list|drain|resume|remove` and `docent shards list|move|cancel`: show and change replica placement.
+//! `docent nodes list|drain|resume|remove` and `docent shards list|move|split|cancel`: show and change the placement.
 
 use crate::commands::status;
 use crate::error::{CliError, Result};
@@ -6,6 +6,7 @@ use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
+use crate::shard_splits;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_proto::v1::change_placement_request::Change;
@@ -65,7 +66,14 @@ pub enum ShardsCommand {
         #[command(flatten)]
         options: PlacementFlags,
     },
-    /// Cancel a shard's move in progress
+    /// Split a shard in two, or every user shard or item shard, while the cluster serves. A split cannot be undone
+    Split {
+        /// The shard, such as users/3, or `users` or `items` for every shard of that kind
+        shard: String,
+        #[command(flatten)]
+        options: PlacementFlags,
+    },
+    /// Cancel a shard's split or move in progress
     Cancel {
         /// The shard, such as users/3
         shard: String,
@@ -75,10 +83,10 @@ pub enum ShardsCommand {
 /// Flags shared by placement changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct PlacementFlags {
-    /// Show the resulting moves without changing anything
+    /// Show the resulting moves or splits without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Wait until all replica moves have finished
+    /// Wait until the moves or splits have finished
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
     /// Time limit for --wait
@@ -106,6 +114,7 @@ pub async fn run_shards(flags: &GlobalFlags, command: &ShardsCommand) -> Result<
             let requested = v1::MoveReplica { shard: shard.clone(), from: *from, to: *to };
             change_placement(flags, &cluster, Change::Move(requested), *options).await
         }
+        ShardsCommand::Split { shard, options } => split_shards(flags, &cluster, shard, *options).await,
         ShardsCommand::Cancel { shard } => {
             let options = PlacementFlags { dry_run: false, wait: false, wait_timeout: 0 };
             change_placement(flags, &cluster, Change::Cancel(shard.clone()), options).await
@@ -121,6 +130,46 @@ async fn print_listing(flags: &GlobalFlags, cluster: &ClusterClient, print: fn(&
         print(&state);
     }
     Ok(())
+}
+
+async fn split_shards(
+    flags: &GlobalFlags,
+    cluster: &ClusterClient,
+    target: &str,
+    options: PlacementFlags,
+) -> Result<()> {
+    let plan = shard_splits::request(cluster, target, options.dry_run).await?;
+    if options.wait {
+        shard_splits::wait(cluster, &plan, Duration::from_secs(options.wait_timeout)).await?;
+    }
+
+    if flags.is_json() {
+        let splits = plan.splits.iter().map(http_types::shard_split).collect::<Result<Vec<_>>>()?;
+        // The steps would be those from before the wait, so they are left out.
+        let splits: Vec<_> =
+            splits.iter().map(|split| json!({ "shard": split.shard, "children": split.children })).collect();
+        output::print_json(&json!({ "splits": splits, "dry_run": options.dry_run, "done": options.wait }));
+        return Ok(());
+    }
+    let verb = if options.dry_run {
+        "would be split"
+    } else if options.wait {
+        "split"
+    } else {
+        "will be split"
+    };
+    output::print_line(format!("{} {verb}", output::pluralize(plan.splits.len() as u64, "shard")));
+    output::print_table(&["shard", "lower half", "upper half"], &[], plan.splits.iter().map(split_row));
+    if !options.dry_run && !options.wait {
+        output::print_line("check progress with `docent shards list`");
+    }
+    Ok(())
+}
+
+fn split_row(split: &v1::ShardSplit) -> Vec<String> {
+    let children =
+        split.children.iter().map(|child| format!("{} (slots {}..{})", child.id, child.slot_first, child.slot_end));
+    std::iter::once(split.shard.clone()).chain(children).collect()
 }
 
 async fn change_placement(
@@ -143,6 +192,12 @@ async fn change_placement(
     if flags.is_json() {
         let moves = http_types::convert_all(&moves, http_types::replica_move)?;
         output::print_json(&json!({ "moves": moves, "dry_run": options.dry_run, "done": options.wait }));
+        return Ok(());
+    }
+    if let Change::Cancel(shard) = &change {
+        output::print_line(format!(
+            "cancelling the split or move of {shard}; check the result with `docent shards list`"
+        ));
         return Ok(());
     }
     print_moves(&moves, options, &change);
@@ -216,7 +271,7 @@ fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
             let shard = state.shards.iter().find(|shard| shard.id == requested.shard);
             usize::from(shard.is_some_and(|shard| shard.nodes.contains(&requested.from)))
         }
-        Change::Resume(_) | Change::Cancel(_) => 0,
+        Change::Resume(_) | Change::Cancel(_) | Change::Split(_) => 0,
     };
     remaining.max(in_progress)
 }

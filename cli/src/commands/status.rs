@@ -5,6 +5,7 @@ use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
+use crate::shard_splits;
 use docent_client::ClusterClient;
 use docent_proto::v1;
 use std::time::Duration;
@@ -119,13 +120,18 @@ fn member_row(role: &str, member: &v1::Member) -> Vec<String> {
     ]
 }
 
-/// Prints the shards with their replicas, their leaders and any moves in progress.
+/// Prints the shards with their replicas, their leaders, and any moves and splits in progress.
 pub fn print_shards(state: &v1::Cluster) {
     output::print_table(
         &["shard", "slots", "nodes", "leader", "moving"],
         &["slots"],
         state.shards.iter().map(shard_row),
     );
+    for split in state.shards.iter().filter_map(|shard| shard.split.as_ref()) {
+        let children: Vec<&str> = split.children.iter().map(|child| child.id.as_str()).collect();
+        let progress = shard_splits::describe_progress(split);
+        output::print_line(format!("splitting {} into {}: {progress}", split.shard, children.join(" and ")));
+    }
 }
 
 fn shard_row(shard: &v1::Shard) -> Vec<String> {

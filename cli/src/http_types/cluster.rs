@@ -1,8 +1,8 @@
-//! Conversions of the cluster's status and of replica moves.
+//! Conversions of the cluster's status, of replica moves and of shard splits.
 
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::Result;
-use docent_api::cluster::{Cluster, HealthProblem, Member, Replica, ReplicaMove, Shard};
+use docent_api::cluster::{Cluster, HealthProblem, Member, NewShard, Replica, ReplicaMove, Shard, ShardSplit};
 use docent_proto::v1;
 
 /// Converts the cluster's status.
@@ -33,6 +33,20 @@ pub fn replica_move(replica_move: &v1::ReplicaMove) -> Result<ReplicaMove> {
     })
 }
 
+/// Converts a planned or unfinished split.
+pub fn shard_split(split: &v1::ShardSplit) -> Result<ShardSplit> {
+    Ok(ShardSplit {
+        shard: split.shard.clone(),
+        children: convert_all(&split.children, new_shard)?,
+        step: parse_variant(&split.step)?,
+        copied_percent: narrow(split.copied_percent)?,
+    })
+}
+
+fn new_shard(shard: &v1::NewShard) -> Result<NewShard> {
+    Ok(NewShard { id: shard.id.clone(), slot_first: narrow(shard.slot_first)?, slot_end: narrow(shard.slot_end)? })
+}
+
 fn member(member: &v1::Member) -> Result<Member> {
     // Only nodes have a state. Coordinators have none.
     let state = if member.state.is_empty() { None } else { Some(parse_variant(&member.state)?) };
@@ -54,6 +68,7 @@ fn shard(shard: &v1::Shard) -> Result<Shard> {
         slot_end: narrow(shard.slot_end)?,
         nodes: shard.nodes.clone(),
         leader: non_zero(shard.leader),
+        split: shard.split.as_ref().map(shard_split).transpose()?,
         active_move: shard.r#move.as_ref().map(replica_move).transpose()?,
         replicas: shard.replicas.iter().map(|replica| Replica { id: replica.id, node: replica.node }).collect(),
     })

@@ -12,7 +12,7 @@ mod fields;
 mod recommendations;
 mod training;
 
-pub use cluster::{cluster, replica_move};
+pub use cluster::{cluster, replica_move, shard_split};
 pub use data::{event, item, user};
 pub use fields::convert_all;
 pub use recommendations::{explanation, outcomes, recommend_response, recommendation_history};

@@ -4,6 +4,7 @@ use crate::external_schemas;
 use docent_types::health::{self, HealthProblemKind};
 use docent_types::metadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
+use docent_types::split::{SplitStatus, SplitStep};
 use docent_types::{NodeId, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -114,11 +115,14 @@ pub struct Shard {
     #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
     pub active_move: Option<ReplicaMove>,
     pub replicas: Vec<Replica>,
+    /// The split that is queued or in progress, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub split: Option<ShardSplit>,
 }
 
 impl Shard {
-    /// Describes a shard from its placement in the cluster metadata and its leader, if known.
-    pub fn new(shard: &metadata::ShardPlacement, leader: Option<NodeId>) -> Shard {
+    /// Describes a shard from its placement in the cluster metadata, its leader if known, and its unfinished split.
+    pub fn new(shard: &metadata::ShardPlacement, leader: Option<NodeId>, split: Option<SplitStatus>) -> Shard {
         let replica = |replica: &metadata::ReplicaPlacement| Replica { id: replica.id.0, node: replica.node.0 };
         Shard {
             id: shard.id.to_string(),
@@ -128,6 +132,7 @@ impl Shard {
             leader: leader.map(|node| node.0),
             active_move: active_move(shard),
             replicas: shard.replicas.iter().map(replica).collect(),
+            split: split.map(Into::into),
         }
     }
 }
@@ -181,16 +186,57 @@ fn active_move(shard: &metadata::ShardPlacement) -> Option<ReplicaMove> {
     })
 }
 
-/// The replica moves that a change of the placement causes.
+/// A planned or unfinished split, which replaces a shard with two new ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ShardSplit {
+    /// The shard that is split, such as `users/3`.
+    pub shard: String,
+    /// The new shards, for the lower and the upper half of the slots.
+    pub children: Vec<NewShard>,
+    #[schema(value_type = external_schemas::SplitStep)]
+    pub step: SplitStep,
+    /// Share of the shard's slots that has been copied, from 0 to 100.
+    pub copied_percent: u8,
+}
+
+/// A shard that a split creates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NewShard {
+    /// Name, such as `users/8`.
+    pub id: String,
+    /// First slot that the shard will own.
+    pub slot_first: u16,
+    /// End of the shard's slot range, exclusive.
+    pub slot_end: u16,
+}
+
+impl From<SplitStatus> for ShardSplit {
+    fn from(status: SplitStatus) -> ShardSplit {
+        let children = status.children.map(|(id, slots)| NewShard {
+            id: id.to_string(),
+            slot_first: slots.first,
+            slot_end: slots.end,
+        });
+        ShardSplit {
+            shard: status.parent.to_string(),
+            children: children.into(),
+            step: status.progress.step,
+            copied_percent: status.progress.copied_percent,
+        }
+    }
+}
+
+/// The replica moves and shard splits that a change of the placement causes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChangePlacementResponse {
     pub moves: Vec<ReplicaMove>,
+    pub splits: Vec<ShardSplit>,
     /// Whether this is only a preview and nothing was changed.
     pub dry_run: bool,
 }
 
-/// Body of `POST /v1/placement`. `drain`, `resume` and `remove` take `node`; `move` takes `shard`, `from` and `to`; `cancel` takes
-/// `shard`.
+/// Body of `POST /v1/placement`. `drain`, `resume` and `remove` take `node`; `move` takes `shard`, `from` and `to`;
+/// `split` and `cancel` take `shard`.
 // The fields are deliberately flat. With `flatten`, serde would accept unknown fields, and the misspelled `{"dryrun":
 // true}` would really drain the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -198,12 +244,13 @@ pub struct ChangePlacementResponse {
 #[schema(examples(json!({"action": "drain", "node": 101, "dry_run": true})))]
 pub struct ChangePlacementRequest {
     /// `drain` moves all replicas and leaderships off a node. `resume` cancels a drain. `remove` removes a node that
-    /// will not return. `move` moves one replica. `cancel` cancels a shard's move.
+    /// will not return. `move` moves one replica. `split` replaces a shard with two new ones. `cancel` cancels a
+    /// shard's split or move.
     pub action: String,
     /// Id of the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<u64>,
-    /// Shard, such as `users/3`.
+    /// Shard, such as `users/3`. `split` also takes `users` or `items`, for every shard of that kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
     /// Id of the source node.
@@ -212,7 +259,7 @@ pub struct ChangePlacementRequest {
     /// Id of the target node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// Returns the resulting moves without starting them. Default: false.
+    /// Returns the resulting moves and splits without starting them. Default: false.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -224,17 +271,20 @@ impl ChangePlacementRequest {
     /// `Invalid` for an unknown action, or if the fields do not match the action.
     pub fn into_change(self) -> Result<PlacementChange> {
         let ChangePlacementRequest { action, node, shard, from, to, .. } = self;
-        let shard = shard.map(|shard| shard.parse()).transpose()?;
+
         let [node, from, to] = [node, from, to].map(|id| id.map(NodeId));
         Ok(match (action.as_str(), node, shard, from, to) {
             ("drain", Some(node), None, None, None) => PlacementChange::Drain(node),
             ("resume", Some(node), None, None, None) => PlacementChange::Resume(node),
             ("remove", Some(node), None, None, None) => PlacementChange::Remove(node),
-            ("move", None, Some(shard), Some(from), Some(to)) => PlacementChange::Move { shard, from, to },
-            ("cancel", None, Some(shard), None, None) => PlacementChange::Cancel(shard),
+            ("move", None, Some(shard), Some(from), Some(to)) => {
+                PlacementChange::Move { shard: shard.parse()?, from, to }
+            }
+            ("split", None, Some(target), None, None) => PlacementChange::Split(target.parse()?),
+            ("cancel", None, Some(shard), None, None) => PlacementChange::Cancel(shard.parse()?),
             _ => {
-                let message = "drain, resume and remove take a node, move takes shard, from and to, cancel takes a shard; \
-                               there are no other actions";
+                let message = "drain, resume and remove take a node, move takes shard, from and to, split and cancel \
+                               take a shard; there are no other actions";
                 return Err(docent_types::Error::invalid("action", message));
             }
         })

@@ -5,7 +5,7 @@
 
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
-use docent_types::{health, metadata, placement, query, schema, shard};
+use docent_types::{health, metadata, placement, query, schema, shard, split};
 use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -47,6 +47,9 @@ enumerations! {
     NodeState: placement::NodeState;
     /// Cause of a move: an operator's command, a lost replica, a draining node, or the balance between nodes.
     MoveCause: placement::MoveCause;
+    /// Step of a split. A `queued` split waits for a training job, a replica move or other splits. While it is
+    /// `loading`, the new shards catch up and load models. Writes pause briefly while it is `switching`.
+    SplitStep: split::SplitStep;
     /// Kind of a problem.
     HealthProblemKind: health::HealthProblemKind;
     /// Feedback that an event gives on its item. `positive`: the user likes it. `negative`: the user dislikes it, which

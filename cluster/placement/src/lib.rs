@@ -7,6 +7,7 @@
 //! | [`initial`] | the shards and replicas of a new cluster |
 //! | [`moves`] | the fewest replica moves after a node joins, drains or fails |
 //! | [`leaders`] | the preferred leader of each shard |
+//! | [`split`] | the halves of a slot range, and the splits that lead to a given set of shards |
 //! | `balance` | the flow network of shards and nodes that `moves` and `leaders` solve |
 //! | `flow` | minimum-cost flow |
 
@@ -16,5 +17,6 @@ pub mod hash;
 pub mod initial;
 pub mod leaders;
 pub mod moves;
+pub mod split;
 
 pub use hash::SlotHasher;

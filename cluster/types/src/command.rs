@@ -10,6 +10,7 @@ use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
 use crate::recommendation_store::StoredRecommendation;
 use crate::shard::SlotRange;
+use crate::split::{SplitCommand, SplitOutcome};
 use crate::user::{Consent, User, UserChange, UserProfile};
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +117,8 @@ pub enum UserCommand {
     ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
+    /// One step of a split.
+    Split(SplitCommand),
 }
 
 impl UserCommand {
@@ -174,6 +177,10 @@ pub enum UserOutcome {
     Copied(CopyProgress),
     /// `DeleteUser` erased the account, but its aliases still have to be erased.
     AliasesRemain,
+    /// The result of a step of a split.
+    Split(SplitOutcome),
+    /// Nothing was done, because a split has sealed or retired the shard, or has not activated it yet.
+    NotServing,
 }
 
 /// A command of an item shard's log.
@@ -247,6 +254,8 @@ pub enum ItemCommand {
         idempotency_key: u64,
         command: Box<ItemCommand>,
     },
+    /// One step of a split.
+    Split(SplitCommand),
 }
 
 /// The result of applying an [`ItemCommand`].
@@ -268,6 +277,10 @@ pub enum ItemOutcome {
     Updated(UpdateOutcome),
     /// The result of `UndoImport`.
     Undone(UndoProgress),
+    /// The result of a step of a split.
+    Split(SplitOutcome),
+    /// See [`UserOutcome::NotServing`].
+    NotServing,
 }
 
 /// The [`Error::field`] of a conditional write that failed because the object had changed.

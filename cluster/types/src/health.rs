@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use crate::shard::ShardId;
+use crate::split::SplitProgress;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -19,6 +20,8 @@ pub enum HealthProblemKind {
     MemberDown,
     /// A replica move is taking unusually long.
     SlowMove,
+    /// A split cannot continue, because one of its new shards has no quorum.
+    SplitStalled,
     /// A node cannot serve the live model version.
     ModelLoadFailed,
     /// A model version that was meant to go live is held back.
@@ -27,6 +30,8 @@ pub enum HealthProblemKind {
     AtLimit,
     /// Events are arriving whose type the schema does not declare.
     UndeclaredTypes,
+    /// A shard has grown so large that it should be split.
+    SplitAdvised,
 }
 
 impl HealthProblemKind {
@@ -38,10 +43,12 @@ impl HealthProblemKind {
             HealthProblemKind::ReplicaLagging => "replica_lagging",
             HealthProblemKind::MemberDown => "member_down",
             HealthProblemKind::SlowMove => "slow_move",
+            HealthProblemKind::SplitStalled => "split_stalled",
             HealthProblemKind::ModelLoadFailed => "model_load_failed",
             HealthProblemKind::HeldBack => "held_back",
             HealthProblemKind::AtLimit => "at_limit",
             HealthProblemKind::UndeclaredTypes => "undeclared_types",
+            HealthProblemKind::SplitAdvised => "split_advised",
         }
     }
 }
@@ -53,6 +60,8 @@ pub struct HealthReport {
     pub problems: Vec<HealthProblem>,
     /// The age of the last heartbeat of each member that is down, unless this leader has never had one from it.
     pub seconds_since_last_seen: BTreeMap<NodeId, u64>,
+    /// The progress of the running splits, by parent.
+    pub split_progress: BTreeMap<ShardId, SplitProgress>,
 }
 
 /// A condition that needs an operator's attention.

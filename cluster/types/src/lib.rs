@@ -20,6 +20,7 @@
 //! | [`import`] | the registry of imports, and the updates that they make |
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
 //! | [`placement`] | replica moves and placement changes |
+//! | [`split`] | shard splits |
 //! | [`health`] | problems that need an operator's attention |
 //! | [`training`] | the settings of a training job |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
@@ -53,6 +54,7 @@ pub mod sabotage;
 pub mod schedule;
 pub mod schema;
 pub mod shard;
+pub mod split;
 pub mod study;
 pub mod training;
 pub mod user;

@@ -10,6 +10,7 @@ use crate::rules::Scenario;
 use crate::schedule::ScheduleState;
 use crate::schema::Schema;
 use crate::shard::{Keyspace, LogPosition, ShardId, Slot, SlotRange};
+use crate::split::ShardSplit;
 use crate::study::StudyState;
 use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,10 @@ pub struct ClusterMetadata {
     pub scenarios: BTreeMap<String, Arc<Scenario>>,
     /// The version that a share of the users gets instead of the live one.
     pub split: Option<TrafficSplit>,
+    /// The shard splits that have not ended yet, by parent.
+    pub shard_splits: BTreeMap<ShardId, ShardSplit>,
+    /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
+    pub retired_shards: BTreeMap<ShardId, SlotRange>,
 }
 
 /// Parameters fixed at cluster creation.
@@ -339,6 +344,11 @@ impl ClusterMetadata {
             ));
         }
         let running = self.jobs.values().find(|other| other.state == JobState::Running);
+        if running.is_none()
+            && let Some(shard) = self.shard_splits.keys().next()
+        {
+            return Some(format!("shard {shard} is being split, and jobs wait for splits; see `docent shards list`"));
+        }
         let earlier = self.jobs.range(..job.id).filter(|(_, other)| other.state == JobState::Queued).count();
         match (running, earlier, &job.error) {
             (Some(running), 0, _) => Some(format!("job {} is running, and one job runs at a time", running.id)),

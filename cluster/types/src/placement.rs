@@ -3,6 +3,7 @@
 use crate::id::{NodeId, ReplicaId};
 use crate::metadata::ReplicaPlacement;
 use crate::shard::ShardId;
+use crate::split::{SplitStatus, SplitTarget};
 use serde::{Deserialize, Serialize};
 
 /// Whether a node takes part in the placement.
@@ -92,8 +93,19 @@ pub enum PlacementChange {
     Remove(NodeId),
     /// Moves one replica.
     Move { shard: ShardId, from: NodeId, to: NodeId },
-    /// Cancels a shard's move in progress.
+    /// Cancels a shard's split or, if it has none, its move in progress.
     Cancel(ShardId),
+    /// Splits shards in two.
+    Split(SplitTarget),
+}
+
+/// The consequences of a [`PlacementChange`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacementPlan {
+    pub moves: Vec<PlannedMove>,
+    pub splits: Vec<SplitStatus>,
+    /// An index of the cluster metadata that reflects the change, unless it was a dry run.
+    pub metadata_index: u64,
 }
 
 /// One replica move of a placement plan.

@@ -69,6 +69,7 @@ bugs! {
     MergeWithoutFreeze "merge-without-freeze" "a visitor accepts writes while it is being merged, and the merge discards them"
     SnapshotIgnoresMerges "snapshot-ignores-merges" "backups and exports read each shard at a different time while merges continue"
     ShardReturnsTooFew "shard-returns-too-few" "each item shard is queried for only a quarter of the requested items"
+    SplitSkipsChanges "split-skips-changes" "a split does not copy the records that change after their first copy"
 }
 
 impl fmt::Display for Bug {

@@ -12,6 +12,7 @@ use docent_types::placement::{MoveCause, NodeState};
 use docent_types::rules::ScenarioChanges;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
+use docent_types::split::{SplitId, SplitStatus, SplitTarget};
 use docent_types::study::Study;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::{ClusterId, NodeId, ReplicaId, ShardId};
@@ -164,6 +165,16 @@ pub enum CoordinatorCommand {
     ChangeScenarios(ScenarioChanges),
     /// Starts, changes or ends the traffic split.
     SetTrafficSplit(Option<TrafficSplit>),
+    /// Queues the split of one shard, or of all shards of a keyspace.
+    QueueSplits(SplitTarget),
+    /// Starts a shard's queued split. The ids of the children's replicas are derived from this entry's log index.
+    StartSplit(ShardId),
+    /// Cancels a shard's split.
+    CancelSplit(ShardId),
+    /// Records that a parent has retired, as one of its replicas reported it.
+    FinishSplit { parent: ShardId, split: SplitId },
+    /// Records that a parent has given up a cancelled split, as one of its replicas reported it.
+    AbandonSplit { parent: ShardId, split: SplitId },
 }
 
 /// See [`CoordinatorCommand::Join`]. The proposer has verified the token.
@@ -216,6 +227,8 @@ pub enum CommandOutput {
     Revision(u64),
     /// Reply to `RecordImport`: the import's number.
     Import(u32),
+    /// Reply to `QueueSplits`.
+    Splits(Vec<SplitStatus>),
 }
 
 /// The output of a command, or the reason why it was rejected. It is the same on every coordinator.

@@ -106,6 +106,9 @@ impl CoordinatorState {
         {
             return Err(conflict(format!("job {} is running; job {id} has to wait", other.id)));
         }
+        if let Some((shard, _)) = self.metadata.shard_splits.iter().find(|(_, split)| split.has_started()) {
+            return Err(conflict(format!("shard {shard} is being split; job {id} has to wait")));
+        }
         if !self.metadata.nodes.contains_key(&driver) {
             return Err(not_found(format!("node {driver} does not exist; it cannot drive job {id}")));
         }

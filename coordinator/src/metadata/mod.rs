@@ -6,6 +6,7 @@
 //! | [`command`] | log entries and their results |
 //! | `members` | bootstrap, joins, liveness and the initial placement |
 //! | `placement` | draining and removing nodes, and replica moves |
+//! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
 //! | `imports` | the import registry |
 //! | `schema` | the schema of events and attributes |
@@ -26,6 +27,7 @@ pub(crate) mod property_tests;
 mod scenarios;
 mod schedules;
 mod schema;
+mod splits;
 mod studies;
 mod traffic_split;
 
@@ -36,10 +38,11 @@ pub use members::{FIRST_NODE_ID, MAX_COORDINATOR_ID};
 pub(crate) use models::expired_versions;
 pub(crate) use placement::shards_on_node;
 pub(crate) use schedules::can_queue_scheduled_job;
+pub(crate) use splits::has_split;
 pub(crate) use studies::is_job_finished;
 
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, NodeId};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,6 +61,8 @@ struct Bookkeeping {
     last_job_id: u64,
     last_version: u64,
     last_import_number: u32,
+    /// The highest shard index that a split has been given in each keyspace, even if the split was cancelled.
+    last_shard_indexes: BTreeMap<Keyspace, u16>,
     /// The node that each join token admitted, by token id.
     used_tokens: BTreeMap<u128, NodeId>,
     /// The nonce of each node's data directory.
@@ -150,6 +155,11 @@ impl CoordinatorState {
                 Ok(self.confirm_replicas_deleted(node, &replicas))
             }
             CoordinatorCommand::RemoveNode(node) => self.remove_node(node),
+            CoordinatorCommand::QueueSplits(target) => self.queue_splits(target),
+            CoordinatorCommand::StartSplit(parent) => self.start_split(index, parent),
+            CoordinatorCommand::CancelSplit(parent) => self.cancel_split(parent),
+            CoordinatorCommand::FinishSplit { parent, split } => Ok(self.finish_split(parent, split)),
+            CoordinatorCommand::AbandonSplit { parent, split } => Ok(self.abandon_split(parent, split)),
             CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
             CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
             CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {

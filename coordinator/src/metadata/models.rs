@@ -52,7 +52,8 @@ impl CoordinatorState {
         if model.state == ModelState::Failed {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        let is_hosted_by_node = |id: &ShardId| self.metadata.shards.get(id).is_some_and(|shard| shard.is_on_node(node));
+        let is_hosted_by_node =
+            |id: &ShardId| self.metadata.hosted_shard(*id).is_some_and(|shard| shard.is_on_node(node));
         let newly_staged = shards.iter().filter(|id| is_hosted_by_node(id) && !model.staged.contains(&(**id, node)));
         let newly_staged: Vec<_> = newly_staged.map(|id| (*id, node)).collect();
         if let Some(rejections) = self.bookkeeping.version_rejections.get_mut(&version) {

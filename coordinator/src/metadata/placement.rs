@@ -50,6 +50,9 @@ impl CoordinatorState {
                 replica_move.new.node
             )));
         }
+        if cause != MoveCause::Repair && self.metadata.shard_splits.contains_key(&id) {
+            return Err(conflict(format!("shard {id} is being split; wait for the split or cancel it")));
+        }
         let moved = match old {
             Some(old) => Some(shard.replicas.iter().find(|replica| replica.id == old).ok_or_else(|| {
                 conflict(format!("shard {id} has no replica {old}; it may have been moved; see `docent shards list`"))
@@ -76,7 +79,9 @@ impl CoordinatorState {
     /// Cancels a shard's move. The group's leader will report any part that has already happened.
     pub(super) fn cancel_move(&mut self, id: ShardId) -> ApplyResult {
         let Some(replica_move) = find_shard(&self.metadata, id)?.active_move else {
-            return Err(conflict(format!("shard {id} has no replica move in progress; there is nothing to cancel")));
+            return Err(conflict(format!(
+                "shard {id} has no replica move or split in progress; there is nothing to cancel"
+            )));
         };
         if replica_move.is_cancelled {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
@@ -208,9 +213,9 @@ fn merge_replica_order(previous: &[ReplicaPlacement], current: &[ReplicaPlacemen
     retained.chain(added).copied().collect()
 }
 
-/// Returns the shards that have a replica on the node, including those of unfinished moves.
+/// Returns the shards that have a replica on the node, including those of unfinished moves and splits.
 pub(crate) fn shards_on_node(metadata: &ClusterMetadata, node: NodeId) -> impl Iterator<Item = &ShardPlacement> {
-    metadata.shards.values().filter(move |shard| shard.is_on_node(node))
+    metadata.hosted_shards().filter(move |shard| shard.is_on_node(node))
 }
 
 fn find_node(metadata: &ClusterMetadata, id: NodeId) -> Result<&ClusterMember, Error> {

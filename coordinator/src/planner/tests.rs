@@ -18,6 +18,8 @@ pub(crate) fn policy() -> PlannerPolicy {
         staged_models_max: 2,
         model_records_max: 10,
         moves_in_flight_max: 2,
+        split_advice_events: 1_000,
+        split_advice_items: 100,
         repair_after: MS(10_000),
         auto_balance: true,
     }

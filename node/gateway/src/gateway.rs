@@ -9,6 +9,7 @@ use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::ShardRouter;
 use crate::routing::router::leader_cache::LeaderCache;
 use crate::routing::router::peer_health::PeerHealth;
+use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
 use crate::transport::health::GatewayServingState;
 use crate::transport::memory_budget::MemoryBudget;
@@ -121,6 +122,7 @@ impl Gateway {
                 settings: settings.clone(),
                 leaders: LeaderCache::default(),
                 peer_health: PeerHealth::default(),
+                retired_shards: RetiredShards::default(),
             },
             coordinators,
             algorithms,

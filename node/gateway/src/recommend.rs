@@ -55,7 +55,8 @@ impl Gateway {
             let backend = self.backend_for_requests(&[&request], deadline).await?;
             let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
             let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
-            docent_pipeline::recommend(&context).await
+            let result = docent_pipeline::recommend(&context).await;
+            self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
         };
         let response = self.admit(operation, work).await?;
         record_coverage_metrics(&response.coverage);
@@ -87,8 +88,12 @@ impl Gateway {
             let _permit = self.acquire_long_list_permit(item_count, deadline).await?;
 
             // Requests finish in any order, so that one that waits for a leader does not hold up those behind it.
-            let entries: Vec<_> =
-                contexts.into_iter().enumerate().map(|(index, context)| run_batch_entry(index, context)).collect();
+            let entries: Vec<_> = contexts
+                .into_iter()
+                .zip(&requests)
+                .enumerate()
+                .map(|(index, (context, request))| self.run_batch_entry(index, &backend, context, request))
+                .collect();
             let results: BTreeMap<_, _> =
                 futures::stream::iter(entries).buffer_unordered(BATCH_CONCURRENCY).collect().await;
             Ok(results.into_values().collect())
@@ -108,11 +113,16 @@ impl Gateway {
         let work = async {
             self.check_deadline_ms(request.deadline_ms)?;
             let deadline = self.query_deadline(request.deadline_ms);
-            let backend = self.backend_for_requests(&[&request], deadline).await?;
-            let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
-            // Finding the item's rank may require a list of the maximum length.
-            let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
-            docent_pipeline::explain_item(&context, &item_id).await
+            loop {
+                let backend = self.backend_for_requests(&[&request], deadline).await?;
+                let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
+                // Finding the item's rank may require a list of the maximum length.
+                let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+                let result = docent_pipeline::explain_item(&context, &item_id).await;
+                if !backend.has_met_split() {
+                    return result;
+                }
+            }
         };
         self.admit(Operation::Explain, work).await
     }
@@ -122,7 +132,49 @@ impl Gateway {
         let deadline = self.query_deadline(request.deadline_ms);
         let backend = self.backend_for_requests(&[request], deadline).await?;
         let context = QueryContext::new(&backend, request, ResponseDetail::IdsOnly, deadline)?;
-        docent_pipeline::recommend(&context).await
+        let result = docent_pipeline::recommend(&context).await;
+        self.repeat_if_split(&backend, result, request, ResponseDetail::IdsOnly, deadline).await
+    }
+
+    /// Returns `result`, unless an item shard was split while `backend` computed it. The request is then run again on the
+    /// new shards.
+    async fn repeat_if_split(
+        &self,
+        backend: &GatewayBackend<'_>,
+        mut result: Result<RecommendResponse>,
+        request: &RecommendRequest,
+        detail: ResponseDetail,
+        deadline: Deadline,
+    ) -> Result<RecommendResponse> {
+        let mut has_met_split = backend.has_met_split();
+        while has_met_split {
+            let backend = GatewayBackend::new(self, self.metadata_view()?);
+            let context = QueryContext::new(&backend, request, detail, deadline)?;
+            // This is rare, so the future is boxed to keep that of every request small.
+            result = Box::pin(docent_pipeline::recommend(&context)).await;
+            has_met_split = backend.has_met_split();
+        }
+        result
+    }
+
+    /// Runs one request of a batch, and returns its result with its index.
+    async fn run_batch_entry(
+        &self,
+        index: usize,
+        backend: &GatewayBackend<'_>,
+        context: Result<QueryContext<'_, GatewayBackend<'_>>>,
+        request: &Result<RecommendRequest>,
+    ) -> (usize, Result<RecommendResponse>) {
+        let result = match (context, request) {
+            (Ok(context), Ok(request)) => {
+                let deadline = self.query_deadline(request.deadline_ms);
+                let result = docent_pipeline::recommend(&context).await;
+                self.repeat_if_split(backend, result, request, ResponseDetail::Full, deadline).await
+            }
+            (Err(error), _) => Err(error),
+            (_, Err(error)) => Err(error.clone()),
+        };
+        (index, result)
     }
 
     /// Computes a user's list without returning or recording it. Fails unless every shard responds.
@@ -181,18 +233,6 @@ impl Gateway {
 
         Ok(GatewayBackend::new(self, self.metadata_view()?))
     }
-}
-
-/// Runs one request of a batch, and returns its result with its index.
-async fn run_batch_entry(
-    index: usize,
-    context: Result<QueryContext<'_, GatewayBackend<'_>>>,
-) -> (usize, Result<RecommendResponse>) {
-    let result = match context {
-        Ok(context) => docent_pipeline::recommend(&context).await,
-        Err(error) => Err(error),
-    };
-    (index, result)
 }
 
 fn check_batch_size(count: usize, unit: &str, max: usize) -> Result<()> {

@@ -4,7 +4,7 @@ use crate::backend::{PipelineBackend, group_by_shard};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::shard::ShardExclusions;
-use docent_types::{ItemId, Result, ShardId};
+use docent_types::{ItemId, Keyspace, Result, ShardId, SlotRange};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,9 @@ impl ExcludedItems {
     }
 
     /// Sets the items that the user has seen, as reported by the user's shard.
-    pub(crate) fn set_seen(&mut self, seen: Vec<(ShardId, Fingerprints)>) {
-        self.seen_by_shard = seen.into_iter().collect();
+    pub(crate) fn set_seen(&mut self, backend: &impl PipelineBackend, seen: &[(SlotRange, Fingerprints)]) {
+        let shards = backend.metadata().shards_in_keyspace(Keyspace::Items);
+        self.seen_by_shard = shards.map(|shard| (shard.id, Fingerprints::for_slots(seen, shard.slots))).collect();
     }
 
     pub(crate) fn add_fingerprints(&mut self, fingerprints: impl Iterator<Item = u64>) {

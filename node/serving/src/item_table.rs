@@ -355,13 +355,18 @@ impl ItemTable {
         self.popularity().event_count(id)
     }
 
+    /// Returns the number of items that can be recommended.
+    pub fn visible_count(&self) -> u64 {
+        self.popularity().visible_count()
+    }
+
     /// Returns true if this shard contains the slots of this virtual worker.
     pub fn has_virtual_worker(&self, virtual_worker: u16) -> bool {
         self.virtual_workers().contains(&virtual_worker)
     }
 
     /// Returns the virtual workers (ranges of 64 slots) that this shard contains.
-    fn virtual_workers(&self) -> Range<u16> {
+    pub fn virtual_workers(&self) -> Range<u16> {
         self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER
     }
 
@@ -376,24 +381,39 @@ impl ItemTable {
             .collect()
     }
 
-    /// Replaces a user shard's counts for one virtual worker's items.
+    /// Returns the user shards from which this table has counts.
+    pub fn counted_user_shards(&self) -> BTreeSet<ShardId> {
+        self.received_counts.lock().keys().map(|(user_shard, _)| *user_shard).collect()
+    }
+
+    /// Replaces counts, each those of one user shard for one virtual worker's items. A query sees either all of the new
+    /// counts or none.
     ///
     /// # Errors
     /// `Corrupt` if the counts cannot be decoded, in which case nothing changes.
-    pub fn merge_counts(&self, user_shard: ShardId, chunk: PopularityCountsChunk) -> Result<()> {
-        let key = (user_shard, chunk.virtual_worker);
+    pub fn merge_counts(&self, chunks: Vec<(ShardId, PopularityCountsChunk)>) -> Result<()> {
         let mut received_counts = self.received_counts.lock();
-        let old_counts = match received_counts.get(&key) {
-            Some(old_chunk) => decode_counts(&old_chunk.items)?,
-            None => Vec::new(),
-        };
-        let new_counts = decode_counts(&chunk.items)?;
-        apply_count_changes(&mut self.popularity.write(), &old_counts, &new_counts)?;
+        let mut changes = Vec::new();
+        for (user_shard, chunk) in &chunks {
+            let old_counts = match received_counts.get(&(*user_shard, chunk.virtual_worker)) {
+                Some(old_chunk) => decode_counts(&old_chunk.items)?,
+                None => Vec::new(),
+            };
+            changes.push((old_counts, decode_counts(&chunk.items)?));
+        }
+        let mut popularity = self.popularity.write();
+        for (old_counts, new_counts) in changes {
+            apply_count_changes(&mut popularity, &old_counts, &new_counts)?;
+        }
+        drop(popularity);
 
-        if chunk.items.is_empty() {
-            received_counts.remove(&key);
-        } else {
-            received_counts.insert(key, chunk);
+        for (user_shard, chunk) in chunks {
+            let key = (user_shard, chunk.virtual_worker);
+            if chunk.items.is_empty() {
+                received_counts.remove(&key);
+            } else {
+                received_counts.insert(key, chunk);
+            }
         }
         Ok(())
     }

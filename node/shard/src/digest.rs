@@ -56,6 +56,8 @@ impl ContentHashChain {
             // Backups do not contain these records.
             RecordKind::UserLineage
             | RecordKind::ItemLineage
+            | RecordKind::UserSplit
+            | RecordKind::ItemSplit
             | RecordKind::StoredRecommendation
             | RecordKind::RecommendationWindow
             | RecordKind::IngestCount

@@ -26,16 +26,16 @@ pub(crate) fn stored_outcome<T: DeserializeOwned>(
         .transpose()
 }
 
-/// Stores the outcome of a write. Keys form a ring indexed by log index, so this may evict a key that is at least
-/// [`IDEMPOTENCY_WINDOW_ENTRIES`] entries old.
+/// Stores the outcome of a write. Keys form a ring, and `ring_position` advances with the log index, so this may evict a
+/// key that is at least [`IDEMPOTENCY_WINDOW_ENTRIES`] entries old.
 pub(crate) fn store_outcome<T: Serialize>(
     tx: &mut Transaction<'_>,
     keyspace: Keyspace,
-    log_index: u64,
+    ring_position: u64,
     idempotency_key: u64,
     outcome: &T,
 ) -> Result<()> {
-    let ring_key = key::write_expiry(keyspace, log_index % IDEMPOTENCY_WINDOW_ENTRIES);
+    let ring_key = key::write_expiry(keyspace, ring_position % IDEMPOTENCY_WINDOW_ENTRIES);
     if let Some(evicted_key) = tx.get(&ring_key)? {
         tx.delete(evicted_key.to_vec());
     }

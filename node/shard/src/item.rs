@@ -3,13 +3,13 @@
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, ItemRecord, check_stored_id, decode, encode};
 use crate::view::{StateView, Transaction};
-use crate::{ApplyEffects, idempotency, restore};
+use crate::{ApplyEffects, idempotency, restore, split};
 use docent_placement::SlotHasher;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::error::{Error, Result};
 use docent_types::item::{Item, ItemChange, ItemState};
 use docent_types::{ItemId, Keyspace, Slot, SlotRange, TenantId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// The total stored size of the items that one command may change. All replicas must use the same value.
@@ -47,6 +47,15 @@ impl ItemShard {
         log_index: u64,
         command: ItemCommand,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
+        if let ItemCommand::Split(step) = command {
+            let applied = split::apply_step(tx, Keyspace::Items, log_index, step)?;
+            return Ok((ItemOutcome::Split(applied.outcome), self.effects_of_copy(tx, &applied.changed_keys)?));
+        }
+        let split_record = split::read_split_record(tx, Keyspace::Items)?.unwrap_or_default();
+        if !split_record.phase.accepts_writes() {
+            return Ok((ItemOutcome::NotServing, ApplyEffects::default()));
+        }
+
         let is_restore = matches!(command, ItemCommand::Digest | ItemCommand::Restore(_) | ItemCommand::RestoreDone(_));
         if !is_restore && restore::read_lineage(tx, Keyspace::Items)?.is_some_and(|lineage| !lineage.is_complete) {
             return Ok((ItemOutcome::Restoring, ApplyEffects::default()));
@@ -58,7 +67,13 @@ impl ItemShard {
             return Ok((outcome, ApplyEffects::default()));
         }
         let (outcome, effects) = self.execute(tx, *command)?;
-        idempotency::store_outcome(tx, Keyspace::Items, log_index, idempotency_key, &outcome)?;
+        idempotency::store_outcome(
+            tx,
+            Keyspace::Items,
+            split_record.ring_position(log_index),
+            idempotency_key,
+            &outcome,
+        )?;
         Ok((outcome, effects))
     }
 
@@ -91,6 +106,8 @@ impl ItemShard {
             ItemCommand::Delete { tenant, item_id } => self.delete(tx, tenant, item_id),
             ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
             ItemCommand::Digest => Ok((ItemOutcome::Done, ApplyEffects::default())),
+            // A step of a split is applied only if no other command wraps it.
+            ItemCommand::Split(_) => Ok((ItemOutcome::NotServing, ApplyEffects::default())),
             ItemCommand::IfRevision { tenant, item_id, expected_revision, command } => {
                 self.apply_if_revision(tx, tenant, item_id, expected_revision, *command)
             }
@@ -105,6 +122,26 @@ impl ItemShard {
                 Ok((ItemOutcome::Restore(outcome), ApplyEffects::for_restore(outcome)))
             }
         }
+    }
+
+    /// Returns the effects of records that a split has copied into this shard. An item and its tombstone may arrive in
+    /// different chunks, so each effect follows from the item's resulting state and not from the record that changed.
+    fn effects_of_copy(&self, view: &dyn StateView, changed_keys: &[Vec<u8>]) -> Result<ApplyEffects> {
+        let mut effects = ApplyEffects::for_split_step();
+        let mut item_ids = BTreeSet::new();
+        for parsed in changed_keys.iter().filter_map(|changed_key| key::parse(changed_key)) {
+            if matches!(parsed.kind, RecordKind::Item | RecordKind::Deleted) && parsed.tenant == effects.tenant.as_str()
+            {
+                item_ids.insert(check_stored_id(ItemId::new(key::split_id(parsed.suffix)?.0))?);
+            }
+        }
+        for item_id in item_ids {
+            match self.item(view, &effects.tenant, &item_id)? {
+                Some(state) => effects.items_upserted.push(state),
+                None => effects.items_deleted.push(item_id),
+            }
+        }
+        Ok(effects)
     }
 
     /// Returns an item, or `None` if it does not exist. Its `events` count is left at zero.

@@ -57,12 +57,16 @@ pub enum RecordKind {
     ItemWriteExpiry = 21,
     /// The values of an item that recent imports overwrote.
     ImportUndo = 22,
+    /// Like [`RecordKind::UserSplit`], for an item shard.
+    ItemSplit = 23,
     /// One recommendation that was served to a user.
     StoredRecommendation = 32,
     /// The range of numbers that a user's stored recommendations occupy.
     RecommendationWindow = 33,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
+    /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
+    UserSplit = 49,
 }
 
 impl RecordKind {
@@ -70,6 +74,7 @@ impl RecordKind {
         match self {
             RecordKind::Item | RecordKind::ItemLineage | RecordKind::Deleted => Keyspace::Items,
             RecordKind::ItemWriteOutcome | RecordKind::ItemWriteExpiry | RecordKind::ImportUndo => Keyspace::Items,
+            RecordKind::ItemSplit => Keyspace::Items,
             _ => Keyspace::Users,
         }
     }
@@ -94,9 +99,11 @@ impl RecordKind {
             ItemWriteOutcome,
             ItemWriteExpiry,
             ImportUndo,
+            ItemSplit,
             StoredRecommendation,
             RecommendationWindow,
             IngestCount,
+            UserSplit,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -107,6 +114,15 @@ pub fn lineage(keyspace: Keyspace) -> Vec<u8> {
     let kind = match keyspace {
         Keyspace::Users => RecordKind::UserLineage,
         Keyspace::Items => RecordKind::ItemLineage,
+    };
+    shard_wide(kind)
+}
+
+/// Returns the key of the record that holds a shard's phase in a split.
+pub(crate) fn split_record(keyspace: Keyspace) -> Vec<u8> {
+    let kind = match keyspace {
+        Keyspace::Users => RecordKind::UserSplit,
+        Keyspace::Items => RecordKind::ItemSplit,
     };
     shard_wide(kind)
 }

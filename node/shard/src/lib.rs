@@ -29,6 +29,7 @@
 //! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
 //! | [`digest`] | digests for comparing replicas and verifying backups |
 //! | [`restore`] | reading a backup from a shard, and restoring a shard from one |
+//! | [`split`] | the phases of a split, and the copying of records from a parent to its children |
 //! | [`recommendation_store`] | stored recommendations, their expiry, and fatigue |
 //! | `outcomes` | clicks and purchases, counted from stored recommendations and events |
 
@@ -53,6 +54,7 @@ pub mod possible_blocks;
 pub mod recommendation_store;
 pub mod record;
 pub mod restore;
+pub mod split;
 pub mod training;
 pub mod user;
 mod user_import;
@@ -84,11 +86,17 @@ pub struct ApplyEffects {
     pub items_deleted: Vec<ItemId>,
     /// True if a restore has just completed. Everything derived from the state must then be rebuilt.
     pub is_restored: bool,
+    /// True for a step of a split, after which the shard may be in another phase.
+    pub is_split_step: bool,
 }
 
 impl ApplyEffects {
     fn for_tenant(tenant: TenantId) -> ApplyEffects {
         ApplyEffects { tenant, ..ApplyEffects::default() }
+    }
+
+    fn for_split_step() -> ApplyEffects {
+        ApplyEffects { is_split_step: true, ..ApplyEffects::default() }
     }
 
     fn for_restore(outcome: RestoreOutcome) -> ApplyEffects {

@@ -66,9 +66,13 @@ pub fn restore_status(view: &dyn StateView, keyspace: Keyspace) -> Result<Stored
     })
 }
 
+/// Returns true if the shard has no data. Splitting an empty shard gives two empty ones.
 fn is_empty(view: &dyn StateView) -> Result<bool> {
     let mut is_empty = true;
-    view.scan(b"", None, &mut |_, _| {
+    view.scan(b"", None, &mut |key, _| {
+        if key::parse(key).is_some_and(|parsed| matches!(parsed.kind, RecordKind::UserSplit | RecordKind::ItemSplit)) {
+            return Ok(ControlFlow::Continue(()));
+        }
         is_empty = false;
         Ok(ControlFlow::Break(()))
     })?;
@@ -126,6 +130,7 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
             true
         }
+        UserSplit | ItemSplit => true,
         User | Blocks | Event | Erased | ImportedErasure | ImportedErasureKeys | Item | Deleted | ImportUndo => false,
     }
 }
@@ -306,6 +311,8 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         | RecordKind::PendingErasures
         | RecordKind::UserLineage
         | RecordKind::ItemLineage
+        | RecordKind::UserSplit
+        | RecordKind::ItemSplit
         | RecordKind::StoredRecommendation
         | RecordKind::RecommendationWindow
         | RecordKind::IngestCount

@@ -4,7 +4,7 @@ use crate::erasure::{self, ErasureHasher, UserErasures};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
-use crate::{ApplyEffects, idempotency, restore};
+use crate::{ApplyEffects, idempotency, restore, split};
 use docent_placement::SlotHasher;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
@@ -71,13 +71,23 @@ impl UserShard {
         log_index: u64,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
+        if matches!(command, UserCommand::Split(_)) {
+            return self.execute(tx, log_index, command);
+        }
+        let split_record = split::read_split_record(tx, Keyspace::Users)?.unwrap_or_default();
+        if !split_record.phase.accepts_writes() {
+            return Ok((UserOutcome::NotServing, ApplyEffects::default()));
+        }
+        let ring_position = split_record.ring_position(log_index);
+
         let lineage = restore::read_lineage(tx, Keyspace::Users)?;
         let is_restore = matches!(command, UserCommand::Digest | UserCommand::Restore(_) | UserCommand::RestoreDone(_));
         if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_restore {
             return Ok((UserOutcome::Restoring, ApplyEffects::default()));
         }
-        // Offset the index so that new events are ordered after all events restored from a backup.
-        let log_index = lineage.map_or(0, |lineage| lineage.sequence_base).saturating_add(log_index);
+        // Offset the index so that new events are ordered after those from a backup or from a split's parent.
+        let sequence_base = lineage.map_or(0, |lineage| lineage.sequence_base);
+        let log_index = sequence_base.saturating_add(split_record.sequence_base() + log_index);
         let UserCommand::Idempotent { idempotency_key, command } = command else {
             return self.execute(tx, log_index, command);
         };
@@ -85,7 +95,7 @@ impl UserShard {
             return Ok((outcome, ApplyEffects::default()));
         }
         let (outcome, effects) = self.execute(tx, log_index, *command)?;
-        idempotency::store_outcome(tx, Keyspace::Users, log_index, idempotency_key, &outcome)?;
+        idempotency::store_outcome(tx, Keyspace::Users, ring_position, idempotency_key, &outcome)?;
         Ok((outcome, effects))
     }
 
@@ -148,6 +158,10 @@ impl UserShard {
                 Ok((UserOutcome::Deleted(expired_count), ApplyEffects::for_tenant(tenant)))
             }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
+            UserCommand::Split(step) => {
+                let applied = split::apply_step(tx, Keyspace::Users, log_index, step)?;
+                Ok((UserOutcome::Split(applied.outcome), ApplyEffects::for_split_step()))
+            }
             UserCommand::Restore(chunk) => {
                 let outcome = restore::apply_chunk(tx, Keyspace::Users, self.hasher, &chunk)?;
                 Ok((UserOutcome::Restore(outcome), ApplyEffects::default()))

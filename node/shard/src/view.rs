@@ -73,6 +73,11 @@ impl WriteBatch {
         self.writes.len()
     }
 
+    /// Returns the keys that are written or deleted, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.writes.keys().map(Vec::as_slice)
+    }
+
     /// Returns the total size of the keys and values.
     pub fn size_bytes(&self) -> usize {
         self.writes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()

@@ -143,13 +143,13 @@ impl UserInput for SnapshotInput {
 
     fn snapshot_position(&self, virtual_worker: u16) -> Result<u64, TrainError> {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
-        Ok(shard.position.index)
+        Ok(shard.sequence())
     }
 
     fn changed_users(&self, virtual_worker: u16, since: u64) -> Result<Option<Vec<Arc<str>>>, TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let is_in_slots = |id: &Arc<str>| slots.contains(self.hasher.slot(&TenantId::default(), id));
-        let changed = shard.changes.changed_between(since, shard.position.index);
+        let changed = shard.changed_since(since);
         Ok(changed.map(|changed| changed.into_iter().filter(is_in_slots).collect()))
     }
 }
@@ -157,7 +157,7 @@ impl UserInput for SnapshotInput {
 impl ItemInput for SnapshotInput {
     fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        let snapshot_index = shard.position.index;
+        let snapshot_index = shard.sequence();
         if let Some(cached) = self.item_cache.get(virtual_worker, |log_index| shard.is_unchanged_since(log_index)) {
             return Ok(cached);
         }

@@ -118,6 +118,9 @@ impl InputPlanner<'_> {
             }
         }
 
+        // The pins of a shard that has been split since are of no use.
+        let cluster_metadata = self.current_metadata();
+        pin_counts.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
         let mut snapshot = SnapshotHolders::new();
         for (shard, counts) in pin_counts {
             if let Some((index, _)) = counts.into_iter().max_by_key(|(index, count)| (*count, *index)) {

@@ -339,8 +339,7 @@ fn live_baseline(cluster_metadata: &ClusterMetadata, settings: &TrainSettings) -
     let mut snapshot_positions = Vec::new();
     for virtual_worker in 0..VIRTUAL_WORKERS {
         let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
-        let shard = cluster_metadata.shard_for_slot(Keyspace::Users, first_slot)?.id;
-        snapshot_positions.push(live.snapshot_positions.iter().find(|position| position.shard == shard)?.index);
+        snapshot_positions.push(cluster_metadata.snapshot_sequence(&live.snapshot_positions, first_slot)?);
     }
     Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
 }

@@ -78,7 +78,7 @@ impl ServingRecommender {
         let Some(query) = query else { return Ok(Vec::new()) };
 
         let excluded_ids: Vec<ItemId> = history.excluded.iter().map(ItemId::new).collect::<Result<_>>()?;
-        let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?.into_iter().collect();
+        let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let hits = self.gateway.search_model_version(version, &query, &excluded, limit, deadline).await?;
         Ok(hits.iter().map(|hit| hit.item_id.as_arc().clone()).collect())

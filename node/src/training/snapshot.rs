@@ -23,16 +23,27 @@ pub struct PinnedShard {
     /// The shard's state at `position`.
     pub view: Arc<dyn StateView>,
     pub position: LogPosition,
+    /// The offset from this shard's log indexes to positions that also increase across splits.
+    pub sequence_base: u64,
     /// Tracks the shard's changes, both before and after `position`.
     pub changes: Arc<ChangeTracker>,
 }
 
 impl PinnedShard {
-    /// Returns true if nothing is known to have changed between `log_index` and the pinned position, and that range is
-    /// still tracked.
-    pub fn is_unchanged_since(&self, log_index: u64) -> bool {
-        log_index <= self.position.index
-            && self.changes.changed_between(log_index, self.position.index).is_some_and(|changed| changed.is_empty())
+    /// Returns the pinned position as a number that exceeds every position of the shard's ancestors.
+    pub fn sequence(&self) -> u64 {
+        self.sequence_base + self.position.index
+    }
+
+    /// Returns the ids that changed between an earlier [`PinnedShard::sequence`] and this one. Returns `None` if that
+    /// range is no longer tracked, or began before the shard was created by a split.
+    pub fn changed_since(&self, sequence: u64) -> Option<Vec<Arc<str>>> {
+        self.changes.changed_between(sequence.checked_sub(self.sequence_base)?, self.position.index)
+    }
+
+    /// Returns true if nothing is known to have changed between an earlier [`PinnedShard::sequence`] and this one.
+    pub fn is_unchanged_since(&self, sequence: u64) -> bool {
+        sequence <= self.sequence() && self.changed_since(sequence).is_some_and(|changed| changed.is_empty())
     }
 }
 
@@ -77,7 +88,7 @@ impl TrainingSnapshots {
         attempt: AttemptSpec,
         deadline: Deadline,
     ) -> Result<Vec<LogPosition>> {
-        let leaders = replicas.all().into_iter().filter(|replica| replica.group.status().is_leader());
+        let leaders = replicas.owning_slots().into_iter().filter(|replica| replica.group.status().is_leader());
         let snapshots = futures::future::join_all(leaders.map(|replica| async move {
             // A failure is not an error here: the driver asks again until it has every shard.
             let position = propose_snapshot_marker(&replica, deadline).await.ok()?;
@@ -85,7 +96,14 @@ impl TrainingSnapshots {
         }));
         let new_pins: Vec<PinnedShard> = snapshots.await.into_iter().flatten().collect();
         let positions = new_pins.iter().map(|pin| pin.position).collect();
-        self.update_pins(attempt, |pins| pins.extend(new_pins.into_iter().map(|pin| (pin.position.shard, pin))))?;
+        self.update_pins(attempt, |pins| {
+            for pin in new_pins {
+                // An earlier attempt may have pinned the same slots in a shard that has been split since.
+                let keyspace = pin.position.shard.keyspace;
+                pins.retain(|shard, old| shard.keyspace != keyspace || !old.slots.overlaps(pin.slots));
+                pins.insert(pin.position.shard, pin);
+            }
+        })?;
         Ok(positions)
     }
 
@@ -186,5 +204,6 @@ async fn propose_snapshot_marker(replica: &LocalReplica, deadline: Deadline) -> 
 /// state.
 fn pin_shard(replica: &LocalReplica, position: LogPosition) -> Option<PinnedShard> {
     let view = replica.store.digests().pinned_state(position.index)?;
-    Some(PinnedShard { slots: replica.slots, view, position, changes: replica.state.changes().clone() })
+    let sequence_base = replica.split.record().sequence_base();
+    Some(PinnedShard { slots: replica.slots, view, position, sequence_base, changes: replica.state.changes().clone() })
 }

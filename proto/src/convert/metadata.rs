@@ -9,6 +9,7 @@ use docent_types::metadata::{
 };
 use docent_types::placement::{PlacementChange, PlannedMove};
 use docent_types::schedule::{ScheduleState, TrainingSchedule};
+use docent_types::split::SplitStatus;
 use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue, TrainSettings};
 use docent_types::{Error, NodeId, Result};
 
@@ -51,6 +52,22 @@ impl From<PlannedMove> for v1::ReplicaMove {
     }
 }
 
+impl From<SplitStatus> for v1::ShardSplit {
+    fn from(status: SplitStatus) -> v1::ShardSplit {
+        let children = status.children.map(|(id, slots)| v1::NewShard {
+            id: id.to_string(),
+            slot_first: slots.first.into(),
+            slot_end: slots.end.into(),
+        });
+        v1::ShardSplit {
+            shard: status.parent.to_string(),
+            children: children.into(),
+            step: status.progress.step.name().to_owned(),
+            copied_percent: status.progress.copied_percent.into(),
+        }
+    }
+}
+
 /// Converts a client's request to a [`PlacementChange`].
 ///
 /// # Errors
@@ -58,21 +75,22 @@ impl From<PlannedMove> for v1::ReplicaMove {
 pub fn placement_change(request: v1::ChangePlacementRequest) -> Result<PlacementChange> {
     use v1::change_placement_request::Change;
     let change = request.change.ok_or_else(|| {
-        Error::invalid("change", "the request must specify an action: drain, resume, remove, move or cancel")
+        Error::invalid("change", "the request must specify an action: drain, resume, remove, move, split or cancel")
     })?;
     Ok(match change {
         Change::Drain(node) => PlacementChange::Drain(NodeId(node)),
         Change::Resume(node) => PlacementChange::Resume(NodeId(node)),
         Change::Remove(node) => PlacementChange::Remove(NodeId(node)),
         Change::Cancel(shard) => PlacementChange::Cancel(shard.parse()?),
+        Change::Split(target) => PlacementChange::Split(target.parse()?),
         Change::Move(v1::MoveReplica { shard, from, to }) => {
             PlacementChange::Move { shard: shard.parse()?, from: NodeId(from), to: NodeId(to) }
         }
     })
 }
 
-/// Converts a shard, with its leader if the responding node knows it.
-pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>) -> v1::Shard {
+/// Converts a shard, with its leader if the responding node knows it, and its unfinished split.
+pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>, split: Option<SplitStatus>) -> v1::Shard {
     v1::Shard {
         id: shard.id.to_string(),
         slot_first: shard.slots.first.into(),
@@ -80,6 +98,7 @@ pub fn shard_to_proto(shard: &ShardPlacement, leader: Option<NodeId>) -> v1::Sha
         nodes: shard.replicas.iter().map(|replica| replica.node.0).collect(),
         leader: leader.unwrap_or_default().0,
         r#move: active_move(shard),
+        split: split.map(Into::into),
         replicas: shard.replicas.iter().map(|replica| v1::Replica { id: replica.id.0, node: replica.node.0 }).collect(),
     }
 }

@@ -4,10 +4,11 @@
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
-use docent_types::placement::{PlacementChange, PlannedMove};
+use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::rules::ScenarioChanges;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
+use docent_types::split::SplitReport;
 use docent_types::study::Study;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::{ClusterId, LogPosition, NodeId, ReplicaId, ShardId};
@@ -34,7 +35,7 @@ pub enum CoordinatorRequest {
     /// Changes the placement of replicas.
     ChangePlacement {
         change: PlacementChange,
-        /// If true, only returns the moves that the change would cause.
+        /// If true, only returns the moves and splits that the change would cause.
         is_dry_run: bool,
     },
     /// Creates or replaces a training schedule.
@@ -106,6 +107,10 @@ pub struct Heartbeat {
     pub reached_limits: Vec<String>,
     /// The event types that this node received within the last day although the schema does not declare them.
     pub undeclared_types: Vec<String>,
+    /// The state of the splits in which this node's replicas are the parent.
+    pub splits: Vec<(ShardId, SplitReport)>,
+    /// The approximate number of events or items in each shard that this node leads.
+    pub shard_sizes: Vec<(ShardId, u64)>,
 }
 
 /// A replica as its node sees it.
@@ -233,8 +238,8 @@ pub enum CoordinatorResponse {
     Job(Box<TrainingJob>),
     /// Reply to `Activate` and `Rollback`.
     Activated(ModelActivation),
-    /// Reply to `ChangePlacement`, with the moves that it causes.
-    Moves(Vec<PlannedMove>),
+    /// Reply to `ChangePlacement`.
+    Placement(PlacementPlan),
     /// Reply to `CheckReplicaLogs`.
     StaleReplicas {
         /// The replicas whose logs have lost entries, each with the index that it once had. They must not rejoin their

@@ -1,6 +1,7 @@
 //! Sets of items as fingerprints (`docent_placement::hash::fingerprint`). An item takes only 8 bytes on the wire and in
 //! memory, which matters because a user may have seen most of a catalog.
 
+use docent_types::SlotRange;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -15,6 +16,17 @@ impl Fingerprints {
     pub fn new(mut fingerprints: Vec<u64>) -> Fingerprints {
         fingerprints.sort_unstable();
         Fingerprints(fingerprints.into())
+    }
+
+    /// Returns the fingerprints of all groups that may have items in `slots`. A group can be wider or narrower than
+    /// `slots` if it was formed before or after a split.
+    pub fn for_slots(groups: &[(SlotRange, Fingerprints)], slots: SlotRange) -> Fingerprints {
+        let overlapping: Vec<&Fingerprints> =
+            groups.iter().filter(|(group_slots, _)| group_slots.overlaps(slots)).map(|(_, group)| group).collect();
+        match overlapping[..] {
+            [group] => group.clone(),
+            _ => Fingerprints::new(overlapping.iter().flat_map(|group| group.as_slice()).copied().collect()),
+        }
     }
 
     pub fn as_slice(&self) -> &[u64] {

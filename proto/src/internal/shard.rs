@@ -17,7 +17,7 @@ use docent_types::query::{FeatureContribution, PopularityScope, ScoredItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
-use docent_types::{Error, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, TenantId, UserId};
+use docent_types::{Error, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,6 +134,8 @@ pub enum ShardRequest {
     ListItems(ListRequest),
     /// Reads a user shard's part of a page of users; leader only, linearizable.
     ListUsers(ListRequest),
+    /// Asks a replica of a split's child whether it could serve, including these model versions; any replica.
+    IsReadyToServe { shard: ShardId, versions: Vec<u64> },
 }
 
 impl ShardRequest {
@@ -320,6 +322,7 @@ pub enum ShardResponse {
     ItemPage(ShardPage<ItemState>),
     /// Reply to `ListUsers`.
     UserPage(ShardPage<User>),
+    IsReadyToServe(bool),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.
@@ -391,8 +394,9 @@ pub struct UserState {
     pub consent: Consent,
     /// The query for the requested model version, if it can derive one from the history.
     pub query: Option<EncodedQuery>,
-    /// Items that the user's events hide now, by item shard. Empty if `recommend` is off.
-    pub hidden: Vec<(ShardId, Fingerprints)>,
+    /// Items that the user's events hide now, grouped by ranges of item slots. Shard ids would not do, because an item
+    /// shard may be split while they are cached. Empty if `recommend` is off.
+    pub hidden: Vec<(SlotRange, Fingerprints)>,
     /// An evenly spaced sample of the items that the user likes (true) or dislikes. Empty where `recommend` is off.
     pub history_sample: Vec<(ItemId, bool)>,
     /// The user's blocked items, sorted by id. They apply regardless of consent.

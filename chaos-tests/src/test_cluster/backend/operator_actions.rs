@@ -51,6 +51,12 @@ impl LocalBackend {
                 let destinations = members_or_skip!(resolve(to));
                 self.move_shard(*shard, roles, &sources, &destinations)
             }
+            Fault::SplitShard(shard) => {
+                self.apply_cli_command(&["shards", "split", &shard.to_string()], BTreeSet::new())
+            }
+            Fault::CancelSplit(shard) => {
+                self.apply_cli_command(&["shards", "cancel", &shard.to_string()], BTreeSet::new())
+            }
             Fault::Train => self.apply_cli_command(&TRAIN_ARGS, BTreeSet::new()),
             Fault::RollBack => self.apply_cli_command(&["models", "rollback"], BTreeSet::new()),
             Fault::Activate { version } => self.activate(*version),

@@ -1,8 +1,9 @@
-//! Checks that the cluster recovers after healing: leaders are elected in time, new writes succeed, joint memberships
-//! and moves finish, and all shards are fully replicated.
+//! Checks that the cluster recovers after healing: leaders are elected in time, new writes succeed, joint memberships,
+//! moves and splits finish, and all shards are fully replicated.
 
 mod convergence;
 
+use super::shard_sets::ShardSets;
 use super::{CheckVerdict, ViolationCollector, format_seconds};
 use crate::backend::RunPhase;
 use crate::expectations::Expectations;
@@ -28,6 +29,9 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     convergence::check(history, &mut violations);
     if expect.moves_must_finish {
         check_moves_finished(history, &mut violations);
+        for shard in ShardSets::new(history).unfinished_splits() {
+            violations.add("split not finished", format!("{shard} is still being split"), Vec::new(), None);
+        }
     }
     match (violations.violation_count, unobserved_groups.first(), has_new_writes) {
         (0, Some(group), _) => CheckVerdict::Unknown {
@@ -103,7 +107,10 @@ fn check_leaders_elected(
         running_members.flat_map(|member| member.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
     });
     let mut unobserved_groups = Vec::new();
-    for group in observed_groups(history) {
+    let shard_sets = ShardSets::new(history);
+    let has_existed_since_healing =
+        |group: &GroupName| shard_sets.exists_at(*group, healed_us) && shard_sets.exists_at_end(*group);
+    for group in observed_groups(history).into_iter().filter(has_existed_since_healing) {
         match leader_times.get(&group) {
             Some(first) if *first <= deadline_us => violations.checked_count += 1,
             _ if groups_led_at_deadline.as_ref().is_some_and(|groups| groups.contains(&group)) => {
@@ -146,11 +153,13 @@ fn check_writes_acked(
     violations: &mut ViolationCollector,
 ) -> bool {
     let is_event = |operation: &&ClientOperation| matches!(operation.call, ClientCall::Event { .. });
-    let user_shards: BTreeMap<&str, GroupName> = history
+    let shard_sets = ShardSets::new(history);
+    let mut user_shards: BTreeMap<&str, GroupName> = history
         .operations
         .iter()
         .filter_map(|operation| Some((operation.call.user()?, position_group(operation)?)))
         .collect();
+    user_shards.retain(|_, shard| shard_sets.exists_at_end(*shard));
     let new_events: Vec<&ClientOperation> =
         history.operations.iter().filter(is_event).filter(|operation| operation.called_us >= healed_us).collect();
     // Find the time of the first ack for each shard that was sent an event.
@@ -208,6 +217,8 @@ fn check_no_joint_membership(history: &History, violations: &mut ViolationCollec
             }
         }
     }
+    let shard_sets = ShardSets::new(history);
+    newest.retain(|group, _| shard_sets.exists_at_end(*group));
     for (group, (index, is_joint, at_us)) in newest {
         violations.checked_count += 1;
         if is_joint {
@@ -353,6 +364,27 @@ mod tests {
             builder.rejected((120 * SECOND_US, 121 * SECOND_US), event("c"));
         });
         assert_eq!(violation_kinds(&rejected_late), ["write failed after healing"]);
+    }
+
+    #[test]
+    fn a_split_must_finish_and_its_parent_needs_no_leader_afterwards() {
+        let shards = |users: &[u16], splitting: &[u16]| Observation::Shards {
+            shards: users.iter().copied().map(GroupName::Users).chain([GroupName::Items(0)]).collect(),
+            splitting: splitting.iter().copied().map(GroupName::Users).collect(),
+        };
+        let start_split = |builder: &mut HistoryBuilder| {
+            add_timely_recovery(builder);
+            builder.observe(SECOND_US, leader(GroupName::Users(1))).observe(SECOND_US, shards(&[0, 1], &[1]));
+        };
+        assert_eq!(violation_kinds(&check_history(start_split)), ["no leader", "split not finished"]);
+        let with_split_finished_at = |at_us: u64| {
+            check_history(|builder| {
+                start_split(builder);
+                builder.observe(2 * SECOND_US, leader(GroupName::Users(2))).observe(at_us, shards(&[0, 2, 3], &[]));
+            })
+        };
+        assert!(with_split_finished_at(107 * SECOND_US).is_pass());
+        assert_eq!(violation_kinds(&with_split_finished_at(3 * SECOND_US)), ["no leader"], "users/2 needs one");
     }
 
     #[test]

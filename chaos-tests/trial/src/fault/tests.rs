@@ -92,6 +92,8 @@ fn fault_of_kind(
         FaultKind::LosePermanently => Fault::LosePermanently(on),
         FaultKind::MoveShard => Fault::MoveShard { shard: group, from: on, to: other },
         FaultKind::TransferLeader => Fault::TransferLeader { group, to: on },
+        FaultKind::SplitShard => Fault::SplitShard(group),
+        FaultKind::CancelSplit => Fault::CancelSplit(group),
         FaultKind::Train => Fault::Train,
         FaultKind::Activate => Fault::Activate { version: (percent > 50).then_some(u64::from(number)) },
         FaultKind::RollBack => Fault::RollBack,

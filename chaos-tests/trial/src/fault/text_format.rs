@@ -32,6 +32,7 @@ impl fmt::Display for Fault {
             Fault::Join { zone: Some(zone) } => write!(f, "{verb} {zone}"),
             Fault::Activate { version: Some(version) } => write!(f, "{verb} {version}"),
             Fault::MoveShard { shard, from, to: other } => write!(f, "{verb} {shard} from {from} to {other}"),
+            Fault::SplitShard(shard) | Fault::CancelSplit(shard) => write!(f, "{verb} {shard}"),
             Fault::TransferLeader { group, to: other } => write!(f, "{verb} {group} to {other}"),
             Fault::RestartWith { on, version } => write!(f, "{verb} {on} {version}"),
             Fault::Heal { on, layer } => write!(f, "{verb} {on} {layer}"),
@@ -71,6 +72,8 @@ impl FromStr for Fault {
             FaultKind::Remove => Fault::Remove(words.target()?),
             FaultKind::Replace => Fault::Replace(words.target()?),
             FaultKind::LosePermanently => Fault::LosePermanently(words.target()?),
+            FaultKind::SplitShard => Fault::SplitShard(words.group()?),
+            FaultKind::CancelSplit => Fault::CancelSplit(words.group()?),
             FaultKind::Train => Fault::Train,
             FaultKind::RollBack => Fault::RollBack,
             FaultKind::Partition

@@ -53,6 +53,8 @@ named! {
         SyncErrors = "sync-errors",
         /// Replica moves, counted from [`Observation::Move`].
         Moves = "moves",
+        /// Shard splits that completed, counted from [`Observation::Shards`].
+        Splits = "splits",
         /// Training jobs that succeeded.
         Trainings = "trainings",
         /// Attempts of training jobs after the first.
@@ -185,6 +187,12 @@ pub enum Observation {
         to: MemberName,
         /// True if the move has completed or was cancelled.
         is_finished: bool,
+    },
+    /// The shards that own the slots, recorded at the start and whenever a split begins or ends.
+    Shards {
+        shards: BTreeSet<GroupName>,
+        /// The shards whose split is queued or in progress.
+        splitting: BTreeSet<GroupName>,
     },
     /// A shard that permanently lost its majority was recovered from one surviving replica. Writes that were
     /// acknowledged beyond the end of the survivor's log are lost.

@@ -226,6 +226,8 @@ impl FaultSpace {
             FaultKind::TransferLeader => {
                 Fault::TransferLeader { group: self.random_shard(rng), to: self.random_node(rng) }
             }
+            FaultKind::SplitShard => Fault::SplitShard(self.random_shard(rng)),
+            FaultKind::CancelSplit => Fault::CancelSplit(self.random_shard(rng)),
             FaultKind::Train => Fault::Train,
             FaultKind::Activate => Fault::Activate { version: None },
             FaultKind::RollBack => Fault::RollBack,

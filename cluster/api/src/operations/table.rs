@@ -743,9 +743,9 @@ operations! {
             permission: Some(Write),
             rpcs: ["ChangePlacement"],
             ChangePlacement: post("/v1/placement", "change_placement")
-                .summary("Drain, resume or remove a node, or move a replica")
+                .summary("Drain, resume or remove a node, move a replica, or split shards")
                 .body::<ChangePlacementRequest>()
-                .returns::<ChangePlacementResponse>("The resulting moves")
+                .returns::<ChangePlacementResponse>("The resulting moves and splits")
                 .error(NotFound, "There is no such node or shard")
                 .error(Conflict, "The current placement does not allow it"),
         }

@@ -23,6 +23,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_cluster_models", Gauge, "Number of model versions in the cluster."),
     ("docent_cluster_nodes", Gauge, "Number of nodes in the cluster."),
     ("docent_cluster_nodes_alive", Gauge, "Number of nodes that the leading coordinator considers alive."),
+    ("docent_cluster_splits", Gauge, "Shard splits that are queued or in progress."),
     ("docent_connections", Gauge, "Open client connections. On the internal port, connections from non-members."),
     (
         "docent_connections_evicted_total",
@@ -92,6 +93,8 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ),
     ("docent_rpc_peer_exits_total", Counter, "Exits of other members' processes, detected by their closed ports."),
     ("docent_rpc_raft_stream_failures_total", Counter, "Raft streams to other members that failed."),
+    ("docent_split_copied_bytes_total", Counter, "Bytes that this node has copied to the new shards of splits."),
+    ("docent_split_write_pause_seconds", Histogram, "Time for which a completed split paused its shard's writes."),
     ("docent_store_cache_bytes", Gauge, "Memory used by the state store's block cache."),
     ("docent_store_disk_bytes", Gauge, "Disk space used by the state store, including its write-ahead logs."),
     ("docent_store_memtable_bytes", Gauge, "Memory used by the state store's write buffers."),

@@ -141,7 +141,11 @@ impl Gateway {
     }
 
     fn check_shard_exists(&self, shard: ShardId) -> Result<()> {
-        if !self.metadata_view()?.cluster_metadata.shards.contains_key(&shard) {
+        let view = self.metadata_view()?;
+        if view.is_retired(shard) {
+            return Err(Error::shard_retired(shard));
+        }
+        if view.cluster_metadata.hosted_shard(shard).is_none() {
             return Err(Error::invalid("shard", format!("there is no shard {shard}")));
         }
         Ok(())

@@ -9,7 +9,8 @@ use docent_runtime::Deadline;
 use docent_types::command::ItemCommand;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
 use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, TrafficSplit};
-use docent_types::placement::{PlacementChange, PlannedMove};
+use docent_types::placement::{PlacementChange, PlacementPlan};
+use docent_types::split::SplitStatus;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, UserId};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -31,6 +32,8 @@ pub struct ClusterStatus {
     pub problems: Vec<HealthProblem>,
     /// The age of the last heartbeat of each member that is down, where the coordinators know it.
     pub seconds_since_last_seen: BTreeMap<NodeId, u64>,
+    /// The splits that are queued or in progress, by parent.
+    pub splits: BTreeMap<ShardId, SplitStatus>,
 }
 
 /// A model version with its evaluation against the live version.
@@ -60,13 +63,19 @@ impl Gateway {
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         let work = async {
             let (not_ready_reason, health) = tokio::join!(self.not_ready_reason(), self.fetch_health_report());
-            let HealthReport { problems, seconds_since_last_seen } = health;
+            let HealthReport { problems, seconds_since_last_seen, split_progress } = health;
             let is_ready = not_ready_reason.is_none()
                 && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
             let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
             let mut leaders = self.inner.router.leaders.all();
             leaders.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
+            let splits = cluster_metadata
+                .shard_splits
+                .iter()
+                .map(|(parent, split)| (*parent, split.status(*parent, split_progress.get(parent).copied())))
+                .collect();
             Ok(ClusterStatus {
+                splits,
                 is_ready,
                 cluster_metadata,
                 node_id: self.inner.router.local_node_id,
@@ -124,7 +133,7 @@ impl Gateway {
         leaders.retain(|_, leader| view.is_alive(*leader));
         let leaderless_shards = view.cluster_metadata.shards.keys().filter(|shard| !leaders.contains_key(shard));
         let results = join_all(leaderless_shards.map(|shard| self.find_leader(*shard))).await;
-        results.iter().all(Result::is_ok)
+        results.iter().all(|result| result.as_ref().err().is_none_or(Error::is_shard_retired))
     }
 
     /// Fills the leader cache by sending a request that only a leader serves. Item shards have no such read, so they
@@ -219,15 +228,21 @@ impl Gateway {
         }
     }
 
-    /// Changes the placement of replicas and returns the resulting moves. A dry run only returns them.
+    /// Changes the placement and returns the resulting moves and splits. A dry run only returns them.
     ///
     /// # Errors
     /// `NotFound` for an unknown node or shard; `Conflict`, which says what has to be done first.
-    pub async fn change_placement(&self, change: PlacementChange, is_dry_run: bool) -> Result<Vec<PlannedMove>> {
+    pub async fn change_placement(&self, change: PlacementChange, is_dry_run: bool) -> Result<PlacementPlan> {
         let work = async {
             let request = CoordinatorRequest::ChangePlacement { change, is_dry_run };
             match self.inner.coordinators.call(request, self.write_deadline()).await? {
-                CoordinatorResponse::Moves(moves) => Ok(moves),
+                CoordinatorResponse::Placement(plan) => {
+                    self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                        metadata.index >= plan.metadata_index
+                    })
+                    .await;
+                    Ok(plan)
+                }
                 _ => Err(unexpected_coordinator_response()),
             }
         };

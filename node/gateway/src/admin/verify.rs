@@ -12,9 +12,9 @@ use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::{Error, Keyspace, Result, ShardId, codec};
+use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
 use std::time::Duration;
 
 /// Default timeout for verifying one shard.
@@ -111,15 +111,27 @@ impl Gateway {
         };
         let (shards, permit) = self.admit_export(Operation::VerifyShards, open).await?;
         let gateway = self.clone();
-        let verifications = futures::stream::iter(shards).map(move |shard| {
-            let gateway = gateway.clone();
-            async move { (shard, gateway.verify_shard(shard, Deadline::after(timeout)).await) }.boxed()
-        });
-        let stream = verifications.buffered(MAX_CONCURRENT_SHARDS).map(move |verification| {
-            let _permit = &permit;
-            verification
-        });
+        let verifications =
+            futures::stream::iter(shards).map(move |shard| gateway.clone().verify_slots_of(shard, timeout));
+        let stream =
+            verifications.buffered(MAX_CONCURRENT_SHARDS).flat_map(futures::stream::iter).map(move |verification| {
+                let _permit = &permit;
+                verification
+            });
         Ok(stream.boxed())
+    }
+
+    /// Verifies a shard or, if it has been split in the meantime, its children.
+    async fn verify_slots_of(self, shard: ShardId, timeout: Duration) -> Vec<(ShardId, Result<ShardVerification>)> {
+        let mut results = Vec::new();
+        let mut unverified = vec![shard];
+        while let Some(shard) = unverified.pop() {
+            match self.verify_shard(shard, Deadline::after(timeout)).await {
+                Err(error) if error.is_shard_retired() => unverified.extend(self.routing_metadata().successors(shard)),
+                result => results.push((shard, result)),
+            }
+        }
+        results
     }
 
     /// Verifies one shard. A divergence is always logged and counted in the metrics.
@@ -162,10 +174,9 @@ impl Gateway {
         let replicas = self
             .metadata_view()?
             .cluster_metadata
-            .shards
-            .get(&shard)
+            .hosted_shard(shard)
             .map(|shard| shard.replicas.clone())
-            .unwrap_or_default();
+            .ok_or_else(|| Error::shard_retired(shard))?;
         let fetches = replicas.into_iter().map(|replica| async move {
             let digest = self.fetch_digest(shard, replica, index, deadline).await;
             (replica, digest)

@@ -9,15 +9,16 @@ use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
 use crate::id_generator::IdGenerator;
 use crate::routing::batch;
-use crate::routing::metadata_view::MetadataView;
+
 use crate::routing::router::RetryPolicy;
+use crate::routing::splits::WrittenProposal;
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
-use docent_types::{Error, ErrorKind, EventId, ItemId, LogPosition, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -275,20 +276,20 @@ impl Gateway {
             // must be written first, or counting these events would recreate it as a stub.
             let item_ids = unknown_items.values().cloned().collect();
             let create_tombstones = |tenant, item_ids| ItemCommand::CreateTombstones { tenant, item_ids };
-            self.register_items(&view, item_ids, deadline, create_tombstones).await?;
+            self.register_items(item_ids, deadline, create_tombstones).await?;
         }
 
         let freshness_sample = valid_events.last().map(|(batch_index, event)| (*batch_index, event.user_id.clone()));
         let params = IngestParams { mode, received_ms: now_ms };
         let mut new_items = BTreeSet::new();
-        for (batch_index, result) in self.append_events(&view, valid_events, params, deadline).await? {
+        for (batch_index, result) in self.append_events(valid_events, params, deadline).await? {
             if result.outcome == IngestOutcome::Accepted && mode != IngestMode::FromExport {
                 new_items.extend(unknown_items.get(&batch_index).cloned());
             }
             results[batch_index] = Some(result);
         }
         if !new_items.is_empty() {
-            self.create_stubs(&view, new_items, deadline.at_most(MAX_STUB_CREATION_WAIT)).await;
+            self.create_stubs(new_items, deadline.at_most(MAX_STUB_CREATION_WAIT)).await;
         }
 
         let Some(results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
@@ -324,9 +325,9 @@ impl Gateway {
     ///
     /// A failure is only logged, because events must not fail when an item shard has no leader. The item then gets its
     /// stub when its events are first counted.
-    async fn create_stubs(&self, view: &MetadataView, item_ids: BTreeSet<ItemId>, deadline: Deadline) {
+    async fn create_stubs(&self, item_ids: BTreeSet<ItemId>, deadline: Deadline) {
         let create_stubs = |tenant, item_ids| ItemCommand::CreateStubs { tenant, item_ids };
-        if let Err(error) = self.register_items(view, item_ids, deadline, create_stubs).await {
+        if let Err(error) = self.register_items(item_ids, deadline, create_stubs).await {
             tracing::debug!(%error, "could not create stubs for new items; they will be created when their events are counted");
         }
     }
@@ -334,35 +335,29 @@ impl Gateway {
     /// Sends each item shard the command that `build_command` makes for its items, and caches the items as known.
     async fn register_items(
         &self,
-        view: &MetadataView,
         item_ids: BTreeSet<ItemId>,
         deadline: Deadline,
         build_command: fn(TenantId, Vec<ItemId>) -> ItemCommand,
     ) -> Result<()> {
-        let ids_by_shard = view.group_by_item_shard(&self.tenant(), item_ids, |id| id)?;
-        let writes = ids_by_shard.into_iter().map(|(shard, item_ids)| async move {
-            for item_ids in batch::split_into_proposals(item_ids) {
-                let request =
-                    ShardRequest::WriteItems { shard, command: build_command(self.tenant(), item_ids.clone()) };
-                self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
-                self.inner.known_items.insert(&item_ids);
-            }
-            Ok(())
-        });
-        join_all(writes).await.into_iter().collect()
+        let write = |shard, item_ids: Vec<ItemId>| async move {
+            let request = ShardRequest::WriteItems { shard, command: build_command(self.tenant(), item_ids.clone()) };
+            self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+            self.inner.known_items.insert(&item_ids);
+            Ok(WrittenProposal::whole(()))
+        };
+        self.write_in_proposals(Keyspace::Items, item_ids.into_iter().collect(), ItemId::as_str, write).await.map(drop)
     }
 
     /// Writes events to their users' shards. Most events need one round. Those of aliases, of users who are being
-    /// merged, and those that correct a stored value need more.
+    /// merged or whose shard is split, and those that correct a stored value need more.
     async fn append_events(
         &self,
-        view: &MetadataView,
         events: IndexedEvents,
         params: IngestParams,
         deadline: Deadline,
     ) -> Result<IndexedResults> {
         let mut finished = IndexedResults::with_capacity(events.len());
-        let mut round_result = self.append_round(view, events, Vec::new(), params, 0, deadline).await?;
+        let mut round_result = self.append_round(events, Vec::new(), params, 0, deadline).await?;
         for round in 1..=MAX_REDIRECTS {
             finished.append(&mut round_result.finished);
             if round_result.pending.is_empty() {
@@ -380,7 +375,7 @@ impl Gateway {
                     direct.push((pending.batch_index, pending.event));
                 }
             }
-            round_result = self.append_round(view, direct, forwarded, params, round, deadline).await?;
+            round_result = self.append_round(direct, forwarded, params, round, deadline).await?;
         }
         finished.append(&mut round_result.finished);
         let batch_indexes: Vec<usize> = round_result.pending.iter().map(|pending| pending.batch_index).collect();
@@ -430,7 +425,6 @@ impl Gateway {
     /// Sends each event to its shard once, writing to all shards concurrently.
     async fn append_round(
         &self,
-        view: &MetadataView,
         direct: IndexedEvents,
         forwarded: Vec<PendingEvent>,
         params: IngestParams,
@@ -438,6 +432,7 @@ impl Gateway {
         deadline: Deadline,
     ) -> Result<AppendRoundResult> {
         let tenant = self.tenant();
+        let view = self.metadata_view()?;
         let mut direct_by_shard: BTreeMap<ShardId, IndexedEvents> = BTreeMap::new();
         for (batch_index, event) in direct {
             direct_by_shard.entry(view.user_shard(&tenant, &event.user_id)?).or_default().push((batch_index, event));
@@ -482,7 +477,8 @@ impl Gateway {
         let (batch_indexes, events): (Vec<usize>, Vec<Event>) = events.into_iter().unzip();
         let mut remaining_indexes = batch_indexes.as_slice();
         let mut result = AppendRoundResult::default();
-        for events in batch::split_into_proposals(events) {
+        let mut proposals = batch::split_into_proposals(events).into_iter();
+        while let Some(events) = proposals.next() {
             let (batch_indexes, rest) = remaining_indexes.split_at(events.len());
             remaining_indexes = rest;
             let command = self.append_command(params, round == 0, events, Vec::new());
@@ -492,6 +488,14 @@ impl Gateway {
                     if outcomes.len() == batch_indexes.len() =>
                 {
                     (position, outcomes)
+                }
+                // The later proposals wait for the next round too, so that they do not overtake this one.
+                Err(error) if error.is_shard_retired() => {
+                    let unwritten = proposed_events(&request).iter().cloned().chain(proposals.flatten());
+                    for (&batch_index, event) in batch_indexes.iter().chain(rest).zip(unwritten) {
+                        result.pending.push(PendingEvent { batch_index, event, route: EventRoute::Direct });
+                    }
+                    break;
                 }
                 other => {
                     result.finished.extend(fail_all(batch_indexes, &append_error(shard, other)));
@@ -523,7 +527,8 @@ impl Gateway {
         deadline: Deadline,
     ) -> AppendRoundResult {
         let mut result = AppendRoundResult::default();
-        for events in batch::split_into_proposals(events) {
+        let mut proposals = batch::split_into_proposals(events).into_iter();
+        while let Some(events) = proposals.next() {
             let batch_indexes: Vec<usize> = events.iter().map(|event| event.batch_index).collect();
             let moved = events.iter().map(|event| event.moved.clone()).collect();
             let links_by_id: BTreeMap<u64, &MergeLink> =
@@ -549,6 +554,18 @@ impl Gateway {
                             if has_ended { EventRoute::AfterLinkEnds(link) } else { EventRoute::Forwarded(link) };
                         result.pending.push(PendingEvent { batch_index, event: original, route });
                     }
+                }
+                Err(error) if error.is_shard_retired() => {
+                    for ForwardedEvent { batch_index, original, link, .. } in
+                        events.into_iter().chain(proposals.flatten())
+                    {
+                        result.pending.push(PendingEvent {
+                            batch_index,
+                            event: original,
+                            route: EventRoute::Forwarded(link),
+                        });
+                    }
+                    break;
                 }
                 other => result.finished.extend(fail_all(&batch_indexes, &append_error(shard, other))),
             }

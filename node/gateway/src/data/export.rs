@@ -13,8 +13,9 @@ use docent_types::merge::ErasureMark;
 use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId, codec};
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, TryChunksError};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -223,8 +224,30 @@ impl Gateway {
         });
         let gateway = self.clone();
         let shard_streams = futures::stream::iter(shards)
-            .then(move |shard| gateway.clone().export_shard(shard, kind, snapshot.clone(), deadline));
+            .then(move |shard| gateway.clone().export_slots_of(shard, kind, snapshot.clone(), deadline));
         Ok(attach_permit(permit, shard_streams.chain(release).try_flatten().boxed()))
+    }
+
+    /// Streams the pages of a shard or, if it has been split since the export began, those of its children.
+    fn export_slots_of(
+        self,
+        shard: ShardId,
+        kind: ExportKind,
+        snapshot: Option<Arc<UserSnapshot>>,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<PageStream<ExportPage>>> {
+        async move {
+            match self.clone().export_shard(shard, kind, snapshot.clone(), deadline).await {
+                Err(error) if error.is_shard_retired() => {
+                    let children = futures::stream::iter(self.routing_metadata().successors(shard));
+                    let streams = children
+                        .then(move |child| self.clone().export_slots_of(child, kind, snapshot.clone(), deadline));
+                    Ok(streams.try_flatten().boxed())
+                }
+                result => result,
+            }
+        }
+        .boxed()
     }
 
     async fn export_shard(

@@ -7,6 +7,7 @@ use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::gateway::Gateway;
 use crate::routing::batch;
 use crate::routing::router::unexpected_shard_response;
+use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -14,7 +15,7 @@ use docent_types::import::{
     ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
 };
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, Slot, SlotRange, UserId};
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +71,7 @@ impl Gateway {
             let view = &self.metadata_view()?;
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
-            let shard_for = |update: &ItemUpdate| view.item_shard(tenant, &update.item_id);
+
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
                 let command = ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import };
@@ -84,7 +85,7 @@ impl Gateway {
                 }
                 Ok(outcome)
             };
-            write_by_shard(updates, shard_for, write).await
+            self.write_updates(Keyspace::Items, updates, |(_, update)| update.item_id.as_str(), write).await
         };
         self.admit(Operation::ImportItemUpdates, work).await
     }
@@ -99,10 +100,8 @@ impl Gateway {
             for (index, update) in updates.iter().enumerate() {
                 update.user.validate().map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
             }
-            let view = self.metadata_view()?;
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
-            let shard_for = |update: &UserUpdate| view.user_shard(tenant, &update.user.user_id);
             let write = |shard, updates| async move {
                 let command = UserCommand::ImportUpdates { tenant: tenant.clone(), updates, options };
                 match self.write_user_shard(shard, command, deadline).await? {
@@ -110,7 +109,9 @@ impl Gateway {
                     _ => Err(unexpected_shard_response(shard)),
                 }
             };
-            let mut outcome = write_by_shard(updates.clone(), shard_for, write).await?;
+            let mut outcome = self
+                .write_updates(Keyspace::Users, updates.clone(), |(_, update)| update.user.user_id.as_str(), write)
+                .await?;
             self.forward_user_updates(&updates, options, &mut outcome).await?;
             self.link_imported_aliases(&updates, &mut outcome).await?;
             Ok(outcome)
@@ -189,7 +190,7 @@ impl Gateway {
     /// # Errors
     /// `Invalid` for a slot that does not exist; any error from the shard.
     pub async fn undo_item_import(&self, import: u32, first_slot: u32, is_dry_run: bool) -> Result<UndoProgress> {
-        let work = async {
+        let work = || async {
             let view = self.metadata_view()?;
             let no_such_slot = || Error::invalid("first_slot", format!("first_slot must be below {SLOTS}"));
             let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;
@@ -205,71 +206,50 @@ impl Gateway {
             }
             Ok(progress)
         };
-        self.admit(Operation::UndoItemImport, work).await
+        self.admit(Operation::UndoItemImport, retry_after_splits(work)).await
     }
-}
 
-/// The updates of a batch that belong to one shard.
-struct ShardUpdates<T> {
-    updates: Vec<T>,
-    /// The index of each update in the whole batch.
-    indexes: Vec<u32>,
-}
-
-/// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to `updates`.
-async fn write_by_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
-    updates: Vec<T>,
-    shard_for: impl Fn(&T) -> Result<ShardId>,
-    write: impl Fn(ShardId, Vec<T>) -> F,
-) -> Result<UpdateOutcome> {
-    let mut updates_by_shard: BTreeMap<ShardId, ShardUpdates<T>> = BTreeMap::new();
-    for (index, update) in (0..).zip(updates) {
-        let shard = shard_for(&update)?;
-        let shard_updates =
-            updates_by_shard.entry(shard).or_insert_with(|| ShardUpdates { updates: Vec::new(), indexes: Vec::new() });
-        shard_updates.updates.push(update);
-        shard_updates.indexes.push(index);
-    }
-    let writes = updates_by_shard.into_iter().map(|(shard, shard_updates)| write_shard(shard, shard_updates, &write));
-    let mut total = UpdateOutcome::default();
-    for outcome in join_all(writes).await {
-        let outcome = outcome?;
-        total.skipped.extend(outcome.skipped);
-        total.redirected.extend(outcome.redirected);
-        total.rejected.extend(outcome.rejected);
-        total.removals += outcome.removals;
-    }
-    Ok(total)
-}
-
-async fn write_shard<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
-    shard: ShardId,
-    shard_updates: ShardUpdates<T>,
-    write: &impl Fn(ShardId, Vec<T>) -> F,
-) -> Result<UpdateOutcome> {
-    let mut total = UpdateOutcome::default();
-    let mut remaining = shard_updates.indexes.as_slice();
-    for mut updates in batch::split_into_proposals(shard_updates.updates) {
-        while !updates.is_empty() {
-            let mut outcome = write(shard, updates.clone()).await?;
-            // A shard stops early if it has read too many bytes, and marks the first unprocessed update as
-            // `Overloaded`.
-            let first_unprocessed = outcome.rejected.pop_if(|last| last.error.kind == ErrorKind::Overloaded);
-            let processed_count =
-                first_unprocessed.map_or(updates.len(), |first_unprocessed| first_unprocessed.index as usize);
-            if !(1..=updates.len()).contains(&processed_count) {
-                return Err(unexpected_shard_response(shard));
-            }
-            total.skipped.extend(batch::select_by_index(remaining, &outcome.skipped));
-            total.redirected.extend(batch::select_by_index(remaining, &outcome.redirected));
-            for rejected in outcome.rejected {
-                let index = *remaining.get(rejected.index as usize).ok_or_else(|| unexpected_shard_response(shard))?;
-                total.rejected.push(RejectedUpdate { index, error: rejected.error });
-            }
+    /// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to `updates`.
+    async fn write_updates<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
+        &self,
+        keyspace: Keyspace,
+        updates: Vec<T>,
+        id: fn(&(u32, T)) -> &str,
+        write: impl Fn(ShardId, Vec<T>) -> F,
+    ) -> Result<UpdateOutcome> {
+        let indexed_updates = (0..).zip(updates).collect();
+        let write_indexed = |shard, updates| write_proposal(shard, updates, &write);
+        let mut total = UpdateOutcome::default();
+        for outcome in self.write_in_proposals(keyspace, indexed_updates, id, write_indexed).await? {
+            total.skipped.extend(outcome.skipped);
+            total.redirected.extend(outcome.redirected);
+            total.rejected.extend(outcome.rejected);
             total.removals += outcome.removals;
-            updates.drain(..processed_count);
-            remaining = &remaining[processed_count..];
         }
+        Ok(total)
     }
-    Ok(total)
+}
+
+/// Writes one proposal of updates, each with its index in the whole batch, to which the outcome's indexes then refer.
+async fn write_proposal<T, F: Future<Output = Result<UpdateOutcome>>>(
+    shard: ShardId,
+    indexed_updates: Vec<(u32, T)>,
+    write: &impl Fn(ShardId, Vec<T>) -> F,
+) -> Result<WrittenProposal<UpdateOutcome>> {
+    let (indexes, updates): (Vec<u32>, Vec<T>) = indexed_updates.into_iter().unzip();
+    let mut outcome = write(shard, updates).await?;
+
+    // A shard stops early if it has read too many bytes, and marks the first unprocessed update as `Overloaded`.
+    let first_unprocessed = outcome.rejected.pop_if(|last| last.error.kind == ErrorKind::Overloaded);
+    let entry_count = first_unprocessed.map_or(indexes.len(), |first_unprocessed| first_unprocessed.index as usize);
+    if !(1..=indexes.len()).contains(&entry_count) {
+        return Err(unexpected_shard_response(shard));
+    }
+
+    outcome.skipped = batch::select_by_index(&indexes, &outcome.skipped);
+    outcome.redirected = batch::select_by_index(&indexes, &outcome.redirected);
+    for rejected in &mut outcome.rejected {
+        rejected.index = *indexes.get(rejected.index as usize).ok_or_else(|| unexpected_shard_response(shard))?;
+    }
+    Ok(WrittenProposal { result: outcome, entry_count })
 }

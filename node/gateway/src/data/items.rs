@@ -11,6 +11,7 @@ use crate::routing::batch;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::scatter::ScatterRequest;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ItemReadRequest, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse};
@@ -18,9 +19,9 @@ use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange, ItemState};
 use docent_types::schema::check_attributes;
-use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId, TenantId, codec};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, NodeId, Result, ShardId, TenantId, codec};
 use futures::future::join_all;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Interval between polls of a replica's applied index. A follower learns of a commit with the next heartbeat, within
@@ -62,10 +63,8 @@ impl Gateway {
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
 
-            let items_by_shard = view.group_by_item_shard(&self.tenant(), items, |item| &item.item_id)?;
-            let writes =
-                items_by_shard.into_iter().map(|(shard, items)| self.put_items_in_shard(shard, items, deadline));
-            join_all(writes).await.into_iter().collect()
+            let write = |shard, items| self.put_items_in_shard(shard, items, deadline);
+            self.write_in_proposals(Keyspace::Items, items, |item| item.item_id.as_str(), write).await.map(drop)
         };
         self.admit(Operation::PutItems, work).await
     }
@@ -73,20 +72,22 @@ impl Gateway {
     /// Validates an item that replaces the stored one, including the types of its attributes.
     pub(crate) async fn validate_item(&self, view: &MetadataView, item: &Item, deadline: Deadline) -> Result<()> {
         item.validate()?;
-        let read_stored = async { Ok(self.find_item(view, &item.item_id, deadline).await?.item.attributes) };
+        let read_stored = async { Ok(self.find_item(&item.item_id, deadline).await?.item.attributes) };
         check_changed_attributes(&view.cluster_metadata.schema.attributes.items, &item.attributes, read_stored).await
     }
 
-    async fn put_items_in_shard(&self, shard: ShardId, items: Vec<Item>, deadline: Deadline) -> Result<()> {
-        // The proposals are sent sequentially, so that the last of two items with the same id wins.
-        for items in batch::split_into_proposals(items) {
-            let item_ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
-            let command = ItemCommand::Put { tenant: self.tenant(), items };
-            let written = self.write_items_idempotently(shard, command, deadline).await?;
-            self.inner.freshness.items.offer((written.position, written.holders));
-            self.inner.known_items.insert(&item_ids);
-        }
-        Ok(())
+    async fn put_items_in_shard(
+        &self,
+        shard: ShardId,
+        items: Vec<Item>,
+        deadline: Deadline,
+    ) -> Result<WrittenProposal<()>> {
+        let item_ids: Vec<ItemId> = items.iter().map(|item| item.item_id.clone()).collect();
+        let command = ItemCommand::Put { tenant: self.tenant(), items };
+        let written = self.write_items_idempotently(shard, command, deadline).await?;
+        self.inner.freshness.items.offer((written.position, written.holders));
+        self.inner.known_items.insert(&item_ids);
+        Ok(WrittenProposal::whole(()))
     }
 
     /// Changes the given fields of items, preserving concurrent changes to other fields. Returns the ids of the items
@@ -107,47 +108,39 @@ impl Gateway {
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
 
-            let changes_by_shard = view.group_by_item_shard(&self.tenant(), changes, |(item_id, _)| item_id)?;
-            let writes = changes_by_shard
-                .into_iter()
-                .map(|(shard, changes)| self.change_items_in_shard(shard, changes, deadline));
-            let mut missing = Vec::new();
-            for result in join_all(writes).await {
-                missing.extend(result?);
-            }
-            Ok(missing)
+            let write = |shard, changes| self.change_items_in_shard(shard, changes, deadline);
+            let missing =
+                self.write_in_proposals(Keyspace::Items, changes, |(item_id, _)| item_id.as_str(), write).await?;
+            Ok(missing.concat())
         };
         self.admit(Operation::ChangeItems, work).await
     }
 
-    /// Changes the items of one shard, and returns the ids of those that do not exist.
+    /// Changes as many of the first items as fit into one write, and returns the ids of those that do not exist.
     async fn change_items_in_shard(
         &self,
         shard: ShardId,
-        changes: Vec<(ItemId, ItemChange)>,
+        mut changes: Vec<(ItemId, ItemChange)>,
         deadline: Deadline,
-    ) -> Result<Vec<ItemId>> {
-        let mut missing = Vec::new();
-        let mut proposals = VecDeque::from(batch::split_into_proposals(changes));
-        while let Some(changes) = proposals.pop_front() {
-            let item_ids: Vec<ItemId> = changes.iter().map(|(item_id, _)| item_id.clone()).collect();
+    ) -> Result<WrittenProposal<Vec<ItemId>>> {
+        let item_ids: Vec<ItemId> = changes.iter().map(|(item_id, _)| item_id.clone()).collect();
+        loop {
             let command = ItemCommand::Change { tenant: self.tenant(), changes: changes.clone() };
-            match self.write_items_idempotently(shard, command, deadline).await?.outcome {
-                ItemOutcome::Skipped(indexes) => missing.extend(batch::select_by_index(&item_ids, &indexes)),
-                // The changed items were too large for one write, and nothing was applied. Retry in smaller chunks.
+            let missing = match self.write_items_idempotently(shard, command, deadline).await?.outcome {
+                ItemOutcome::Skipped(indexes) => batch::select_by_index(&item_ids, &indexes),
+                // The changed items were too large for one write, and nothing was applied.
                 ItemOutcome::Rejected(fitting_count @ 1.., error) if error.kind == ErrorKind::Overloaded => {
-                    for chunk in changes.chunks(fitting_count as usize).rev() {
-                        proposals.push_front(chunk.to_vec());
-                    }
+                    changes.truncate(fitting_count as usize);
+                    continue;
                 }
                 ItemOutcome::Rejected(index, error) => {
                     let item_id = item_ids.get(index as usize).map(ItemId::as_str).unwrap_or_default();
                     return Err(Error { message: format!("item {item_id}: {}", error.message), ..error });
                 }
-                _ => {}
-            }
+                _ => Vec::new(),
+            };
+            return Ok(WrittenProposal { result: missing, entry_count: changes.len() });
         }
-        Ok(missing)
     }
 
     /// Imports the items of an export. Returns the ids of those that were skipped, because they were deleted in this
@@ -168,20 +161,15 @@ impl Gateway {
                 state.item.validate().map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
 
-            let items_by_shard = view.group_by_item_shard(&self.tenant(), items, |state| &state.item.item_id)?;
-            let writes = items_by_shard
-                .into_iter()
-                .map(|(shard, items)| self.import_items_into_shard(&view, shard, items, restore_deleted, deadline));
-            let mut skipped = Vec::new();
-            for result in join_all(writes).await {
-                skipped.extend(result?);
-            }
-            Ok(skipped)
+            let write = |shard, items| self.import_items_into_shard(&view, shard, items, restore_deleted, deadline);
+            let skipped =
+                self.write_in_proposals(Keyspace::Items, items, |state| state.item.item_id.as_str(), write).await?;
+            Ok(skipped.concat())
         };
         self.admit(Operation::ImportItems, work).await
     }
 
-    /// Imports the items of one shard, and returns the ids of those that were skipped.
+    /// Imports one proposal of items, and returns the ids of those that were skipped.
     async fn import_items_into_shard(
         &self,
         view: &MetadataView,
@@ -189,22 +177,20 @@ impl Gateway {
         items: Vec<ItemState>,
         restore_deleted: bool,
         deadline: Deadline,
-    ) -> Result<Vec<ItemId>> {
+    ) -> Result<WrittenProposal<Vec<ItemId>>> {
         let mut skipped = Vec::new();
-        for items in batch::split_into_proposals(items) {
-            let item_ids: Vec<ItemId> = items.iter().map(|state| state.item.item_id.clone()).collect();
-            let has_take_down = items.iter().any(|state| state.is_taken_down);
-            let command = ItemCommand::Import { tenant: self.tenant(), items, restore_deleted };
-            let written = self.write_items_idempotently(shard, command, deadline).await?;
-            if let ItemOutcome::Skipped(indexes) = written.outcome {
-                skipped.extend(batch::select_by_index(&item_ids, &indexes));
-            }
-            if has_take_down {
-                self.wait_for_all_replicas(view, written.position, written.holders, deadline).await?;
-            }
-            self.inner.known_items.insert(&item_ids);
+        let item_ids: Vec<ItemId> = items.iter().map(|state| state.item.item_id.clone()).collect();
+        let has_take_down = items.iter().any(|state| state.is_taken_down);
+        let command = ItemCommand::Import { tenant: self.tenant(), items, restore_deleted };
+        let written = self.write_items_idempotently(shard, command, deadline).await?;
+        if let ItemOutcome::Skipped(indexes) = written.outcome {
+            skipped.extend(batch::select_by_index(&item_ids, &indexes));
         }
-        Ok(skipped)
+        if has_take_down {
+            self.wait_for_all_replicas(view, written.position, written.holders, deadline).await?;
+        }
+        self.inner.known_items.insert(&item_ids);
+        Ok(WrittenProposal::whole(skipped))
     }
 
     /// Reads an item. It prefers the presumed leader of the shard, so that a client sees its own writes, and falls back
@@ -213,19 +199,15 @@ impl Gateway {
     /// # Errors
     /// `NotFound` if there is no such item; `Unavailable` if no replica responded.
     pub async fn get_item(&self, item_id: ItemId) -> Result<ItemState> {
-        let work = async {
-            let view = self.metadata_view()?;
-            self.find_item(&view, &item_id, self.query_deadline(0)).await
-        };
-        self.admit(Operation::GetItem, work).await
+        self.admit(Operation::GetItem, self.find_item(&item_id, self.query_deadline(0))).await
     }
 
-    pub(crate) async fn find_item(
-        &self,
-        view: &MetadataView,
-        item_id: &ItemId,
-        deadline: Deadline,
-    ) -> Result<ItemState> {
+    pub(crate) async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
+        retry_after_splits(|| self.find_item_in_current_shard(item_id, deadline)).await
+    }
+
+    async fn find_item_in_current_shard(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
+        let view = &self.metadata_view()?;
         let tenant = self.tenant();
         let shard = view.item_shard(&tenant, item_id)?;
         let leader = self.inner.router.leaders.get(shard);
@@ -248,7 +230,7 @@ impl Gateway {
         match found {
             Some(state) => Ok(state),
             // The replica may be a lagging follower, so ask all replicas before reporting that the item is missing.
-            None => self.find_item_on_any_replica(view, shard, item_id, deadline).await.ok_or_else(no_such_item),
+            None => self.find_item_on_any_replica(view, shard, item_id, deadline).await,
         }
     }
 
@@ -258,7 +240,7 @@ impl Gateway {
         shard: ShardId,
         item_id: &ItemId,
         deadline: Deadline,
-    ) -> Option<ItemState> {
+    ) -> Result<ItemState> {
         let request = item_metadata_request(self.tenant(), shard, item_id);
         let body = codec::encode(&request);
         let call_deadline = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
@@ -273,12 +255,16 @@ impl Gateway {
         });
         for response in join_all(calls).await.into_iter().flatten() {
             for (_shard, states) in hydrate::extract_item_states(response).unwrap_or_default() {
+                if states.as_ref().is_err_and(Error::is_shard_retired) {
+                    self.inner.router.view_after_split(shard, deadline).await?;
+                    return Err(Error::shard_retired(shard));
+                }
                 if let Some(state) = states.unwrap_or_default().into_iter().flatten().next() {
-                    return Some(state);
+                    return Ok(state);
                 }
             }
         }
-        None
+        Err(no_such_item())
     }
 
     /// Deletes an item. Once this returns, no node recommends it, and only [`Gateway::put_items`] recreates it.
@@ -335,8 +321,27 @@ impl Gateway {
         let deadline = deadline.max(stale_at);
         // During a replica move, other gateways may route by an older or newer placement than `view`.
         let nodes: BTreeSet<NodeId> = view.replica_nodes(position.shard).into_iter().chain(holders).collect();
-        let waits = nodes.into_iter().map(|node| self.wait_until_applied(node, position, stale_at, deadline));
+
+        // A replica of the shard's parent serves its copy of the item until it learns that it has retired. No index is high
+        // enough for it, so the wait ends only when it has stopped serving.
+        let parents =
+            self.undeleted_ancestors(position.shard).into_iter().map(|shard| LogPosition { shard, index: u64::MAX });
+        let mut waits = Vec::new();
+        for position in parents.chain([position]) {
+            waits.extend(nodes.iter().map(|node| self.wait_until_applied(*node, position, stale_at, deadline)));
+        }
         join_all(waits).await.into_iter().collect()
+    }
+
+    /// Returns the ancestors of a shard of which some node may still have a replica.
+    fn undeleted_ancestors(&self, shard: ShardId) -> Vec<ShardId> {
+        let metadata = self.inner.router.cluster_metadata.borrow().clone();
+        let mut ancestors = metadata.ancestors(shard);
+        ancestors.retain(|ancestor| {
+            metadata.shards.contains_key(ancestor)
+                || metadata.pending_deletions.values().any(|deletion| deletion.shard == *ancestor)
+        });
+        ancestors
     }
 
     /// Returns the time at which a replica that stays unreachable from now on will have stopped serving.
@@ -364,7 +369,7 @@ impl Gateway {
             match self.fetch_applied_index(node, position.shard, deadline).await {
                 Ok(index) if index >= position.index => return Ok(()),
                 Ok(_) => stale_at = self.staleness_deadline(),
-                // The node no longer has the replica. A new replica would start from its leader's state.
+                // The replica is gone or retired. A new replica would start from its leader's state.
                 Err(ErrorKind::WrongShard) => return Ok(()),
                 Err(_) if stale_at.has_passed() => return Ok(()),
                 Err(_) => {}

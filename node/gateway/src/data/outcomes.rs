@@ -3,6 +3,7 @@
 use crate::data::recommendation_store::store_disabled_error;
 use crate::gateway::Gateway;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::splits::retry_after_splits;
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_types::outcomes::{OutcomeGroupKey, OutcomeSums, OutcomesByGroup};
@@ -21,7 +22,7 @@ impl Gateway {
     /// `Conflict` if the recommendation store is off. An error from any user shard fails the call, because a partial
     /// sum would be misleading.
     pub async fn outcomes(&self) -> Result<(i64, OutcomesByGroup)> {
-        self.admit(Operation::GetOutcomes, self.count_outcomes()).await
+        self.admit(Operation::GetOutcomes, retry_after_splits(|| self.count_outcomes())).await
     }
 
     async fn count_outcomes(&self) -> Result<(i64, OutcomesByGroup)> {

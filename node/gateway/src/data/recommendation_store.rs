@@ -4,8 +4,9 @@
 //! if the shards cannot keep up.
 
 use crate::gateway::Gateway;
-use crate::routing::batch;
+
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::splits::WrittenProposal;
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -13,7 +14,7 @@ use docent_types::command::UserCommand;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::merge::MergeLink;
 use docent_types::recommendation_store::{RecommendationWithEvents, StoredRecommendation};
-use docent_types::{Error, ErrorKind, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, TenantId, UserId};
 use futures::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -105,7 +106,8 @@ impl Gateway {
     async fn write_recommendation_batch(&self, destination: OutboxDestination, recommendations: RecommendationBatch) {
         let count = recommendations.len() as u64;
         let item_count: usize = recommendations.iter().map(|(_, recommendation)| recommendation.items.len()).sum();
-        match self.store_recommendations(destination.clone(), recommendations, self.write_deadline()).await {
+        let (tenant, _) = &destination;
+        match self.store_recommendations(tenant, recommendations, self.write_deadline()).await {
             Ok(()) => metrics::counter!("docent_recommendations_written_total").increment(count),
             Err(error) => {
                 tracing::debug!(%error, "could not store recommendations");
@@ -122,18 +124,21 @@ impl Gateway {
 
     async fn store_recommendations(
         &self,
-        (tenant, shard): OutboxDestination,
+        tenant: &TenantId,
         recommendations: RecommendationBatch,
         deadline: Deadline,
     ) -> Result<()> {
         let schema_revision = self.current_schema().revision;
-        for recommendations in batch::split_into_proposals(recommendations) {
+        let write = |shard, recommendations| async move {
             let command =
                 UserCommand::StoreRecommendations { tenant: tenant.clone(), recommendations, schema_revision };
             let request = ShardRequest::WriteUsers { shard, command };
             self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
-        }
-        Ok(())
+            Ok(WrittenProposal::whole(()))
+        };
+        self.write_in_proposals(Keyspace::Users, recommendations, |(user_id, _)| user_id.as_str(), write)
+            .await
+            .map(drop)
     }
 
     /// Returns a user's `n` newest stored recommendations with their attributed events. For an alias, it returns those
@@ -200,8 +205,7 @@ impl Gateway {
             self.read_stored_recommendations(&link.visitor, since_ms, MAX_STORED_RECOMMENDATIONS, deadline).await?;
         let recommendations =
             history.into_iter().rev().map(|entry| (link.account.clone(), entry.recommendation)).collect();
-        let shard = self.metadata_view()?.user_shard(&self.tenant(), &link.account)?;
-        self.store_recommendations((self.tenant(), shard), recommendations, deadline).await
+        self.store_recommendations(&self.tenant(), recommendations, deadline).await
     }
 }
 

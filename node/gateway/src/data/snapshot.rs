@@ -6,9 +6,11 @@
 
 use crate::data::merge::protocol::{self, UserShards};
 use crate::gateway::Gateway;
+use crate::routing::router::RetryPolicy;
+use crate::routing::splits::retry_after_splits;
 use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::shard::{ExportKind, ExportShardRequest, ShardSnapshot, SnapshotStep};
+use docent_proto::internal::shard::{ExportKind, ExportShardRequest, ShardRequest, ShardSnapshot, SnapshotStep};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
@@ -60,7 +62,7 @@ impl Gateway {
     ) -> Result<T> {
         let shards = self.user_shards(Deadline::after(TRAINING_SNAPSHOT_TIMEOUT));
         let snapshot_id = shards.unique_number();
-        let result = protocol::between_merges(&shards, snapshot_id, capture).await;
+        let result = retry_after_splits(|| protocol::between_merges(&shards, snapshot_id, &capture)).await;
         self.clean_up_snapshot(snapshot_id, SnapshotStep::ResumeMerges).await;
         let (captured, _) = result?;
         Ok(captured)
@@ -70,7 +72,8 @@ impl Gateway {
         let shards = self.user_shards(self.write_deadline());
         let id = shards.unique_number();
         let pin = SnapshotStep::Pin { lifetime_ms: self.settings().export_deadline_ms };
-        match protocol::between_merges(&shards, id, || protocol::on_all_shards(&shards, id, pin)).await {
+        let pin_all_shards = || protocol::on_all_shards(&shards, id, pin);
+        match retry_after_splits(|| protocol::between_merges(&shards, id, pin_all_shards)).await {
             Ok((_, merge_versions)) => {
                 self.clean_up_snapshot(id, SnapshotStep::ResumeMerges).await;
                 Ok(UserSnapshot { id, merge_versions })
@@ -89,10 +92,30 @@ impl Gateway {
         }
     }
 
+    /// Returns the merge version that a user shard must have to be read as of `snapshot`. The children of a shard that was
+    /// split after the snapshot have inherited its version.
+    async fn merge_version_in_snapshot(
+        &self,
+        snapshot: &UserSnapshot,
+        shard: ShardId,
+        deadline: Deadline,
+    ) -> Result<u64> {
+        let mut lineage = self.routing_metadata().ancestors(shard);
+        lineage.push(shard);
+        if let Some(version) = lineage.iter().find_map(|shard| snapshot.merge_versions.get(shard)) {
+            return Ok(*version);
+        }
+        // The snapshot may have the shard's children instead. Any read then fails with the error that says so.
+        let request = ShardRequest::GetRestoreStatus { shard };
+        self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
+        Err(Error::invalid("snapshot", format!("the snapshot does not include shard {shard}")))
+    }
+
     /// Opens the export stream of one shard. A user shard is read as of `snapshot`, if one is given.
     ///
     /// # Errors
-    /// `NotFound` if no replica can provide the shard as of the snapshot any more.
+    /// `NotFound` if no replica can provide the shard as of the snapshot any more; [`Error::shard_retired`] if
+    /// the shard has been split.
     pub(crate) async fn open_export(
         &self,
         shard: ShardId,
@@ -102,8 +125,7 @@ impl Gateway {
     ) -> Result<ChunkStream> {
         let snapshot = match snapshot {
             Some(snapshot) if shard.keyspace == Keyspace::Users => {
-                let missing = || Error::invalid("snapshot", format!("the snapshot does not include shard {shard}"));
-                let merge_version = *snapshot.merge_versions.get(&shard).ok_or_else(missing)?;
+                let merge_version = self.merge_version_in_snapshot(snapshot, shard, deadline).await?;
                 Some(ShardSnapshot { id: snapshot.id, merge_version })
             }
             _ => None,

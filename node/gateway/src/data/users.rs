@@ -10,6 +10,7 @@ use crate::data::repeated_ids;
 use crate::gateway::Gateway;
 use crate::routing::batch;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -20,7 +21,7 @@ use docent_types::merge::ErasureMark;
 use docent_types::schema::check_attributes;
 use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
 use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, UserId};
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
 /// A page of events, and the id after which the next page starts, if there is one.
@@ -41,18 +42,15 @@ impl Gateway {
 
     async fn put_users_admitted(&self, profiles: Vec<UserProfile>) -> Result<()> {
         batch::check_size("users", profiles.len())?;
-        let view = self.metadata_view()?;
-        let tenant = self.tenant();
         let deadline = self.write_deadline();
-        let mut users_by_shard: BTreeMap<ShardId, Vec<UserProfile>> = BTreeMap::new();
-        for (index, profile) in profiles.into_iter().enumerate() {
-            self.validate_profile(&profile, deadline)
+        for (index, profile) in profiles.iter().enumerate() {
+            self.validate_profile(profile, deadline)
                 .await
                 .map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
-            users_by_shard.entry(view.user_shard(&tenant, &profile.user_id)?).or_default().push(profile);
         }
-        let writes = users_by_shard.into_iter().map(|(shard, profiles)| self.put_profiles(shard, profiles, deadline));
-        join_all(writes).await.into_iter().collect()
+        let profiles = repeated_ids::last_profiles(profiles);
+        let write = |shard, profiles| self.put_profiles(shard, profiles, deadline);
+        self.write_in_proposals(Keyspace::Users, profiles, |profile| profile.user_id.as_str(), write).await.map(drop)
     }
 
     /// Validates a profile that replaces the stored one, including the types of its attributes.
@@ -63,17 +61,19 @@ impl Gateway {
         check_changed_attributes(&self.current_schema().attributes.users, &profile.attributes, read_stored).await
     }
 
-    async fn put_profiles(&self, shard: ShardId, profiles: Vec<UserProfile>, deadline: Deadline) -> Result<()> {
-        for profiles in batch::split_into_proposals(repeated_ids::last_profiles(profiles)) {
-            let command = UserCommand::PutProfiles { tenant: self.tenant(), profiles: profiles.clone() };
-            let UserOutcome::Partial { redirected, .. } = self.write_user_shard(shard, command, deadline).await? else {
-                continue;
-            };
+    async fn put_profiles(
+        &self,
+        shard: ShardId,
+        profiles: Vec<UserProfile>,
+        deadline: Deadline,
+    ) -> Result<WrittenProposal<()>> {
+        let command = UserCommand::PutProfiles { tenant: self.tenant(), profiles: profiles.clone() };
+        if let UserOutcome::Partial { redirected, .. } = self.write_user_shard(shard, command, deadline).await? {
             for profiles in batch::select_by_index(&profiles, &redirected).chunks(CONCURRENT_OPERATIONS) {
                 try_join_all(profiles.iter().map(|profile| self.put_redirected_profile(profile))).await?;
             }
         }
-        Ok(())
+        Ok(WrittenProposal::whole(()))
     }
 
     async fn put_redirected_profile(&self, profile: &UserProfile) -> Result<()> {
@@ -95,27 +95,21 @@ impl Gateway {
     pub async fn import_users(&self, users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
         let work = async {
             batch::check_size("users", users.len())?;
-            let view = self.metadata_view()?;
-            let tenant = self.tenant();
             let deadline = self.write_deadline();
             let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
-            let mut users_by_shard: BTreeMap<ShardId, Vec<User>> = BTreeMap::new();
+
             let mut accounts_by_alias = BTreeMap::new();
-            for (index, user) in users.into_iter().enumerate() {
+            for (index, user) in users.iter().enumerate() {
                 user.validate().map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
                 if let Some(account) = &user.merged_into {
                     accounts_by_alias.insert(user.user_id.clone(), account.clone());
                 }
-                users_by_shard.entry(view.user_shard(&tenant, &user.user_id)?).or_default().push(user);
             }
 
-            let writes = users_by_shard
-                .into_iter()
-                .map(|(shard, users)| self.import_users_into_shard(shard, users, batch_ids, restore_deleted, deadline));
-            let mut skipped = Vec::new();
-            for result in join_all(writes).await {
-                skipped.extend(result?);
-            }
+            let users = repeated_ids::combined_users(users);
+            let write = |shard, users| self.import_users_into_shard(shard, users, batch_ids, restore_deleted, deadline);
+            let mut skipped =
+                self.write_in_proposals(Keyspace::Users, users, |user| user.user_id.as_str(), write).await?.concat();
             for user_id in &skipped {
                 accounts_by_alias.remove(user_id);
             }
@@ -125,7 +119,7 @@ impl Gateway {
         self.admit(Operation::ImportUsers, work).await
     }
 
-    /// Imports the users of one shard and returns those that were skipped. `batch_ids` are the ids of the whole
+    /// Imports one proposal of users and returns those that were skipped. `batch_ids` are the ids of the whole
     /// request.
     async fn import_users_into_shard(
         &self,
@@ -134,25 +128,23 @@ impl Gateway {
         batch_ids: &[UserId],
         restore_deleted: bool,
         deadline: Deadline,
-    ) -> Result<Vec<UserId>> {
+    ) -> Result<WrittenProposal<Vec<UserId>>> {
         let mut skipped = Vec::new();
-        for users in batch::split_into_proposals(repeated_ids::combined_users(users)) {
-            let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
-            let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
-                UserOutcome::Partial { erased, redirected } => (erased, redirected),
-                UserOutcome::Rejected(error) => {
-                    let ids: Vec<UserId> = users.into_iter().map(|user| user.user_id).collect();
-                    return Err(reindex_error_to_batch(error, &ids, batch_ids));
-                }
-                _ => continue,
-            };
-            skipped.extend(batch::select_by_index(&users, &erased).into_iter().map(|user| user.user_id));
-            for users in batch::select_by_index(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
-                let imports = users.iter().map(|user| self.import_redirected_user(user, restore_deleted));
-                skipped.extend(try_join_all(imports).await?.into_iter().flatten());
+        let command = UserCommand::ImportUsers { tenant: self.tenant(), users: users.clone(), restore_deleted };
+        let (erased, redirected) = match self.write_user_shard(shard, command, deadline).await? {
+            UserOutcome::Partial { erased, redirected } => (erased, redirected),
+            UserOutcome::Rejected(error) => {
+                let ids: Vec<UserId> = users.into_iter().map(|user| user.user_id).collect();
+                return Err(reindex_error_to_batch(error, &ids, batch_ids));
             }
+            _ => (Vec::new(), Vec::new()),
+        };
+        skipped.extend(batch::select_by_index(&users, &erased).into_iter().map(|user| user.user_id));
+        for users in batch::select_by_index(&users, &redirected).chunks(CONCURRENT_OPERATIONS) {
+            let imports = users.iter().map(|user| self.import_redirected_user(user, restore_deleted));
+            skipped.extend(try_join_all(imports).await?.into_iter().flatten());
         }
-        Ok(skipped)
+        Ok(WrittenProposal::whole(skipped))
     }
 
     /// Imports a user whose id is an alias in this cluster. Returns the id if the user was skipped.
@@ -197,13 +189,12 @@ impl Gateway {
                 validate_timestamp(mark.erased_ms, now_ms)
                     .map_err(|error| error.with_field_prefix(&format!("erasures[{index}]")))?;
             }
-            let shards = self.metadata_view()?.shards(Keyspace::Users);
+
             let deadline = self.write_deadline();
             for marks in batch::split_into_proposals(marks) {
                 // An erasure mark holds only a hash of the id, so its shard is unknown and every shard gets it.
                 let command = UserCommand::ImportErasures { tenant: self.tenant(), marks };
-                let writes = shards.iter().map(|shard| self.write_user_shard(*shard, command.clone(), deadline));
-                for outcome in try_join_all(writes).await? {
+                for outcome in retry_after_splits(|| self.write_all_user_shards(&command, deadline)).await? {
                     if let UserOutcome::Rejected(error) = outcome {
                         return Err(error);
                     }
@@ -212,6 +203,11 @@ impl Gateway {
             Ok(())
         };
         self.admit(Operation::ImportErasures, work).await
+    }
+
+    async fn write_all_user_shards(&self, command: &UserCommand, deadline: Deadline) -> Result<Vec<UserOutcome>> {
+        let shards = self.metadata_view()?.shards(Keyspace::Users);
+        try_join_all(shards.into_iter().map(|shard| self.write_user_shard(shard, command.clone(), deadline))).await
     }
 
     /// Reads a user. For an alias, the attributes, consent and blocks are those of its account.

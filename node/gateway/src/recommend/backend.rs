@@ -19,17 +19,26 @@ use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::rules::Scenario;
 use docent_types::{ItemId, Result, ShardId, TenantId, UserId};
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A gateway with the snapshot of the cluster metadata for one request or batch.
 pub(super) struct GatewayBackend<'a> {
     gateway: &'a Gateway,
     view: MetadataView,
     tenant: TenantId,
+    /// Whether a read has found that an item shard of `view` has been split.
+    has_met_split: AtomicBool,
 }
 
 impl<'a> GatewayBackend<'a> {
     pub(super) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
-        GatewayBackend { gateway, view, tenant: gateway.tenant() }
+        GatewayBackend { gateway, view, tenant: gateway.tenant(), has_met_split: AtomicBool::new(false) }
+    }
+
+    /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request must
+    /// then be run again with a new backend.
+    pub(super) fn has_met_split(&self) -> bool {
+        self.has_met_split.load(Ordering::Relaxed)
     }
 }
 
@@ -94,6 +103,9 @@ impl PipelineBackend for GatewayBackend<'_> {
             is_preferred: &|shard, node| model_version.is_none_or(|version| self.view.has_staged(version, shard, node)),
         };
         let results = self.gateway.inner.router.scatter_gather(&self.view, &request, self.next_seed(), deadline).await;
+        if results.retired_error().is_some() {
+            self.has_met_split.store(true, Ordering::Relaxed);
+        }
         let replies = results
             .by_shard
             .into_iter()
@@ -103,11 +115,11 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     async fn read_blocks_from_quorum(&self, user_id: &UserId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
-        self.gateway.blocks_from_quorum(&self.view, user_id, deadline).await
+        self.gateway.blocks_from_quorum(user_id, deadline).await
     }
 
     fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> impl Future<Output = Result<ItemState>> + Send {
-        self.gateway.find_item(&self.view, item_id, deadline)
+        self.gateway.find_item(item_id, deadline)
     }
 
     fn fetch_items(
@@ -115,7 +127,7 @@ impl PipelineBackend for GatewayBackend<'_> {
         item_ids: &BTreeSet<ItemId>,
         deadline: Deadline,
     ) -> impl Future<Output = Result<FetchedItems<MemoryReservation>>> + Send {
-        hydrate::fetch_items(self.gateway, &self.view, item_ids, deadline)
+        hydrate::fetch_items(self.gateway, item_ids, deadline)
     }
 
     fn retain_reservation(&self, reservation: MemoryReservation, items: &[RecommendedItem]) {
@@ -123,6 +135,10 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool {
+        // This response will be discarded, and the one that replaces it is stored instead.
+        if self.has_met_split() {
+            return true;
+        }
         self.gateway.inner.recommendation_outbox.push((self.tenant(), shard), user_id, recommendation)
     }
 

@@ -1,8 +1,9 @@
 //! Reads item metadata from any replica, and accounts for it in the memory budget.
 
 use crate::gateway::Gateway;
-use crate::routing::metadata_view::MetadataView;
+
 use crate::routing::router::scatter::{PerShardResults, ScatterRequest};
+use crate::routing::splits::retry_after_splits;
 use crate::transport::memory_budget::MemoryReservation;
 use docent_pipeline::backend::FetchedItems;
 use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, ShardResponse};
@@ -30,7 +31,6 @@ pub(crate) fn extract_item_states(response: ShardResponse) -> Option<PerShardRes
 /// Reserves memory for the items by their estimated size, and reads those whose shard responds in time.
 pub(super) async fn fetch_items(
     gateway: &Gateway,
-    view: &MetadataView,
     item_ids: &BTreeSet<ItemId>,
     deadline: Deadline,
 ) -> Result<FetchedItems<MemoryReservation>> {
@@ -41,6 +41,18 @@ pub(super) async fn fetch_items(
     let estimated_bytes = ITEM_COPIES_IN_MEMORY * item_ids.len() * inner.item_bytes_estimate.load(Relaxed);
     let reservation = inner.memory_budget.reserve(estimated_bytes, deadline).await?;
 
+    let states = retry_after_splits(|| read_item_states(gateway, item_ids, deadline)).await?;
+    update_item_size_estimate(gateway, &states);
+    Ok(FetchedItems { states, reservation: Some(reservation) })
+}
+
+async fn read_item_states(
+    gateway: &Gateway,
+    item_ids: &BTreeSet<ItemId>,
+    deadline: Deadline,
+) -> Result<BTreeMap<ItemId, Option<ItemState>>> {
+    let inner = &gateway.inner;
+    let view = gateway.metadata_view()?;
     let tenant = gateway.tenant();
     let ids_by_shard = view.group_by_item_shard(&tenant, item_ids.iter().cloned(), |item_id| item_id)?;
     let request = ScatterRequest {
@@ -56,15 +68,17 @@ pub(super) async fn fetch_items(
         extract_results: extract_item_states,
         is_preferred: &|_, _| true,
     };
-    let results = inner.router.scatter_gather(view, &request, inner.id_generator.next_u64(), deadline).await;
+    let results = inner.router.scatter_gather(&view, &request, inner.id_generator.next_u64(), deadline).await;
+    if let Some(error) = results.retired_error() {
+        return Err(error.clone());
+    }
 
     let states = results
         .by_shard
         .into_iter()
         .flat_map(|(shard, result)| ids_by_shard.get(&shard).into_iter().flatten().cloned().zip(result.value))
         .collect();
-    update_item_size_estimate(gateway, &states);
-    Ok(FetchedItems { states, reservation: Some(reservation) })
+    Ok(states)
 }
 
 /// Raises the estimate of an item's size immediately if these items are larger, and otherwise lowers it by at most a

@@ -7,12 +7,11 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardExclusions, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId};
-use std::collections::BTreeMap;
+use docent_types::{Error, ErrorKind, Keyspace, Result, SlotRange};
 
 impl Gateway {
     /// Returns the best `limit` items of all item shards for a query that model `version` built, best first. `excluded`
-    /// holds, for each shard, the items to leave out.
+    /// holds, for ranges of slots, the items to leave out.
     ///
     /// The search needs no admission, applies no business rules, and is neither stored nor counted as a request.
     ///
@@ -22,7 +21,7 @@ impl Gateway {
         &self,
         version: u64,
         query: &EncodedQuery,
-        excluded: &BTreeMap<ShardId, Fingerprints>,
+        excluded: &[(SlotRange, Fingerprints)],
         limit: u32,
         deadline: Deadline,
     ) -> Result<Vec<ScoredItem>> {
@@ -33,7 +32,7 @@ impl Gateway {
                 let shards = shards.iter().map(|&shard| ShardExclusions {
                     shard,
                     exclude: Vec::new(),
-                    seen: excluded.get(&shard).cloned().unwrap_or_default(),
+                    seen: Fingerprints::for_slots(excluded, view.cluster_metadata.shards[&shard].slots),
                 });
                 ShardRequest::Search(SearchRequest {
                     tenant: self.tenant(),

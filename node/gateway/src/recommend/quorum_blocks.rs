@@ -4,8 +4,9 @@
 //! replicas that intersects every majority includes one that has it, so the union of their responses is complete.
 
 use crate::gateway::Gateway;
-use crate::routing::metadata_view::MetadataView;
+
 use crate::routing::router::unexpected_shard_response;
+use crate::routing::splits::retry_after_splits;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -20,12 +21,7 @@ impl Gateway {
     ///
     /// # Errors
     /// `Unavailable` if too few replicas respond in time.
-    pub(super) async fn blocks_from_quorum(
-        &self,
-        view: &MetadataView,
-        user_id: &UserId,
-        deadline: Deadline,
-    ) -> Result<BTreeSet<ItemId>> {
+    pub(super) async fn blocks_from_quorum(&self, user_id: &UserId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
         let mut blocks = BTreeSet::new();
         let mut visited = BTreeSet::from([user_id.clone()]);
         let mut unread = vec![user_id.clone()];
@@ -35,7 +31,7 @@ impl Gateway {
                 return Err(too_many_redirects());
             }
             merges_followed += 1;
-            for reply in self.fetch_from_read_quorum(view, user_id, deadline).await? {
+            for reply in retry_after_splits(|| self.fetch_from_read_quorum(user_id.clone(), deadline)).await? {
                 blocks.extend(reply.items);
                 unread.extend(reply.merged_into.into_iter().filter(|target| visited.insert(target.clone())));
             }
@@ -44,12 +40,8 @@ impl Gateway {
     }
 
     /// Queries all replicas of the user's shard concurrently, and returns as soon as a read quorum has responded.
-    async fn fetch_from_read_quorum(
-        &self,
-        view: &MetadataView,
-        user_id: UserId,
-        deadline: Deadline,
-    ) -> Result<Vec<ReplicaBlocks>> {
+    async fn fetch_from_read_quorum(&self, user_id: UserId, deadline: Deadline) -> Result<Vec<ReplicaBlocks>> {
+        let view = self.metadata_view()?;
         let shard = view.user_shard(&self.tenant(), &user_id)?;
         let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id };
         let mut calls = FuturesUnordered::new();
@@ -62,6 +54,10 @@ impl Gateway {
         while let Some(outcome) = calls.next().await {
             match outcome {
                 Ok(reply) => replies.push(reply),
+                Err(error) if error.is_shard_retired() => {
+                    self.inner.router.view_after_split(shard, deadline).await?;
+                    return Err(error);
+                }
                 Err(error) => tracing::debug!(%shard, %error, "could not read a user's blocks from a replica"),
             }
             if is_read_quorum(&replies) {

@@ -37,7 +37,8 @@ impl MetadataView {
         self.shard_for_id(Keyspace::Items, tenant, item_id.as_str())
     }
 
-    fn shard_for_id(&self, keyspace: Keyspace, tenant: &TenantId, id: &str) -> Result<ShardId> {
+    /// Returns the shard that owns a user or an item.
+    pub(crate) fn shard_for_id(&self, keyspace: Keyspace, tenant: &TenantId, id: &str) -> Result<ShardId> {
         self.shard_for_slot(keyspace, self.hasher.slot(tenant, id))
     }
 
@@ -68,10 +69,15 @@ impl MetadataView {
         self.cluster_metadata.shards_in_keyspace(keyspace).map(|shard| shard.id).collect()
     }
 
+    /// Returns true if a split has replaced the shard.
+    pub(crate) fn is_retired(&self, shard: ShardId) -> bool {
+        self.cluster_metadata.retired_shards.contains_key(&shard)
+    }
+
     /// Returns the nodes that host a replica of the shard.
     pub(crate) fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
         let nodes = |shard: &ShardPlacement| shard.replicas.iter().map(|replica| replica.node).collect();
-        self.cluster_metadata.shards.get(&shard).map(nodes).unwrap_or_default()
+        self.cluster_metadata.hosted_shard(shard).map(nodes).unwrap_or_default()
     }
 
     /// Returns whether the coordinators consider the node alive. This is only a hint, because it is not updated while

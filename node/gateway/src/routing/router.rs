@@ -14,6 +14,7 @@ mod plan;
 pub(crate) mod scatter;
 
 use crate::routing::metadata_view::MetadataView;
+use crate::routing::splits::{self, RetiredShards};
 use crate::settings::GatewaySettings;
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
@@ -62,6 +63,7 @@ pub(crate) struct ShardRouter {
     pub(crate) settings: Arc<GatewaySettings>,
     pub(crate) leaders: LeaderCache,
     pub(crate) peer_health: PeerHealth,
+    pub(crate) retired_shards: RetiredShards,
 }
 
 /// The state of one search for a leader.
@@ -80,14 +82,22 @@ struct LeaderSearch {
 impl ShardRouter {
     /// Returns a view of this node's current copy of the cluster metadata.
     pub(crate) fn metadata_view(&self) -> Result<MetadataView> {
-        MetadataView::new(self.cluster_metadata.borrow().clone())
+        MetadataView::new(self.routing_metadata())
     }
 
-    /// Sends `request` to the leader of `shard`, searching for the leader until the deadline if necessary.
+    /// Returns this node's copy of the cluster metadata, with the splits applied that have completed since.
+    pub(crate) fn routing_metadata(&self) -> Arc<ClusterMetadata> {
+        let metadata = self.cluster_metadata.borrow().clone();
+        self.retired_shards.apply_to(metadata)
+    }
+
+    /// Sends `request` to the leader of `shard`, searching for the leader until the deadline if necessary. If the shard has been
+    /// split, the request goes to the child that owns its ids.
     ///
     /// # Errors
     /// The leader's own error; `Unavailable` if no leader was found, in which case nothing was applied; `Unknown` if a
-    /// write may have been applied; `DeadlineExceeded` if a read timed out.
+    /// write may have been applied; `DeadlineExceeded` if a read timed out. [`Error::shard_retired`] if the shard
+    /// has been split and no single child can take the request, in which case nothing was applied.
     pub(crate) async fn call_leader(
         &self,
         shard: ShardId,
@@ -95,12 +105,35 @@ impl ShardRouter {
         retry_policy: RetryPolicy,
         deadline: Deadline,
     ) -> Result<ShardResponse> {
-        let body = codec::encode(request);
-        let call = |node: NodeId, attempt_deadline: Deadline| {
-            self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
-        };
-        let bytes = self.call_with_leader_search(shard, retry_policy, deadline, call).await?;
-        codec::decode("the call to the shard", &bytes)
+        let mut search = LeaderSearch::new(shard, retry_policy);
+        let mut body = codec::encode(request);
+        loop {
+            let call = |node: NodeId, attempt_deadline: Deadline| {
+                self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
+            };
+            let error = match self.call_with_leader_search(&mut search, deadline, call).await {
+                Err(error) if error.is_shard_retired() => error,
+                result => return codec::decode("the call to the shard", &result?),
+            };
+
+            // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a duplicate,
+            // so the caller must not divide it among the children.
+            let may_be_applied = search.is_outcome_unknown && retry_policy != RetryPolicy::Read;
+            let view = self.view_after_split(search.shard, deadline).await;
+            match view.map(|view| splits::reroute(&view, request)) {
+                Ok(Some((child, rerouted))) => {
+                    body = codec::encode(&rerouted);
+                    search =
+                        LeaderSearch { is_outcome_unknown: may_be_applied, ..LeaderSearch::new(child, retry_policy) };
+                }
+                _ if may_be_applied => {
+                    search.last_error = Some(error);
+                    return Err(search.final_error());
+                }
+                Ok(None) => return Err(error),
+                Err(unavailable) => return Err(unavailable),
+            }
+        }
     }
 
     /// Opens a stream from the leader of `shard`. A failure before the first chunk is retried like a read.
@@ -122,33 +155,32 @@ impl ShardRouter {
                 }
             })
         };
-        self.call_with_leader_search(shard, RetryPolicy::Read, deadline, call).await
+        let result =
+            self.call_with_leader_search(&mut LeaderSearch::new(shard, RetryPolicy::Read), deadline, call).await;
+        if result.as_ref().is_err_and(Error::is_shard_retired) {
+            self.view_after_split(shard, deadline).await?;
+        }
+        result
     }
 
     /// Runs `call` against the presumed leader, and then against other replicas, until one of them is the leader.
     async fn call_with_leader_search<T>(
         &self,
-        shard: ShardId,
-        retry_policy: RetryPolicy,
+        search: &mut LeaderSearch,
         deadline: Deadline,
         call: impl Fn(NodeId, Deadline) -> BoxFuture<'static, Result<T>>,
     ) -> Result<T> {
-        let mut search = LeaderSearch {
-            shard,
-            retry_policy,
-            failure_count: 0,
-            backoff: INITIAL_BACKOFF,
-            is_outcome_unknown: false,
-            last_error: None,
-            followed_hints: BTreeSet::new(),
-        };
+        let shard = search.shard;
         let mut lookup_permit = None;
         let mut discovery_count = self.leaders.leader_discovery_count(shard);
         let mut attempts = 0;
         while attempts < self.settings.leader_attempts_max && !deadline.has_passed() {
             attempts += 1;
+            if self.cluster_metadata.borrow().retired_shards.contains_key(&shard) {
+                return Err(Error::shard_retired(shard));
+            }
             let replicas = self.replicas_by_health(shard);
-            let Some(target) = self.next_target(&search, &replicas) else {
+            let Some(target) = self.next_target(search, &replicas) else {
                 return Err(Error::new(
                     ErrorKind::Unavailable,
                     format!("shard {shard} is not in this node's copy of the cluster metadata yet"),
@@ -171,7 +203,7 @@ impl ShardRouter {
             };
 
             let is_overloaded = error.kind == ErrorKind::Overloaded;
-            let mut wait = self.handle_failure(&mut search, target, replicas.len(), error)?;
+            let mut wait = self.handle_failure(search, target, replicas.len(), error)?;
             if wait.is_zero() {
                 continue;
             }
@@ -218,6 +250,7 @@ impl ShardRouter {
         error: Error,
     ) -> Result<Duration> {
         match error.kind {
+            ErrorKind::WrongShard if error.is_shard_retired() => return Err(error),
             ErrorKind::NotLeader | ErrorKind::WrongShard => {
                 self.leaders.invalidate(search.shard, target);
                 // Two former leaders may each name the other as leader, so a hint is followed only once in a round.
@@ -264,6 +297,18 @@ impl ShardRouter {
 }
 
 impl LeaderSearch {
+    fn new(shard: ShardId, retry_policy: RetryPolicy) -> LeaderSearch {
+        LeaderSearch {
+            shard,
+            retry_policy,
+            failure_count: 0,
+            backoff: INITIAL_BACKOFF,
+            is_outcome_unknown: false,
+            last_error: None,
+            followed_hints: BTreeSet::new(),
+        }
+    }
+
     /// Counts a failure and returns the wait before the next attempt, which is zero until every replica has been tried
     /// in this round.
     fn next_wait(&mut self, replica_count: usize) -> Duration {

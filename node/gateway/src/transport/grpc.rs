@@ -409,7 +409,11 @@ impl Docent for GrpcService {
         let is_dry_run = request.dry_run;
         let change = metadata::placement_change(request).map_err(to_status)?;
         let result = self.gateway.change_placement(change, is_dry_run).await;
-        to_grpc_response(result, |moves| v1::ChangePlacementResponse { moves: encode_list(moves) })
+        to_grpc_response(result, |plan| v1::ChangePlacementResponse {
+            moves: encode_list(plan.moves),
+            splits: encode_list(plan.splits),
+            metadata_index: plan.metadata_index,
+        })
     }
 
     async fn inspect_replicas(

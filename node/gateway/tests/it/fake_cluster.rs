@@ -163,12 +163,13 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
 }
 
 /// Groups the fingerprints of seen items by item shard, as a user's shard reports them.
-pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(ShardId, Fingerprints)> {
-    let mut by_shard: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
+pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(SlotRange, Fingerprints)> {
+    let metadata = fake_cluster_metadata();
+    let mut by_slots: BTreeMap<SlotRange, Vec<u64>> = BTreeMap::new();
     for id in ids {
-        by_shard.entry(shard_for_id(Keyspace::Items, id)).or_default().push(fingerprint(id));
+        by_slots.entry(metadata.shards[&shard_for_id(Keyspace::Items, id)].slots).or_default().push(fingerprint(id));
     }
-    by_shard.into_iter().map(|(shard, fingerprints)| (shard, Fingerprints::new(fingerprints))).collect()
+    by_slots.into_iter().map(|(slots, fingerprints)| (slots, Fingerprints::new(fingerprints))).collect()
 }
 
 pub(crate) fn request_for_user(user: &str, n: u32) -> RecommendRequest {

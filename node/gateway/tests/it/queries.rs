@@ -160,7 +160,8 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
     });
     let mut excluded = 0;
     for filter in filters.iter().flat_map(|(_, filters)| filters) {
-        let own = seen(items.iter().map(ItemId::as_str)).into_iter().find(|(shard, _)| *shard == filter.shard);
+        let own_slots = fake_cluster_metadata().shards[&filter.shard].slots;
+        let own = seen(items.iter().map(ItemId::as_str)).into_iter().find(|(slots, _)| *slots == own_slots);
         assert_eq!(own.map(|(_, fingerprints)| fingerprints), Some(filter.seen.clone()));
         excluded += filter.seen.as_slice().len();
     }

@@ -67,7 +67,7 @@ pub(crate) async fn build_query(
     excluded.add(backend, request.exclude_ids.iter().cloned())?;
     excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
     excluded.add_fingerprints(context.cursor.delivered());
-    excluded.set_seen(history.seen);
+    excluded.set_seen(backend, &history.seen);
     if context.is_onboarding() {
         // Onboarding never asks about an item twice.
         excluded.add(backend, history.interactions.iter().map(|(item_id, _)| item_id.clone()))?;

@@ -12,7 +12,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
 use docent_steering::filter::{ItemFilter, Predicate};
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;
-use docent_types::{ItemId, LogPosition, Result, ShardId, UserId};
+use docent_types::{ItemId, LogPosition, Result, ShardId, SlotRange, UserId};
 use std::collections::BTreeMap;
 
 /// The maximum number of history items that re-rankers compare candidates with. Each costs the read of one model row.
@@ -55,8 +55,8 @@ pub(crate) struct UserHistory {
     pub(crate) model_query: Option<EncodedQuery>,
     /// The keys of the request's context about whose values the model has learned nothing.
     pub(crate) ignored_context_keys: Vec<String>,
-    /// The seen items to exclude, by item shard.
-    pub(crate) seen: Vec<(ShardId, Fingerprints)>,
+    /// The seen items to exclude, by ranges of item slots.
+    pub(crate) seen: Vec<(SlotRange, Fingerprints)>,
     /// An evenly spaced sample of the user's interactions: `true` for a like, `false` for a dislike. Empty unless a
     /// re-ranker needs them.
     pub(crate) interactions: Vec<(ItemId, bool)>,

@@ -80,6 +80,7 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
             unreachable!("these commands are tested in imports.rs")
         }
         ItemCommand::Digest => {}
+        ItemCommand::Split(_) => unreachable!("the steps of a split are tested in splits.rs"),
         ItemCommand::Idempotent { command, .. } => return model(items, *command),
         ItemCommand::Restore(_) | ItemCommand::RestoreDone(_) | ItemCommand::IfRevision { .. } => {
             unreachable!("these commands are tested in restore.rs and users.rs")

@@ -9,5 +9,6 @@ mod merges;
 mod model;
 mod recommendation_store;
 mod restore;
+mod splits;
 mod support;
 mod users;

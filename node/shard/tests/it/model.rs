@@ -129,6 +129,7 @@ impl Model {
             }
             UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
+            UserCommand::Split(_) => unreachable!("this command is tested in splits.rs"),
             UserCommand::Idempotent { command, .. } => self.apply(log_index, *command),
             UserCommand::IfRevision { .. } => unreachable!("this command is tested in users.rs"),
             UserCommand::Merge { .. } | UserCommand::Forwarded { .. } | UserCommand::ImportErasures { .. } => {

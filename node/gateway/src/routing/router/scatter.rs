@@ -35,6 +35,13 @@ pub(crate) struct ScatterResults<T> {
     pub(crate) missing: BTreeMap<ShardId, Error>,
 }
 
+impl<T> ScatterResults<T> {
+    /// Returns the error of a shard that is missing because it has been split. A new view has its children instead.
+    pub(crate) fn retired_error(&self) -> Option<&Error> {
+        self.missing.values().find(|error| error.is_shard_retired())
+    }
+}
+
 /// The results for several shards in one node's response.
 pub(crate) type PerShardResults<T> = Vec<(ShardId, Result<T>)>;
 
@@ -89,6 +96,8 @@ struct ScatterState<'a, 'q, T> {
     /// Errors returned by each shard's replicas, in order of arrival.
     errors: BTreeMap<ShardId, Vec<(NodeId, Error)>>,
     results: BTreeMap<ShardId, ShardResult<T>>,
+    /// The shards that have been split. Their other replicas are not tried.
+    retired: Vec<ShardId>,
 }
 
 impl ShardRouter {
@@ -114,6 +123,7 @@ impl ShardRouter {
             pending: request.shards.iter().copied().collect(),
             errors: BTreeMap::new(),
             results: BTreeMap::new(),
+            retired: Vec::new(),
         };
         // The calls are queued first, so no timer is ever registered if the local node responds immediately.
         scatter.send_calls(request.shards.clone());
@@ -126,7 +136,13 @@ impl ShardRouter {
                 break;
             }
         }
-        scatter.finish()
+        let retired = std::mem::take(&mut scatter.retired);
+        let mut results = scatter.finish();
+        for shard in retired {
+            let error = self.view_after_split(shard, deadline).await.err();
+            results.missing.insert(shard, error.unwrap_or_else(|| Error::shard_retired(shard)));
+        }
+        results
     }
 }
 
@@ -270,6 +286,9 @@ impl<T> ScatterState<'_, '_, T> {
     }
 
     fn record_error(&mut self, shard: ShardId, node: NodeId, error: Error) {
+        if error.is_shard_retired() && self.pending.remove(&shard) {
+            self.retired.push(shard);
+        }
         self.errors.entry(shard).or_default().push((node, error));
     }
 

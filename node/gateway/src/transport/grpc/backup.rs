@@ -91,7 +91,7 @@ fn encode_placement(cluster_metadata: &ClusterMetadata, with_key: bool) -> v1::P
         cluster_id: cluster_metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         placement_key: key.filter(|_| with_key).map(|key| to_hex(&key)).unwrap_or_default(),
         placement_key_fingerprint: key.map(|key| to_hex(&placement_key_fingerprint(&key))).unwrap_or_default(),
-        shards: cluster_metadata.shards.values().map(|shard| metadata::shard_to_proto(shard, None)).collect(),
+        shards: cluster_metadata.shards.values().map(|shard| metadata::shard_to_proto(shard, None, None)).collect(),
         live_model: cluster_metadata.live_model().map(Into::into),
     }
 }

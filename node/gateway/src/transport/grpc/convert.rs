@@ -101,7 +101,13 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         shards: cluster_metadata
             .shards
             .values()
-            .map(|shard| metadata::shard_to_proto(shard, status.leaders.get(&shard.id).copied()))
+            .map(|shard| {
+                metadata::shard_to_proto(
+                    shard,
+                    status.leaders.get(&shard.id).copied(),
+                    status.splits.get(&shard.id).copied(),
+                )
+            })
             .collect(),
         metadata_index: cluster_metadata.index,
         node: status.node_id.0,

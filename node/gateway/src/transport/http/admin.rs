@@ -25,8 +25,12 @@ pub(super) async fn change_placement(
     StrictJson(body): StrictJson<ChangePlacementRequest>,
 ) -> JsonResult<ChangePlacementResponse> {
     let is_dry_run = body.dry_run;
-    let moves = app.gateway.change_placement(body.into_change()?, is_dry_run).await?;
-    Ok(axum::Json(ChangePlacementResponse { moves: moves.into_iter().map(Into::into).collect(), dry_run: is_dry_run }))
+    let plan = app.gateway.change_placement(body.into_change()?, is_dry_run).await?;
+    Ok(axum::Json(ChangePlacementResponse {
+        moves: plan.moves.into_iter().map(Into::into).collect(),
+        splits: plan.splits.into_iter().map(Into::into).collect(),
+        dry_run: is_dry_run,
+    }))
 }
 
 pub(super) async fn models(State(app): State<HttpState>) -> JsonResult<ListModelsResponse> {

@@ -78,7 +78,11 @@ impl From<ClusterStatus> for Cluster {
             format: codec::FORMAT_VERSION.into(),
             coordinators: metadata.coordinators.values().map(|member| to_member(member, &status)).collect(),
             nodes: metadata.nodes.values().map(|member| to_member(member, &status)).collect(),
-            shards: shards.map(|shard| Shard::new(shard, status.leaders.get(&shard.id).copied())).collect(),
+            shards: shards
+                .map(|shard| {
+                    Shard::new(shard, status.leaders.get(&shard.id).copied(), status.splits.get(&shard.id).copied())
+                })
+                .collect(),
             problems: status.problems.into_iter().map(Into::into).collect(),
         }
     }

@@ -1,0 +1,91 @@
+//! Decides when queued shard splits start, and advises operators to split shards that have grown large. Like
+//! [`crate::planner`], it is pure.
+
+use crate::liveness::LivenessTracker;
+use crate::metadata::{CoordinatorCommand, has_split};
+use crate::moves::has_stable_leader;
+use crate::planner_policy::PlannerPolicy;
+use docent_placement::split::halves;
+use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::metadata::{ClusterMetadata, JobState, ShardPlacement};
+use docent_types::split::SplitReport;
+use docent_types::{Keyspace, ShardId};
+
+/// Returns commands for the queued splits that can start now, oldest first.
+///
+/// A job reads one fixed set of shards, so splits wait for a running job. Queued jobs in turn wait for all splits.
+pub(crate) fn splits_to_start(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
+) -> Vec<CoordinatorCommand> {
+    if metadata.jobs.values().any(|job| job.state == JobState::Running) {
+        return Vec::new();
+    }
+    let started_count = metadata.shard_splits.values().filter(|split| split.has_started()).count();
+    let mut startable = Vec::new();
+    for (parent, split) in &metadata.shard_splits {
+        let Some(shard) = metadata.shards.get(parent) else { continue };
+        if !split.has_started() && shard.active_move.is_none() && has_stable_leader(shard, liveness) {
+            startable.push((split.id(), *parent));
+        }
+    }
+    startable.sort();
+    startable.truncate(policy.moves_in_flight_max.saturating_sub(started_count));
+    startable.into_iter().map(|(_, parent)| CoordinatorCommand::StartSplit(parent)).collect()
+}
+
+/// Returns the command that records how a parent has ended its split, unless the metadata has that already.
+pub(crate) fn command_for_report(
+    metadata: &ClusterMetadata,
+    parent: ShardId,
+    report: SplitReport,
+) -> Option<CoordinatorCommand> {
+    match report {
+        SplitReport::Retired(split) if has_split(metadata, parent, split) => {
+            Some(CoordinatorCommand::FinishSplit { parent, split })
+        }
+        SplitReport::Cancelled(split) if has_split(metadata, parent, split) => {
+            Some(CoordinatorCommand::AbandonSplit { parent, split })
+        }
+        _ => None,
+    }
+}
+
+/// Advises splitting the shards of a keyspace that have outgrown the configured size.
+pub(crate) fn split_advice(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
+    keyspace: Keyspace,
+) -> Option<HealthProblem> {
+    let (kind, unit, setting, max_size) = match keyspace {
+        Keyspace::Users => ("users", "events", "split_advice_events", policy.split_advice_events),
+        Keyspace::Items => ("items", "items", "split_advice_items", policy.split_advice_items),
+    };
+    let can_split =
+        |shard: &&ShardPlacement| halves(shard.slots).is_some() && !metadata.shard_splits.contains_key(&shard.id);
+    let candidates: Vec<ShardId> =
+        metadata.shards_in_keyspace(keyspace).filter(can_split).map(|shard| shard.id).collect();
+    let sizes = candidates.iter().filter_map(|shard| Some((liveness.shard_size(*shard)?, *shard)));
+    let large: Vec<(u64, ShardId)> = sizes.filter(|(size, _)| *size > max_size).collect();
+    let (size, largest) = large.iter().copied().max()?;
+
+    let others = match large.len() - 1 {
+        0 => String::new(),
+        1 => ", and so does 1 other shard".to_owned(),
+        count => format!(", and so do {count} other shards"),
+    };
+    // Ids are hashed evenly, so shards with equally many slots grow together.
+    let has_unfinished_splits = metadata.shard_splits.keys().any(|parent| parent.keyspace == keyspace);
+    let should_split_all = 2 * large.len() > candidates.len() && !has_unfinished_splits;
+    let target = if should_split_all { kind.to_owned() } else { largest.to_string() };
+    let message = format!(
+        "shard {largest} holds about {size} {unit}, which exceeds {setting} ({max_size}){others}; \
+         `docent shards split {target}` divides the data while the cluster serves"
+    );
+    Some(HealthProblem { kind: HealthProblemKind::SplitAdvised, shard: Some(largest), member: None, message })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,108 @@
+//! Tests the lifecycle of splits in the metadata, their order relative to jobs, and the advice to split.
+
+use super::*;
+use crate::metadata::property_tests::MetadataFixture;
+use crate::planner::tests::policy;
+use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
+use docent_types::split::SplitTarget;
+use docent_types::training::TrainSettings;
+use docent_types::{ErrorKind, NodeId, SLOTS};
+
+const PARENT: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
+const ALL_USERS: SplitTarget = SplitTarget::Keyspace(Keyspace::Users);
+
+fn with_stable_leaders(metadata: &ClusterMetadata) -> LivenessTracker {
+    let report = |shard: &ShardPlacement| {
+        let voters = shard.replicas.clone();
+        let membership =
+            GroupMembership { term: 1, index: 0, is_stable: true, voters, acknowledged: Vec::new(), commit_index: 1 };
+        ReplicaReport {
+            shard: shard.id,
+            replica: shard.replicas[0].id,
+            condition: ReplicaCondition::Leader(membership),
+        }
+    };
+    let mut liveness = LivenessTracker::default();
+    liveness.record_replica_reports(NodeId(101), metadata.shards.values().map(report).collect());
+    liveness
+}
+
+fn startable(log: &MetadataFixture) -> Vec<CoordinatorCommand> {
+    splits_to_start(&policy(), log.state.metadata(), &with_stable_leaders(log.state.metadata()))
+}
+
+/// Reports for `parent`, and applies the resulting command.
+fn report(log: &mut MetadataFixture, parent: ShardId, report: fn(docent_types::split::SplitId) -> SplitReport) {
+    let report = report(log.state.metadata().shard_splits[&parent].id());
+    let command = command_for_report(log.state.metadata(), parent, report).unwrap();
+    log.expect_ok(command);
+    assert!(command_for_report(log.state.metadata(), parent, report).is_none(), "a repeated report should do nothing");
+}
+
+#[test]
+fn repeated_splits_cover_every_slot_once_and_end_at_the_maximum() {
+    let mut log = MetadataFixture::with_nodes(3);
+    while log.apply(CoordinatorCommand::QueueSplits(ALL_USERS)).is_ok() {
+        assert_eq!(log.apply(CoordinatorCommand::QueueSplits(ALL_USERS)).unwrap_err().kind, ErrorKind::Conflict);
+        while let Some(CoordinatorCommand::StartSplit(parent)) = startable(&log).into_iter().next() {
+            log.expect_ok(CoordinatorCommand::StartSplit(parent));
+            assert!(log.apply(CoordinatorCommand::StartSplit(parent)).is_err(), "children are created only once");
+            report(&mut log, parent, SplitReport::Retired);
+
+            let mut ranges: Vec<_> =
+                log.state.metadata().shards_in_keyspace(Keyspace::Users).map(|shard| shard.slots).collect();
+            ranges.sort();
+            assert_eq!(ranges.iter().try_fold(0, |end, range| (range.first == end).then_some(range.end)), Some(SLOTS));
+        }
+    }
+    assert_eq!(log.state.metadata().shards_in_keyspace(Keyspace::Users).count(), 64);
+}
+
+#[test]
+fn a_cancelled_split_deletes_its_children_unless_the_parent_has_retired_first() {
+    for has_retired in [false, true] {
+        let mut log = MetadataFixture::with_nodes(3);
+        log.expect_ok(CoordinatorCommand::QueueSplits(SplitTarget::Shard(PARENT)));
+        log.expect_ok(CoordinatorCommand::StartSplit(PARENT));
+        log.expect_ok(CoordinatorCommand::CancelSplit(PARENT));
+        report(&mut log, PARENT, if has_retired { SplitReport::Retired } else { SplitReport::Cancelled });
+
+        let metadata = log.state.metadata();
+        assert_eq!(metadata.shards.contains_key(&PARENT), !has_retired);
+        assert_eq!(metadata.pending_deletions.len(), if has_retired { 3 } else { 6 });
+        assert!(metadata.pending_deletions.values().all(|deletion| !metadata.shards.contains_key(&deletion.shard)));
+    }
+}
+
+#[test]
+fn a_job_and_a_split_never_run_at_the_same_time() {
+    let with_queued_job_and_split = || {
+        let mut log = MetadataFixture::with_nodes(3);
+        log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 5 });
+        log.expect_ok(CoordinatorCommand::QueueSplits(SplitTarget::Shard(PARENT)));
+        let job = *log.state.metadata().jobs.keys().next().unwrap();
+        (log, CoordinatorCommand::AssignJob { job, epoch: 1, driver: NodeId(101) })
+    };
+    let (mut log, assign_job) = with_queued_job_and_split();
+    log.expect_ok(assign_job);
+    assert!(startable(&log).is_empty());
+    assert!(log.apply(CoordinatorCommand::StartSplit(PARENT)).is_err());
+
+    let (mut log, assign_job) = with_queued_job_and_split();
+    log.expect_ok(CoordinatorCommand::StartSplit(PARENT));
+    assert!(log.apply(assign_job).is_err());
+}
+
+#[test]
+fn the_advice_names_one_large_shard_or_the_whole_keyspace() {
+    let log = MetadataFixture::with_nodes(3);
+    let advice = |sizes: &[(ShardId, u64)]| {
+        let mut liveness = LivenessTracker::default();
+        liveness.record_split_reports(NodeId(101), Vec::new(), sizes);
+        split_advice(&policy(), log.state.metadata(), &liveness, Keyspace::Users).map(|problem| problem.message)
+    };
+    assert_eq!(advice(&[(PARENT, 1_000)]), None);
+    assert!(advice(&[(PARENT, 1_001)]).unwrap().contains("`docent shards split users/0`"));
+    let all: Vec<_> = log.state.metadata().shards_in_keyspace(Keyspace::Users).map(|shard| (shard.id, 2_000)).collect();
+    assert!(advice(&all).unwrap().contains("`docent shards split users`"));
+}

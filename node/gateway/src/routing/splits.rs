@@ -1,0 +1,312 @@
+//! Keeps requests going when a shard is split under them (decision 0059).
+//!
+//! A retired shard rejects every request with [`Error::shard_retired`]. The gateway then replaces it with its children
+//! in its own view, without waiting for the coordinators. The router passes that error on only when the next
+//! [`MetadataView`] no longer has the shard, so a caller that retries always makes progress.
+
+use crate::gateway::Gateway;
+use crate::routing::batch;
+use crate::routing::metadata_view::MetadataView;
+use crate::routing::router::{RetryPolicy, ShardRouter, unexpected_shard_response};
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_runtime::Deadline;
+use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::split::{SplitCommand, SplitOutcome};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, UserId, codec};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// The shards that have told this gateway that they are retired.
+#[derive(Default)]
+pub(crate) struct RetiredShards(Mutex<RetiredShardsState>);
+
+#[derive(Default)]
+struct RetiredShardsState {
+    shards: BTreeSet<ShardId>,
+    /// The last result of [`RetiredShards::apply_to`], which is too expensive to compute for every request.
+    cached: Option<Arc<ClusterMetadata>>,
+}
+
+impl RetiredShards {
+    fn insert(&self, shard: ShardId) {
+        let mut state = self.0.lock();
+        if state.shards.insert(shard) {
+            state.cached = None;
+        }
+    }
+
+    /// Returns `metadata` with the splits finished whose parents are known to have retired.
+    pub(crate) fn apply_to(&self, metadata: Arc<ClusterMetadata>) -> Arc<ClusterMetadata> {
+        if metadata.shard_splits.is_empty() {
+            return metadata;
+        }
+        let mut state = self.0.lock();
+        if !metadata.shard_splits.keys().any(|parent| state.shards.contains(parent)) {
+            return metadata;
+        }
+        if let Some(cached) = state.cached.as_ref().filter(|cached| cached.index == metadata.index) {
+            return cached.clone();
+        }
+        let mut updated = (*metadata).clone();
+        for parent in &state.shards {
+            updated.replace_with_children(*parent);
+        }
+        state.cached.insert(Arc::new(updated)).clone()
+    }
+}
+
+impl ShardRouter {
+    /// Records that a shard has retired, and returns a view in which its children have replaced it.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node has not learned of the children by the deadline.
+    pub(crate) async fn view_after_split(&self, retired: ShardId, deadline: Deadline) -> Result<MetadataView> {
+        self.retired_shards.insert(retired);
+        let mut updates = self.cluster_metadata.clone();
+        loop {
+            updates.mark_unchanged();
+            let view = self.metadata_view()?;
+            if view.is_retired(retired) {
+                return Ok(view);
+            }
+            if !matches!(tokio::time::timeout(deadline.remaining(), updates.changed()).await, Ok(Ok(()))) {
+                let message = format!(
+                    "shard {retired} has been split, and this node cannot reach the coordinators to learn of the new \
+                     shards; try another node"
+                );
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            }
+        }
+    }
+}
+
+/// Returns a request addressed to the shard that owns all of its ids in `view`, with that shard. Returns `None` if the
+/// ids are now in several shards, or if the request concerns a shard as a whole.
+///
+/// A write keeps its idempotency key. The children have inherited the parent's keys, so they recognize a write that the
+/// parent has applied.
+pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(ShardId, ShardRequest)> {
+    let mut request = request.clone();
+    let (shard, owner) = match &mut request {
+        ShardRequest::WriteUsers { shard, command } => (shard, owner_of_user_command(view, command)?),
+        ShardRequest::WriteItems { shard, command } => (shard, owner_of_item_command(view, command)?),
+        ShardRequest::GetUser { shard, tenant, user_id }
+        | ShardRequest::UserEvents { shard, tenant, user_id, .. }
+        | ShardRequest::UserState { shard, tenant, user_id, .. }
+        | ShardRequest::Explain { shard, tenant, user_id, .. }
+        | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
+        | ShardRequest::MergeState { shard, tenant, user_id } => (shard, view.user_shard(tenant, user_id).ok()?),
+        ShardRequest::ListItems(list) | ShardRequest::ListUsers(list) => {
+            let owner = view.shard_for_slot(list.shard.keyspace, list.from.slot).ok()?;
+            (&mut list.shard, owner)
+        }
+        _ => return None,
+    };
+    *shard = owner;
+    Some((owner, request))
+}
+
+fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<ShardId> {
+    let (tenant, ids): (_, Vec<&UserId>) = match command {
+        UserCommand::Append { tenant, events, .. }
+        | UserCommand::ImportEvents { tenant, events }
+        | UserCommand::ReplaceEvents { tenant, events } => {
+            (tenant, events.iter().map(|event| &event.user_id).collect())
+        }
+        UserCommand::PutProfiles { tenant, profiles } => {
+            (tenant, profiles.iter().map(|profile| &profile.user_id).collect())
+        }
+        UserCommand::ImportUsers { tenant, users, .. } => (tenant, users.iter().map(|user| &user.user_id).collect()),
+        UserCommand::ImportUpdates { tenant, updates, .. } => {
+            (tenant, updates.iter().map(|update| &update.user.user_id).collect())
+        }
+        UserCommand::StoreRecommendations { tenant, recommendations, .. } => {
+            (tenant, recommendations.iter().map(|(user_id, _)| user_id).collect())
+        }
+        UserCommand::ExpireRecommendations { tenant, user_ids, .. } => (tenant, user_ids.iter().collect()),
+        UserCommand::SetConsent { tenant, user_id, .. }
+        | UserCommand::SetBlocks { tenant, user_id, .. }
+        | UserCommand::Change { tenant, user_id, .. }
+        | UserCommand::DeleteEvents { tenant, user_id, .. }
+        | UserCommand::DeleteUser { tenant, user_id, .. }
+        | UserCommand::IfRevision { tenant, user_id, .. } => (tenant, vec![user_id]),
+        UserCommand::Merge { tenant, link, step } => (tenant, vec![step.target(link)]),
+        UserCommand::Forwarded { command, .. } | UserCommand::Idempotent { command, .. } => {
+            return owner_of_user_command(view, command);
+        }
+        UserCommand::Digest
+        | UserCommand::Restore(_)
+        | UserCommand::RestoreDone(_)
+        | UserCommand::ImportErasures { .. }
+        | UserCommand::Split(_) => return None,
+    };
+    sole_owner(ids.into_iter().map(|id| view.user_shard(tenant, id)))
+}
+
+fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<ShardId> {
+    let (tenant, ids): (_, Vec<&ItemId>) = match command {
+        ItemCommand::CreateStubs { tenant, item_ids } | ItemCommand::CreateTombstones { tenant, item_ids } => {
+            (tenant, item_ids.iter().collect())
+        }
+        ItemCommand::Put { tenant, items } => (tenant, items.iter().map(|item| &item.item_id).collect()),
+        ItemCommand::Change { tenant, changes } => (tenant, changes.iter().map(|(item_id, _)| item_id).collect()),
+        ItemCommand::Import { tenant, items, .. } => (tenant, items.iter().map(|state| &state.item.item_id).collect()),
+        ItemCommand::ImportUpdates { tenant, updates, .. } => {
+            (tenant, updates.iter().map(|update| &update.item_id).collect())
+        }
+        ItemCommand::SetTakenDown { tenant, item_id, .. }
+        | ItemCommand::Delete { tenant, item_id }
+        | ItemCommand::IfRevision { tenant, item_id, .. } => (tenant, vec![item_id]),
+        ItemCommand::Idempotent { command, .. } => return owner_of_item_command(view, command),
+        ItemCommand::Digest
+        | ItemCommand::Restore(_)
+        | ItemCommand::RestoreDone(_)
+        | ItemCommand::UndoImport { .. }
+        | ItemCommand::Split(_) => return None,
+    };
+    sole_owner(ids.into_iter().map(|id| view.item_shard(tenant, id)))
+}
+
+fn sole_owner(owners: impl Iterator<Item = Result<ShardId>>) -> Option<ShardId> {
+    let mut owners = owners.collect::<Result<BTreeSet<ShardId>>>().ok()?;
+    if owners.len() == 1 { owners.pop_first() } else { None }
+}
+
+/// Runs `work` again for as long as it fails because a shard was split. `work` must take a new view of the metadata
+/// each time, and must be safe to repeat.
+pub(crate) async fn retry_after_splits<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
+    loop {
+        match work().await {
+            Err(error) if error.is_shard_retired() => {}
+            result => return result,
+        }
+    }
+}
+
+/// The result of writing one proposal of a batch.
+pub(crate) struct WrittenProposal<R> {
+    pub(crate) result: R,
+    /// How many of the proposal's first entries were dealt with, at least 1. The others are sent again.
+    pub(crate) entry_count: usize,
+}
+
+impl<R> WrittenProposal<R> {
+    /// Returns the result of a proposal all of whose entries were dealt with.
+    pub(crate) fn whole(result: R) -> WrittenProposal<R> {
+        WrittenProposal { result, entry_count: usize::MAX }
+    }
+}
+
+/// The result of writing one shard's entries of a batch.
+struct WrittenShard<T, R> {
+    results: Vec<R>,
+    /// The entries that were not written, because the shard was split.
+    unwritten: Vec<T>,
+}
+
+impl Gateway {
+    /// Groups the entries of a batch by shard and into proposals, and calls `write` for each proposal. Returns the
+    /// results of all calls.
+    ///
+    /// Shards are written concurrently, and the proposals of one shard in order, so the last of two entries with the
+    /// same id wins. If a shard is split, its remaining entries are grouped again.
+    ///
+    /// # Errors
+    /// The error of the first shard that failed. Other entries may have been written.
+    pub(crate) async fn write_in_proposals<T: Clone + Serialize, R, F: Future<Output = Result<WrittenProposal<R>>>>(
+        &self,
+        keyspace: Keyspace,
+        mut entries: Vec<T>,
+        id: fn(&T) -> &str,
+        write: impl Fn(ShardId, Vec<T>) -> F,
+    ) -> Result<Vec<R>> {
+        let tenant = self.tenant();
+        let mut results = Vec::new();
+        while !entries.is_empty() {
+            let view = self.metadata_view()?;
+            let mut entries_by_shard: BTreeMap<ShardId, Vec<T>> = BTreeMap::new();
+            for entry in std::mem::take(&mut entries) {
+                entries_by_shard.entry(view.shard_for_id(keyspace, &tenant, id(&entry))?).or_default().push(entry);
+            }
+            let mut writes = Vec::new();
+            for (shard, shard_entries) in entries_by_shard {
+                writes.push(write_shard(shard, shard_entries, &write));
+            }
+            for written in join_all(writes).await {
+                let written = written?;
+                results.extend(written.results);
+                entries.extend(written.unwritten);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Returns the cluster metadata by which this gateway routes. Unlike the coordinators' copy, it reflects every split
+    /// that this gateway has met.
+    pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
+        self.inner.router.routing_metadata()
+    }
+
+    /// Commits a step of a split in the log of a child. The parent's leader calls this.
+    ///
+    /// # Errors
+    /// `Unavailable` if the child has no leader; `Unknown` if the step may have been applied. Steps are safe to repeat.
+    pub async fn send_split_step(
+        &self,
+        child: ShardId,
+        step: SplitCommand,
+        deadline: Deadline,
+    ) -> Result<SplitOutcome> {
+        let request = match child.keyspace {
+            Keyspace::Users => ShardRequest::WriteUsers { shard: child, command: UserCommand::Split(step) },
+            Keyspace::Items => ShardRequest::WriteItems { shard: child, command: ItemCommand::Split(step) },
+        };
+        match self.inner.router.call_leader(child, &request, RetryPolicy::Deduplicated, deadline).await? {
+            ShardResponse::WroteUsers { outcome: UserOutcome::Split(outcome), .. }
+            | ShardResponse::WroteItems { outcome: ItemOutcome::Split(outcome), .. } => Ok(outcome),
+            _ => Err(unexpected_shard_response(child)),
+        }
+    }
+
+    /// Returns true if `node` confirms in time that its replica of a child could serve these model versions.
+    pub async fn is_child_replica_ready(
+        &self,
+        child: ShardId,
+        node: NodeId,
+        versions: Vec<u64>,
+        deadline: Deadline,
+    ) -> bool {
+        let body = codec::encode(&ShardRequest::IsReadyToServe { shard: child, versions });
+        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body, deadline);
+        let response = deadline.run_with_timeout("the readiness of a replica", call).await;
+        let response = response.and_then(|bytes| codec::decode("the readiness of a replica", &bytes));
+        matches!(response, Ok(ShardResponse::IsReadyToServe(true)))
+    }
+}
+
+async fn write_shard<T: Clone + Serialize, R, F: Future<Output = Result<WrittenProposal<R>>>>(
+    shard: ShardId,
+    entries: Vec<T>,
+    write: &impl Fn(ShardId, Vec<T>) -> F,
+) -> Result<WrittenShard<T, R>> {
+    let mut results = Vec::new();
+    let mut proposals = VecDeque::from(batch::split_into_proposals(entries));
+    while let Some(proposal) = proposals.front_mut() {
+        let written = match write(shard, proposal.clone()).await {
+            Err(error) if error.is_shard_retired() => break,
+            result => result?,
+        };
+        results.push(written.result);
+        if written.entry_count < proposal.len() {
+            proposal.drain(..written.entry_count);
+        } else {
+            proposals.pop_front();
+        }
+    }
+    Ok(WrittenShard { results, unwritten: proposals.into_iter().flatten().collect() })
+}

@@ -1,4 +1,5 @@
-//! Describes a training job's progress in plain words, such as "step 2 of 6: counting item pairs, 38 %".
+//! Describes a training job's progress in plain words, such as "step 2 of 6: counting item pairs, 38 % (job 21 %
+//! done, about 3 min left)".
 
 use crate::output::{self, ProgressReporter};
 use docent_proto::v1;
@@ -20,6 +21,21 @@ pub(crate) fn describe_activity(progress: &v1::JobProgress) -> String {
     format!("{}{}", progress.activity, percent_suffix(progress))
 }
 
+/// Describes how far a whole job is, such as "job 21 % done, about 3 min left".
+pub(crate) fn describe_share(progress: &v1::JobProgress) -> String {
+    let done = format!("job {} % done", (100.0 * progress.share).floor());
+    match progress.remaining_seconds {
+        None => done,
+        Some(seconds) if seconds < 90.0 => format!("{done}, about {} s left", seconds.ceil()),
+        Some(seconds) => format!("{done}, about {} min left", (seconds / 60.0).round()),
+    }
+}
+
+/// Says why a job that asks to continue from an earlier version does not.
+pub(crate) fn describe_full_run(job: &v1::Job) -> String {
+    format!("job {} is a full run: {}", job.id, job.full_run_reason)
+}
+
 /// Prints a line whenever a job starts a new step. In between, a terminal shows a status line, and a log gets a line
 /// every few seconds if the percentage has changed.
 pub(crate) struct JobProgressPrinter {
@@ -29,6 +45,7 @@ pub(crate) struct JobProgressPrinter {
     printed_steps: BTreeSet<u32>,
     /// The waiting reasons that were printed, without their digits, so that a changing number adds no line.
     waiting_reasons: BTreeSet<String>,
+    has_printed_full_run_reason: bool,
 }
 
 impl JobProgressPrinter {
@@ -38,6 +55,7 @@ impl JobProgressPrinter {
             attempt: 1,
             printed_steps: BTreeSet::new(),
             waiting_reasons: BTreeSet::new(),
+            has_printed_full_run_reason: false,
         }
     }
 
@@ -48,6 +66,13 @@ impl JobProgressPrinter {
             for line in output::wrap_text(&format!("job {} is waiting: {}", job.id, job.waiting_reason)) {
                 self.reporter.print_note(format!("   {line}"));
             }
+        }
+
+        if !job.full_run_reason.is_empty() && !self.has_printed_full_run_reason {
+            for line in output::wrap_text(&describe_full_run(job)) {
+                self.reporter.print_note(format!("   {line}"));
+            }
+            self.has_printed_full_run_reason = true;
         }
 
         if job.attempt > self.attempt {
@@ -67,7 +92,8 @@ impl JobProgressPrinter {
                 self.reporter.announce(&headline(report));
             }
         }
-        self.reporter.update(0, format!("{}{}", headline(progress), percent_suffix(progress)));
+        self.reporter
+            .update(0, format!("{}{} ({})", headline(progress), percent_suffix(progress), describe_share(progress)));
     }
 }
 
@@ -94,6 +120,17 @@ mod tests {
             ..Default::default()
         };
         describe_activity(&progress)
+    }
+
+    #[test]
+    fn the_share_is_followed_by_an_estimate_once_there_is_one() {
+        for (share, remaining_seconds, expected) in [
+            (0.0, None, "job 0 % done"),
+            (0.219, Some(170.0), "job 21 % done, about 3 min left"),
+            (0.999, Some(0.2), "job 99 % done, about 1 s left"),
+        ] {
+            assert_eq!(describe_share(&v1::JobProgress { share, remaining_seconds, ..Default::default() }), expected);
+        }
     }
 
     #[test]

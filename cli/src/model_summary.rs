@@ -4,9 +4,14 @@ use crate::output;
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 
-/// The message shown for a version without metrics.
-pub(crate) const NOT_EVALUATED_MESSAGE: &str =
-    "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)";
+/// Explains why a version has no metrics.
+pub(crate) fn not_evaluated_message(model: &v1::Model) -> &'static str {
+    let settings = settings_from_proto(model.settings.as_ref());
+    if settings.get("incremental") == Some(true) && settings.0.contains_key("warm_from") {
+        return "not measured: too few likes have arrived since the version from which it continues";
+    }
+    "not measured: nothing was held out (--holdout 0, or no user has enough positives: a holdout of 0.1 needs five)"
+}
 
 /// Formats one setting of a job or model. The result is empty if the setting is absent.
 pub(crate) fn format_setting(settings: Option<&v1::TrainSettings>, key: &str) -> String {
@@ -25,7 +30,7 @@ pub(crate) fn format_summary(job: &v1::Job, model: &v1::Model) -> String {
     )];
 
     if main_metrics(model).is_empty() {
-        lines.extend(output::wrap_text(NOT_EVALUATED_MESSAGE));
+        lines.extend(output::wrap_text(not_evaluated_message(model)));
     } else {
         lines.extend(metrics_table(model));
     }

@@ -5,8 +5,8 @@
 
 use crate::liveness::LivenessTracker;
 use crate::metadata::{
-    CoordinatorCommand, CoordinatorState, JobAttempt, can_queue_job, can_queue_scheduled_job, expired_versions,
-    is_job_finished,
+    CoordinatorCommand, CoordinatorState, JobAttempt, can_queue_job, can_queue_scheduled_job, expired_live_version,
+    expired_versions, is_job_finished,
 };
 use crate::moves;
 use crate::planner_policy::PlannerPolicy;
@@ -47,6 +47,9 @@ pub fn next_commands(
     due.extend(plan_initial_placement(metadata));
     due.extend(moves::due_commands(policy, metadata, liveness, now));
     due.extend(splits::splits_to_start(policy, metadata, liveness));
+    if expired_live_version(metadata, time.wall_ms).is_some() {
+        due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
+    }
     due.extend(plan_scheduled_jobs(metadata, liveness, time.wall_ms));
     due.extend(plan_study_trials(metadata, time.wall_ms));
     due.extend(plan_job_assignment(policy, metadata, liveness, now));
@@ -160,8 +163,8 @@ fn plan_job_assignment(
     }
     let is_due =
         |job: &&TrainingJob| job.epoch == 0 || liveness.time_without_progress(job, now) >= policy.job_retry_delay;
-    let mut waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued);
-    waiting.find(is_due).and_then(assign)
+    let waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued);
+    waiting.filter(|job| metadata.version_awaited_by(job).is_none()).find(is_due).and_then(assign)
 }
 
 fn plan_model_rollout(

@@ -162,6 +162,9 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
         CoordinatorCommand::QueueScheduledJob { name, run, .. } => {
             tracing::info!(schedule = name, run, "a scheduled job is due")
         }
+        CoordinatorCommand::QueueFullRun { .. } => {
+            tracing::info!("queueing a full training run, because the last one is older than full_run_hours")
+        }
         CoordinatorCommand::StartTrial { name, trial, .. } => {
             tracing::info!(study = name, trial, "starting a trial of a study")
         }

@@ -7,7 +7,7 @@ use docent_chaos::jobs;
 use docent_chaos::test_cluster::duplicating_proxy::DuplicatingProxy;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 fn start_with_data() -> TestCluster {
     let cluster = start_cluster();
@@ -198,6 +198,46 @@ fn a_warm_start_continues_from_the_live_version() {
 }
 
 #[test]
+fn an_incremental_version_continues_from_the_live_one_until_the_cluster_queues_a_full_run() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let import = |users: &str, events: &str| {
+        cluster.run_cli(&["import", "generated", "--users", users, "--items", "200", "--events", events]).unwrap();
+    };
+    let train = || -> Value {
+        let command = ["--output", "json", "train", "--incremental", "--wait", "--force", "--dim", "8"];
+        serde_json::from_str(&cluster.run_cli(&command).unwrap()).unwrap()
+    };
+    import("200", "3000");
+    let first = train();
+    assert_eq!(first["job"]["full_run_reason"], "no version is live", "{first}");
+
+    import("260", "4200");
+    let second = train();
+    let model = &second["model"];
+    assert_eq!((&model["settings"]["warm_from"], &second["job"]["full_run_reason"]), (&json!(1), &Value::Null));
+    assert!(model["metrics"]["graph.recounted_items"].as_f64().unwrap() > 0.0, "{second}");
+    assert!(model["comparison"].as_str().unwrap().contains("cover only the likes since that version"), "{second}");
+    assert!(second["job"]["progress"]["share"].as_f64().unwrap() > 0.0, "{second}");
+    assert!(cluster.run_cli(&["models", "list"]).unwrap().contains("continued from version 1"));
+
+    // The chain of this job expires shortly after it is queued.
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as f64;
+    let hours = (now_ms + 8_000.0 - first["job"]["created_ms"].as_f64().unwrap()) / 3_600_000.0;
+    let id = jobs::start(&client, &json!({ "incremental": true, "dim": 8, "full_run_hours": hours })).unwrap();
+    let third = jobs::wait_for_success(&client, id, WAIT_TIMEOUT).unwrap();
+    assert_eq!(third["settings"]["warm_from"], 2, "{third}");
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while jobs::fetch_job(&client, id + 1).is_err() {
+        assert!(Instant::now() < deadline, "the cluster did not queue a full run");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    let forced = jobs::wait_for_success(&client, id + 1, WAIT_TIMEOUT).unwrap();
+    assert!(forced["settings"]["warm_from"].is_null(), "{forced}");
+    assert!(forced["full_run_reason"].as_str().unwrap().contains("older than full_run_hours"), "{forced}");
+}
+
+#[test]
 fn an_incremental_job_reads_only_changed_users_and_gives_the_same_model() {
     // Use one node, because a shard whose leader changes between two jobs is read in full by its new worker.
     let mut cluster = start_single_node();
@@ -384,4 +424,27 @@ fn items_excluded_from_the_model_are_still_recommended() {
     assert!(items.len() > 100, "items outside the model must be recommended too: {listed}");
     let refused = cluster.run_cli(&["train", "--min-positives", "1000000", "--wait"]).unwrap_err().to_string();
     assert!(refused.contains("no item is in the model"), "{refused}");
+}
+
+/// Regression test: restored events keep sequence numbers that exceed the new cluster's log indexes, so they counted as
+/// newer than every version.
+#[test]
+fn restored_likes_are_not_new_to_a_version_that_was_trained_on_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = start_single_node();
+    for number in 0..400 {
+        let user = format!("u{}", number % 40);
+        let item = format!("i{}", number % 23);
+        let like = json!({ "event_id": format!("e{number}"), "user_id": user, "item_id": item, "type": "like" });
+        source.client(0).ingest(&[like]).unwrap();
+    }
+    source.run_cli(&["backup", "create", dir.path().to_str().unwrap(), "--name", "b"]).unwrap();
+
+    let restored = start_single_node();
+    restored.run_cli(&["backup", "restore", dir.path().join("b").to_str().unwrap()]).unwrap();
+    let train = ["--output", "json", "train", "--algorithm", "graph", "--wait", "--force"];
+    restored.run_cli(&train).unwrap();
+    let second: Value = serde_json::from_str(&restored.run_cli(&train).unwrap()).unwrap();
+    let metrics = &second["model"]["metrics"];
+    assert!(metrics["ndcg@20"].is_number() && metrics["live_comparison.users"].is_null(), "{metrics}");
 }

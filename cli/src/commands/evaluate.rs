@@ -55,7 +55,10 @@ pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
     let version = model.version;
     let cutoffs = metric_cutoffs(&model);
     if cutoffs.is_empty() {
-        return Err(CliError::failed(format!("version {version} was {}", model_summary::NOT_EVALUATED_MESSAGE)));
+        return Err(CliError::failed(format!(
+            "version {version} was {}",
+            model_summary::not_evaluated_message(&model)
+        )));
     }
     if let Err(error) = diversity_metrics::add_to_model(&cluster, &mut model, &cutoffs).await {
         output::print_note(format!(

@@ -71,6 +71,9 @@ fn print_jobs(jobs: &[v1::Job]) {
         if !job.error.is_empty() {
             output::print_line(format!("job {}: {}", job.id, job.error));
         }
+        if !job.full_run_reason.is_empty() {
+            output::print_line(job_progress::describe_full_run(job));
+        }
         if !job.waiting_reason.is_empty() {
             output::print_line(format!("job {} is waiting: {}", job.id, job.waiting_reason));
         }
@@ -79,10 +82,17 @@ fn print_jobs(jobs: &[v1::Job]) {
 
 fn job_row(job: &v1::Job) -> Vec<String> {
     let progress = job.progress.clone().unwrap_or_default();
+    let description = match job.state.as_str() {
+        "succeeded" => "done".to_owned(),
+        "running" if job.progress.is_some() => {
+            format!("{}\n{}", job_progress::describe_activity(&progress), job_progress::describe_share(&progress))
+        }
+        _ => job_progress::describe_activity(&progress),
+    };
     vec![
         job.id.to_string(),
         job.state.clone(),
-        if job.state == "succeeded" { "done".to_owned() } else { job_progress::describe_activity(&progress) },
+        description,
         progress.loss.map(|loss| format!("{loss:.5}")).unwrap_or_default(),
         format!("{:.1}", progress.seconds),
         output::format_bytes(progress.bytes),

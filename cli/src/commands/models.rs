@@ -85,10 +85,15 @@ fn model_row(model: &v1::Model) -> Vec<String> {
         None if model.held_back.is_empty() => model.state.clone(),
         None => format!("{}, held back", model.state),
     };
+    let mut algorithm = model_summary::format_setting(model.settings.as_ref(), "algorithm");
+    let parent = model_summary::format_setting(model.settings.as_ref(), "warm_from");
+    if !parent.is_empty() {
+        algorithm += &format!("\nfrom version {parent}");
+    }
     vec![
         model.version.to_string(),
         state,
-        model_summary::format_setting(model.settings.as_ref(), "algorithm"),
+        algorithm,
         model_summary::format_setting(model.settings.as_ref(), "dim"),
         model_summary::format_main_metrics(model).join("\n"),
         output::format_bytes(model.parts.iter().map(|part| part.bytes).sum()),

@@ -13,12 +13,14 @@ pub struct ModelArgs(pub RawSettings);
 
 /// Builds the flag for one setting. Only its type is checked here, because the valid range depends on the algorithm.
 fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
-    Arg::new(key)
+    let flag = Arg::new(key)
         .long(key.replace('_', "-"))
         .value_name(key.to_uppercase())
         .value_parser(move |text: &str| range.parse(text).ok_or_else(|| format!("must be {range}")))
         .help(help)
-        .group(MODEL_FLAG_GROUP)
+        .group(MODEL_FLAG_GROUP);
+    // A boolean setting without a value is true.
+    if range == SettingRange::Flag { flag.num_args(0..=1).default_missing_value("true") } else { flag }
 }
 
 impl clap::Args for ModelArgs {

@@ -20,6 +20,7 @@ pub fn job(job: &v1::Job) -> Result<Job> {
         driver: non_zero(job.driver),
         progress: job.progress.clone().map(job_progress),
         waiting_reason: non_empty(&job.waiting_reason),
+        full_run_reason: non_empty(&job.full_run_reason),
         error: non_empty(&job.error),
         version: non_zero(job.version),
         created_ms: job.created_ms,
@@ -29,8 +30,9 @@ pub fn job(job: &v1::Job) -> Result<Job> {
 }
 
 fn job_progress(progress: v1::JobProgress) -> JobProgress {
-    let v1::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes } = progress;
-    JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes }
+    let v1::JobProgress { phase, step, steps, activity, share, remaining_seconds, epoch, epochs, loss, seconds, bytes } =
+        progress;
+    JobProgress { phase, step, steps, activity, share, remaining_seconds, epoch, epochs, loss, seconds, bytes }
 }
 
 /// Converts a model version.

@@ -35,6 +35,9 @@ pub struct Job {
     /// What the job is waiting for, such as another job or a busy processor. Present only in responses to `GET`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_reason: Option<String>,
+    /// Why the job trains from scratch although it asks to continue from an earlier version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full_run_reason: Option<String>,
     /// Error of the last failed attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -62,6 +65,10 @@ pub struct JobProgress {
     pub steps: u32,
     /// The step in words, such as "counting item pairs". The wording may change between releases.
     pub activity: String,
+    /// Estimated share of the job's work that is done, from 0 to 1. It never falls within an attempt.
+    pub share: f64,
+    /// Estimated seconds until the job has finished, without the staging of its version, if known.
+    pub remaining_seconds: Option<f64>,
     /// Epoch, from 1.
     pub epoch: u32,
     /// Number of epochs.
@@ -76,8 +83,20 @@ pub struct JobProgress {
 
 impl From<metadata::JobProgress> for JobProgress {
     fn from(progress: metadata::JobProgress) -> JobProgress {
-        let metadata::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes } = progress;
-        JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes }
+        let metadata::JobProgress {
+            phase,
+            step,
+            steps,
+            activity,
+            share,
+            remaining_seconds,
+            epoch,
+            epochs,
+            loss,
+            seconds,
+            bytes,
+        } = progress;
+        JobProgress { phase, step, steps, activity, share, remaining_seconds, epoch, epochs, loss, seconds, bytes }
     }
 }
 
@@ -110,7 +129,7 @@ pub struct ProgressSample {
 impl From<metadata::ProgressSample> for ProgressSample {
     fn from(sample: metadata::ProgressSample) -> ProgressSample {
         let metadata::ProgressSample { progress, waited_seconds, workers } = sample;
-        let metadata::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes } = progress;
+        let metadata::JobProgress { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes, .. } = progress;
         ProgressSample { phase, step, steps, activity, epoch, epochs, loss, seconds, bytes, waited_seconds, workers }
     }
 }
@@ -125,6 +144,7 @@ impl From<metadata::TrainingJob> for Job {
             driver: job.driver.map(|node| node.0),
             progress: job.progress.map(Into::into),
             waiting_reason: None,
+            full_run_reason: job.full_run_reason,
             error: job.error,
             version: job.version,
             created_ms: job.created_ms,

@@ -36,7 +36,7 @@ pub struct Model {
     pub parts: Vec<ModelPart>,
     /// File with the parameters that all shards share.
     pub global: ModelPart,
-    /// Version that was live when it was registered.
+    /// Version that was live when it was registered. The version that it continues from is `warm_from` in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<u64>,
     /// Reason that automatic activation was withheld, for example that this version is worse than the live one.

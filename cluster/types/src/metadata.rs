@@ -12,7 +12,7 @@ use crate::schema::Schema;
 use crate::shard::{Keyspace, LogPosition, ShardId, Slot, SlotRange};
 use crate::split::ShardSplit;
 use crate::study::StudyState;
-use crate::training::TrainSettings;
+use crate::training::{AlgorithmSettings, TrainSettings};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -166,6 +166,13 @@ pub struct RegisteredModel {
     /// The job that trained the model.
     pub job: u64,
     pub settings: TrainSettings,
+    /// See [`TrainingJob::requested_algorithm`]. The full run that replaces this version uses it.
+    pub requested_algorithm: Option<AlgorithmSettings>,
+    /// The schema revision with which its job interpreted events.
+    pub schema_revision: u64,
+    /// The time at which the last job that trained from scratch was queued, among this version's and those of its
+    /// ancestors. The version holds nothing of the data that was erased before then.
+    pub full_run_ms: i64,
     /// The log positions of the training snapshot.
     pub snapshot_positions: Vec<LogPosition>,
     /// The item rows, in one part per virtual worker, sorted by slot range.
@@ -174,7 +181,7 @@ pub struct RegisteredModel {
     pub global: ModelPart,
     /// Held-out metrics (`recall@20`, ...) and counts.
     pub metrics: BTreeMap<String, f64>,
-    /// The version that was live when it was registered.
+    /// The version that was live when it was registered. The one that it continues from is its setting `warm_from`.
     pub parent: Option<u64>,
     /// Registration time, by the proposer's clock.
     pub created_ms: i64,
@@ -227,6 +234,10 @@ pub struct TrainingJob {
     pub id: u64,
     pub state: JobState,
     pub settings: TrainSettings,
+    /// If the job continues from an earlier version, its algorithm as requested, before it took over that version's.
+    pub requested_algorithm: Option<AlgorithmSettings>,
+    /// Why the job trains from scratch although its settings ask to continue from an earlier version.
+    pub full_run_reason: Option<String>,
     /// The number of the current attempt. All members drop messages from earlier attempts.
     pub epoch: u64,
     /// The node that drives the current attempt.
@@ -257,6 +268,10 @@ pub struct JobProgress {
     pub steps: u32,
     /// The step in words, such as "counting item pairs". The wording may change between releases.
     pub activity: String,
+    /// The estimated share of the job's work that is done, from 0 to 1. It never decreases within an attempt.
+    pub share: f64,
+    /// The estimated time until the job has finished, without the staging of its version. `None` while `share` is 0.
+    pub remaining_seconds: Option<f64>,
     /// The current epoch, counted from 1.
     pub epoch: u32,
     /// Total number of epochs.
@@ -335,6 +350,9 @@ impl ClusterMetadata {
         }
         if !self.nodes.values().any(|node| node.is_alive) {
             return Some("no node is up; see `docent status`".to_owned());
+        }
+        if let Some(version) = self.version_awaited_by(job) {
+            return Some(format!("it continues from version {version}, which is not live yet"));
         }
         if job.state == JobState::Running {
             let (node, percent) = job.low_cpu_shares.iter().min_by_key(|(_, percent)| **percent)?;

@@ -138,6 +138,19 @@ impl RegisteredModel {
         Some(text)
     }
 
+    /// Names the parent of an incremental version, and says what its metrics cover.
+    fn describe_increment(&self) -> Option<String> {
+        let parent = self.settings.algorithm.warm_from().filter(|_| self.is_incremental())?;
+        let mut text = format!("continued from version {parent}");
+        if let Some(users) = self.evaluated_users() {
+            text += &format!(
+                "; its metrics cover only the likes since that version, of {users} of the users, and cannot be \
+                 compared with those of a full run"
+            );
+        }
+        Some(text)
+    }
+
     /// Explains whether the version's learned ranker is enabled and why. Returns `None` if its algorithm has no
     /// ranker.
     fn describe_ranker(&self) -> Option<String> {
@@ -163,7 +176,12 @@ impl RegisteredModel {
         let users = self.evaluated_users()?;
         let popularity = self.metric(BASELINE_METRICS[1])?;
         let (ndcg, _) = self.ndcg_with_interval()?;
-        (users >= MIN_COMPARED_USERS && ndcg <= popularity).then(|| {
+        // An incremental version is measured on so few likes that it must lose by a significant margin.
+        let standard_error = if self.is_incremental() { self.metric(BASELINE_METRICS[2])? } else { 0.0 };
+        let is_below = ndcg + SIGNIFICANCE_STANDARD_ERRORS * standard_error <= popularity;
+        // If neither finds any of those few likes, nothing is known.
+        let has_evidence = users >= MIN_COMPARED_USERS && (popularity > 0.0 || !self.is_incremental());
+        (has_evidence && is_below).then(|| {
             format!(
                 "its {COMPARISON_METRIC} of {ndcg:.4} does not beat that of the most popular items, {popularity:.4}, \
                 measured on {users} users with held-out interactions"
@@ -205,6 +223,10 @@ impl ClusterMetadata {
                 live.version, split.version
             ));
         }
+        // An expired chain may hold the data of erased users, so even a worse model replaces it.
+        if self.ends_expired_chain(model) {
+            return model.below_popularity_reason();
+        }
         model.below_popularity_reason().or_else(|| self.worse_than_live_reason(model))
     }
 
@@ -221,7 +243,11 @@ impl ClusterMetadata {
     /// Describes how the version compares with popularity, with its component models and with the version that was
     /// live.
     pub fn describe_comparison(&self, model: &RegisteredModel) -> Option<String> {
-        let descriptions = [model.describe_quality(), self.compare_with_live(model).map(QualityVerdict::into_text)];
+        let descriptions = [
+            model.describe_increment(),
+            model.describe_quality(),
+            self.compare_with_live(model).map(QualityVerdict::into_text),
+        ];
         descriptions.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }
 
@@ -248,6 +274,11 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
     let version = baseline.version;
     let inconclusive =
         |reason: &str| QualityVerdict::Inconclusive(format!("not compared with version {version}: {reason}"));
+    if model.is_incremental() || baseline.is_incremental() {
+        return inconclusive(&format!(
+            "fewer than {MIN_COMPARED_USERS} users have held-out events that are newer than that version"
+        ));
+    }
     let Some((ndcg, _)) = model.ndcg_with_interval() else {
         return inconclusive("this version was not evaluated, because it had no held-out data");
     };
@@ -304,6 +335,9 @@ mod tests {
             state,
             job: version,
             settings: TrainSettings::default(),
+            requested_algorithm: None,
+            schema_revision: 0,
+            full_run_ms: 0,
             snapshot_positions: Vec::new(),
             parts: Vec::new(),
             global: part,
@@ -323,6 +357,25 @@ mod tests {
             ("ndcg@20.high", value + 0.01),
             ("positives", positives),
         ]
+    }
+
+    #[test]
+    fn an_incremental_version_is_judged_only_by_significant_differences_on_new_likes() {
+        let incremental = |popularity: f64| {
+            let mut version = staged(&measured(0.1, 1_000.0));
+            version.metrics.extend(BASELINE_METRICS.into_iter().map(str::to_owned).zip([40.0, popularity, 0.02]));
+            version.settings.algorithm.values.insert("incremental".into(), crate::training::SettingValue::Flag(true));
+            version.settings.algorithm.set_warm_from(5);
+            version
+        };
+        assert_eq!(incremental(0.13).below_popularity_reason(), None);
+        assert!(incremental(0.15).below_popularity_reason().is_some());
+
+        let full = model(5, ModelState::Live, &measured(0.3, 1_000.0));
+        assert!(matches!(compare_by_own_metrics(&incremental(0.0), &full), QualityVerdict::Inconclusive(_)));
+        assert!(matches!(compare_by_own_metrics(&full, &incremental(0.0)), QualityVerdict::Inconclusive(_)));
+        let description = incremental(0.0).describe_increment().unwrap();
+        assert!(description.starts_with("continued from version 5; its metrics cover only"), "{description}");
     }
 
     /// Returns the metrics of a paired comparison in which version 5 reaches 0.2, with a standard error of 0.01.

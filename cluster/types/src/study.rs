@@ -98,10 +98,10 @@ impl Study {
     pub fn validate(&self) -> Result<()> {
         check_name(&self.name)?;
         self.settings.validate()?;
-        if self.settings.algorithm.is_warm_start() {
+        if let Some(key) = self.settings.algorithm.continuation_key() {
             return Err(Error::invalid(
-                "warm_epochs",
-                "a study cannot use warm_epochs, because its trials train from scratch",
+                key,
+                format!("a study cannot use {key}, because its trials train from scratch"),
             ));
         }
         if self.settings.holdout == 0.0 {

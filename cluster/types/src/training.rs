@@ -4,10 +4,12 @@
 //! of [`SettingSpec`]s, from which validation, defaults, CLI flags and the OpenAPI document are derived. The cluster
 //! metadata stores values by key and knows nothing about specific algorithms.
 
+mod continuation;
 mod raw_settings;
 mod registry;
 mod table;
 
+pub use continuation::CONTINUATION_SETTINGS;
 pub use raw_settings::{RawSettings, SettingValue};
 pub use registry::{AlgorithmRegistry, AlgorithmSpec, COMMON_SETTINGS};
 pub use table::{
@@ -21,11 +23,6 @@ use std::collections::BTreeMap;
 
 /// The key of the algorithm's name.
 pub const ALGORITHM_KEY: &str = "algorithm";
-/// The key of the number of epochs for a warm start. For any algorithm that declares it, the coordinator fills in
-/// [`WARM_FROM`].
-const WARM_EPOCHS: &str = "warm_epochs";
-/// The key of the model version from which a warm start continues.
-const WARM_FROM: &str = "warm_from";
 
 /// The validated settings of a job, with defaults filled in.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -107,19 +104,6 @@ impl TrainSettings {
         registry::take_common_settings(&mut self.into()).map(drop)
     }
 
-    /// Rejects `warm_from`. Each job of a schedule must start from the version that is live when it is queued.
-    ///
-    /// # Errors
-    /// `Invalid`, naming the setting.
-    pub fn reject_fixed_warm_start(&self) -> Result<()> {
-        if self.algorithm.warm_from().is_none() {
-            return Ok(());
-        }
-        let message =
-            "warm_from cannot be set for jobs that are queued later; they start from the version that is live by then";
-        Err(Error::invalid(WARM_FROM, message))
-    }
-
     /// Sets a numeric setting for a study's trial, rounding it if it is an integer. The range is not checked.
     ///
     /// # Errors
@@ -162,26 +146,5 @@ impl AlgorithmSettings {
     /// Returns true if the algorithm or a setting cannot be decided until the data has been counted.
     pub fn is_unresolved(&self) -> bool {
         self.is_provisional || self.data_dependent_keys.iter().any(|key| !self.values.contains_key(key))
-    }
-
-    /// Returns true if the job should continue from an earlier version.
-    pub fn is_warm_start(&self) -> bool {
-        self.values.contains_key(WARM_EPOCHS)
-    }
-
-    /// Returns the version from which the job continues.
-    pub fn warm_from(&self) -> Option<u64> {
-        self.get(WARM_FROM).ok()
-    }
-
-    /// Sets the version from which the job continues.
-    pub fn set_warm_from(&mut self, version: u64) {
-        self.values.insert(WARM_FROM.to_owned(), SettingValue::Integer(version));
-    }
-
-    /// Returns true if a model trained with `earlier` can be continued, which requires the same algorithm and
-    /// dimension.
-    pub fn can_warm_start_from(&self, earlier: &AlgorithmSettings) -> bool {
-        self.name == earlier.name && self.values.get("dim") == earlier.values.get("dim")
     }
 }

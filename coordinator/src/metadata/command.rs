@@ -37,6 +37,11 @@ pub enum CoordinatorCommand {
         /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
+    /// Queues a job that trains from scratch, because the live version continues a chain that has become too old.
+    QueueFullRun {
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
+        now_ms: i64,
+    },
     /// Starts the next attempt of a job on a driver.
     AssignJob {
         job: u64,

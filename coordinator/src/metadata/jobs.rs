@@ -5,7 +5,7 @@
 use super::{
     ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_bootstrapped, not_found,
 };
-use docent_types::metadata::{self, ClusterMetadata, JobState, ModelState, TrainingJob};
+use docent_types::metadata::{self, ClusterMetadata, JobState, TrainingJob};
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::{Error, ErrorKind, NodeId};
 
@@ -25,7 +25,7 @@ const MAX_PROGRESS_HISTORIES: usize = 10;
 const MAX_PROGRESS_STEPS: usize = 128;
 
 impl CoordinatorState {
-    pub(super) fn queue_job(&mut self, mut settings: TrainSettings, now_ms: i64) -> ApplyResult {
+    pub(super) fn queue_job(&mut self, settings: TrainSettings, now_ms: i64) -> ApplyResult {
         settings.validate()?;
         if self.metadata.cluster.is_none() {
             return Err(not_bootstrapped());
@@ -39,12 +39,12 @@ impl CoordinatorState {
                 10_000,
             ));
         }
-        self.resolve_warm_start(&mut settings)?;
-        self.bookkeeping.last_job_id += 1;
-        let job = TrainingJob {
-            id: self.bookkeeping.last_job_id,
+        let mut job = TrainingJob {
+            id: self.bookkeeping.last_job_id + 1,
             state: JobState::Queued,
             settings,
+            requested_algorithm: None,
+            full_run_reason: None,
             epoch: 0,
             driver: None,
             progress: None,
@@ -54,42 +54,11 @@ impl CoordinatorState {
             schema_revision: self.metadata.schema.revision,
             low_cpu_shares: Default::default(),
         };
+        self.accept_named_parent(&mut job)?;
+        self.bookkeeping.last_job_id = job.id;
         self.metadata_mut().jobs.insert(job.id, job.clone());
         self.evict_finished_jobs();
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
-    }
-
-    /// Fixes the version to warm start from, so that all attempts use the same one: the requested version, or else the
-    /// live one if it is compatible.
-    fn resolve_warm_start(&self, settings: &mut TrainSettings) -> Result<(), Error> {
-        if !settings.algorithm.is_warm_start() {
-            return Ok(());
-        }
-        let live = self.metadata.live;
-        let Some(version) = settings.algorithm.warm_from() else {
-            if let Some(live) = live
-                && let Some(model) = self.metadata.models.get(&live.version)
-                && settings.algorithm.can_warm_start_from(&model.settings.algorithm)
-            {
-                settings.algorithm.set_warm_from(model.version);
-            }
-            return Ok(());
-        };
-        let model = self.metadata.models.get(&version);
-        let model = model.ok_or_else(|| not_found(format!("there is no model version {version} to start from")))?;
-        let is_retained = matches!(model.state, ModelState::Staged | ModelState::Live)
-            || live.and_then(|live| live.previous) == Some(version);
-        if !is_retained {
-            let message = format!(
-                "version {version} is no longer stored; start from a staged, the live or the previously live version"
-            );
-            return Err(conflict(message));
-        }
-        if !settings.algorithm.can_warm_start_from(&model.settings.algorithm) {
-            let message = format!("version {version} has a different algorithm or dimension than the job");
-            return Err(Error::invalid("warm_from", message));
-        }
-        Ok(())
     }
 
     pub(super) fn assign_job(&mut self, id: u64, epoch: u64, driver: NodeId) -> ApplyResult {
@@ -113,7 +82,7 @@ impl CoordinatorState {
             return Err(not_found(format!("node {driver} does not exist; it cannot drive job {id}")));
         }
         self.metadata_mut().progress_history.remove(&id);
-        let job = self.job_mut(id)?;
+        let mut job = self.job(id)?.clone();
         job.progress = None;
         job.low_cpu_shares.clear();
         if epoch > MAX_JOB_EPOCHS {
@@ -125,8 +94,9 @@ impl CoordinatorState {
             job.state = JobState::Running;
             job.epoch = epoch;
             job.driver = Some(driver);
+            self.settle_parent(&mut job);
         }
-        let job = job.clone();
+        *self.job_mut(id)? = job.clone();
         Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job))))
     }
 
@@ -296,69 +266,6 @@ mod tests {
     use crate::metadata::property_tests::{MetadataFixture, trained_model};
     use docent_types::metadata::JobProgress;
     use docent_types::training::SettingValue;
-
-    fn warm(dim: u64, from: Option<u64>) -> TrainSettings {
-        let values = [("dim", Some(dim)), ("warm_epochs", Some(1)), ("warm_from", from)].into_iter();
-        let values = values.filter_map(|(key, value)| Some((key.to_owned(), SettingValue::Integer(value?)))).collect();
-        TrainSettings {
-            algorithm: AlgorithmSettings { values, ..AlgorithmSettings::default() },
-            ..TrainSettings::default()
-        }
-    }
-
-    /// Queues a job and returns the version that it warm starts from.
-    fn base(log: &mut MetadataFixture, settings: TrainSettings) -> Result<Option<u64>, ErrorKind> {
-        let CommandOutput::Job(job) =
-            log.apply(CoordinatorCommand::QueueJob { settings, now_ms: 0 }).map_err(|error| error.kind)?
-        else {
-            panic!("the command should have returned a job")
-        };
-        Ok(job.settings.algorithm.warm_from())
-    }
-
-    #[test]
-    fn a_job_warm_starts_from_the_version_that_was_live_when_it_was_queued() {
-        let mut log = MetadataFixture::with_nodes(2);
-        assert_eq!(base(&mut log, warm(64, None)), Ok(None), "a job should start cold when there is no live version");
-        for _ in 0..4 {
-            log.train(warm(64, None));
-        }
-        for version in 1..=3 {
-            log.expect_ok(CoordinatorCommand::Stage(version));
-            log.expect_ok(CoordinatorCommand::AutoActivate(version));
-        }
-        assert_eq!(base(&mut log, warm(64, None)), Ok(Some(3)));
-        assert_eq!(
-            base(&mut log, warm(64, Some(2))),
-            Ok(Some(2)),
-            "the rollback target should be available for a warm start"
-        );
-        assert_eq!(
-            base(&mut log, warm(32, None)),
-            Ok(None),
-            "a job should start cold when the live version has a different dimension"
-        );
-        assert_eq!(base(&mut log, TrainSettings::default()), Ok(None));
-        let refused = [
-            (64, 1, ErrorKind::Conflict),
-            (64, 4, ErrorKind::Conflict),
-            (64, 9, ErrorKind::NotFound),
-            (32, 3, ErrorKind::Invalid),
-        ];
-        for (dim, from, kind) in refused {
-            assert_eq!(base(&mut log, warm(dim, Some(from))), Err(kind), "{dim} {from}");
-        }
-        let mut other = warm(64, None);
-        other.algorithm.name = "another".into();
-        let version = log.train(other);
-        log.expect_ok(CoordinatorCommand::Stage(version));
-        log.expect_ok(CoordinatorCommand::AutoActivate(version));
-        assert_eq!(
-            base(&mut log, warm(64, None)),
-            Ok(None),
-            "a job should start cold when the live version has a different algorithm"
-        );
-    }
 
     #[test]
     fn data_dependent_settings_are_resolved_once_and_stored_with_the_version() {

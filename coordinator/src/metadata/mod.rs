@@ -8,6 +8,7 @@
 //! | `placement` | draining and removing nodes, and replica moves |
 //! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
+//! | `continuation` | the version from which a job continues, and the full runs in between |
 //! | `imports` | the import registry |
 //! | `schema` | the schema of events and attributes |
 //! | `scenarios` | named business rules |
@@ -17,6 +18,7 @@
 //! | `models` | the lifecycle of a model version |
 
 pub mod command;
+mod continuation;
 mod imports;
 mod jobs;
 mod members;
@@ -32,6 +34,7 @@ mod studies;
 mod traffic_split;
 
 pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
+pub(crate) use continuation::expired_live_version;
 pub(crate) use jobs::can_queue_job;
 pub use jobs::{MAX_FAILED_ATTEMPTS, MAX_JOB_EPOCHS};
 pub use members::{FIRST_NODE_ID, MAX_COORDINATOR_ID};
@@ -118,6 +121,7 @@ impl CoordinatorState {
             CoordinatorCommand::SetAlive(changes) => Ok(self.set_alive(&changes)),
             CoordinatorCommand::PlaceShards => self.place_shards(index),
             CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
+            CoordinatorCommand::QueueFullRun { now_ms } => self.queue_full_run(now_ms),
             CoordinatorCommand::AssignJob { job, epoch, driver } => self.assign_job(job, epoch, driver),
             CoordinatorCommand::RecordJobStep { attempt, step } => self.record_job_step(attempt, step),
             CoordinatorCommand::SetLowCpuShare { attempt, node, percent } => {

@@ -19,7 +19,7 @@ impl CoordinatorState {
         {
             return Ok(CommandEffect::Unchanged(CommandOutput::Version(version)));
         }
-        let settings = self.job_for_attempt(attempt)?.settings.clone();
+        let finished = self.job_for_attempt(attempt)?.clone();
         self.bookkeeping.last_version += 1;
         self.bookkeeping.job_failure_counts.remove(&attempt.job);
         let version = self.bookkeeping.last_version;
@@ -27,8 +27,11 @@ impl CoordinatorState {
             version,
             state: ModelState::Validated,
             job: attempt.job,
-            activate: settings.activate,
-            settings,
+            activate: finished.settings.activate,
+            full_run_ms: self.full_run_ms(&finished),
+            schema_revision: finished.schema_revision,
+            requested_algorithm: finished.requested_algorithm,
+            settings: finished.settings,
             snapshot_positions: trained.snapshot_positions,
             parts: trained.parts,
             global: trained.global,

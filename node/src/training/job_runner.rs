@@ -16,9 +16,11 @@ use docent_train::driver::TrainingDriver;
 use docent_train::plan::{DatasetCounts, TrainingPhase};
 use docent_train::{
     CheckpointPlan, EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison,
-    PartRef, PopularityBaseline, PublishedPart, TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
+    ParentVersion, PartRef, PopularityBaseline, PublishedPart, TrainingProgress, TrainingWorker, VIRTUAL_WORKERS,
 };
-use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, TrainingJob};
+use docent_types::metadata::{
+    ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
+};
 use docent_types::quality::{BASELINE_METRICS, LIVE_COMPARISON_METRICS};
 use docent_types::schema::Schema;
 use docent_types::training::{
@@ -42,6 +44,8 @@ const MAX_EVALUATED_USERS: u32 = 12_288;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for transferring one page between workers.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which workers are asked for their progress in a long phase. Each report is a coordinator log entry.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies one attempt of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,7 +211,8 @@ impl JobRunner {
         self.algorithm_registry().parse_settings((&job.settings).into())?;
 
         let clock = self.clock.clone();
-        let driver = TrainingDriver::new(self.algorithms.clone(), Arc::new(move || clock.monotonic()));
+        let driver = TrainingDriver::new(self.algorithms.clone(), Arc::new(move || clock.monotonic()))
+            .with_progress_polling(PROGRESS_INTERVAL);
         let transport = Arc::new(RpcWorkerTransport(self.peer_client.clone()));
         // A sample is dropped if the queue is full, which is harmless because newer ones follow.
         let on_progress = move |step: TrainingProgress| {
@@ -232,11 +237,11 @@ impl JobRunner {
             job: job.id,
             job_epoch: job.epoch,
             settings: job_settings(&job.settings),
-            warm_start_parts: warm_start_parts(&cluster_metadata, &job.settings.algorithm)?,
+            parent: parent_version(&cluster_metadata, &job.settings.algorithm)?,
             live_baseline: live_baseline(&cluster_metadata, &job.settings),
             assignment: input.assignment,
             checkpoints: Some(CheckpointPlan {
-                input_hash: input.snapshot_hash,
+                input_hash: checkpoint_input_hash(&input.snapshot_hash, &job.settings.algorithm),
                 checkpoint_replicas: input.checkpoint_replicas,
                 nodes: input.nodes,
                 interval: self.checkpoint_interval,
@@ -308,15 +313,25 @@ fn job_schema(cluster_metadata: &ClusterMetadata, job: &TrainingJob) -> Result<A
     })
 }
 
-/// Returns the parts of the version from which a job warm-starts. That version was fixed when the job was queued, so
-/// every attempt starts from the same one.
-fn warm_start_parts(cluster_metadata: &ClusterMetadata, algorithm: &AlgorithmSettings) -> Result<Option<Vec<PartRef>>> {
+/// Returns the version from which a job continues. The coordinator has fixed it before the attempt started.
+fn parent_version(cluster_metadata: &ClusterMetadata, algorithm: &AlgorithmSettings) -> Result<Option<ParentVersion>> {
     let Some(version) = algorithm.warm_from() else { return Ok(None) };
+    // The error is retryable, because the next attempt then trains from scratch.
     let model = cluster_metadata.models.get(&version).ok_or_else(|| {
-        let message = format!("version {version}, from which the job warm-starts, no longer exists; start another job");
-        Error::new(ErrorKind::Invalid, message)
+        Error::new(ErrorKind::NotFound, format!("version {version}, from which the job continues, no longer exists"))
     })?;
-    Ok(Some(model.parts.iter().map(|part| to_part_ref(cluster_metadata, part)).collect()))
+    // If it is not known which events the version has seen, none counts as new.
+    let unknown_positions = || vec![u64::MAX; usize::from(VIRTUAL_WORKERS)];
+    Ok(Some(ParentVersion {
+        parts: model.parts.iter().map(|part| to_part_ref(cluster_metadata, part)).collect(),
+        global: to_part_ref(cluster_metadata, &model.global),
+        snapshot_positions: snapshot_positions(cluster_metadata, model).unwrap_or_else(unknown_positions),
+    }))
+}
+
+/// Identifies what a checkpoint depends on: the training snapshot, and the parent, which a later attempt may give up.
+fn checkpoint_input_hash(snapshot_hash: &[u8; 32], algorithm: &AlgorithmSettings) -> [u8; 32] {
+    *blake3::keyed_hash(snapshot_hash, &algorithm.warm_from().unwrap_or(0).to_le_bytes()).as_bytes()
 }
 
 /// Describes a part of an earlier version. Its recorded holders are listed first, followed by all alive nodes.
@@ -334,14 +349,18 @@ fn live_baseline(cluster_metadata: &ClusterMetadata, settings: &TrainSettings) -
         return None;
     }
     let live = cluster_metadata.live_model()?;
+    let snapshot_positions = snapshot_positions(cluster_metadata, live)?;
+    Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
+}
 
-    // The log index of the live version's training snapshot, for each virtual worker.
+/// Returns the log index of a version's training snapshot for each virtual worker, or `None` if one is not known.
+fn snapshot_positions(cluster_metadata: &ClusterMetadata, model: &RegisteredModel) -> Option<Vec<u64>> {
     let mut snapshot_positions = Vec::new();
     for virtual_worker in 0..VIRTUAL_WORKERS {
         let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
-        snapshot_positions.push(cluster_metadata.snapshot_sequence(&live.snapshot_positions, first_slot)?);
+        snapshot_positions.push(cluster_metadata.snapshot_sequence(&model.snapshot_positions, first_slot)?);
     }
-    Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
+    Some(snapshot_positions)
 }
 
 /// Returns true only if the job is known to have finished. This node's metadata may lag behind the driver's and show
@@ -353,13 +372,15 @@ fn is_job_finished(cluster_metadata: &ClusterMetadata, job: u64) -> bool {
 /// Converts the API's training settings to the trainer's.
 fn job_settings(settings: &TrainSettings) -> JobSettings {
     let holdout_fraction = settings.holdout as f32;
+    let is_incremental = settings.algorithm.is_incremental() && settings.algorithm.warm_from().is_some();
     let hold_out = match settings.split {
+        _ if is_incremental => HoldoutStrategy::SinceParent,
         HoldoutSplit::Time => HoldoutStrategy::Newest(holdout_fraction),
         HoldoutSplit::Random => HoldoutStrategy::Random(holdout_fraction),
     };
     let evaluation = (holdout_fraction > 0.0).then(|| EvaluationSettings {
         hold_out,
-        retrain: settings.refit,
+        retrain: settings.refit && !is_incremental,
         users_max: MAX_EVALUATED_USERS,
         ..EvaluationSettings::default()
     });
@@ -400,6 +421,8 @@ fn to_progress_sample(report: &TrainingProgress) -> ProgressSample {
         step: report.step,
         steps: report.steps,
         activity: report.activity.clone(),
+        share: report.share,
+        remaining_seconds: report.remaining_seconds,
         epoch: u32::from(report.epoch),
         epochs: u32::from(report.epochs),
         loss: report.loss,
@@ -496,6 +519,8 @@ mod tests {
                 id: 1,
                 state,
                 settings: TrainSettings::default(),
+                requested_algorithm: None,
+                full_run_reason: None,
                 epoch: 1,
                 driver: None,
                 progress: None,

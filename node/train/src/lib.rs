@@ -56,6 +56,7 @@ pub mod input;
 pub mod item_interner;
 pub mod memory;
 pub mod message;
+mod new_likes;
 pub mod packed;
 pub mod plan;
 pub mod shuffle;
@@ -74,7 +75,7 @@ pub use item_interner::ItemInterner;
 pub use message::{BlobStream, ReadBlobRequest, TrainRequest, TrainResponse, WorkerTransport};
 pub use plan::{
     CheckpointPlan, EvaluationSettings, HoldoutStrategy, JobPlan, JobResult, JobSettings, LiveBaseline, LiveComparison,
-    PartRef, PopularityBaseline, PublishedPart, TrainingProgress, WorkerAssignment,
+    ParentVersion, PartRef, PopularityBaseline, PublishedPart, TrainingProgress, WorkerAssignment,
 };
 pub use worker::TrainingWorker;
 

@@ -5,7 +5,7 @@
 //! from any offset, so a reader can resume a broken stream. Model rows are sent as little-endian `f32` values.
 use crate::{
     PublishedPart, TrainError, WorkerAssignment, packed,
-    plan::{DatasetCounts, HoldoutStrategy, LiveBaseline, PartRef},
+    plan::{DatasetCounts, HoldoutStrategy, LiveBaseline, ParentVersion},
     wire,
 };
 use bytes::Bytes;
@@ -152,12 +152,20 @@ pub struct OpenSessionRequest {
     pub hold_out: Option<HoldoutStrategy>,
     /// The live version to compare with; `None` if nothing is being evaluated or no version is live.
     pub live_baseline: Option<LiveBaseline>,
-    /// The parts to initialize the item rows from, one per item virtual worker. `None` initializes them randomly.
-    pub warm_start_parts: Option<Vec<PartRef>>,
+    /// The version from which this run continues, if any.
+    pub parent: Option<ParentVersion>,
     /// True if the session only measures the dataset's size. The real run later replaces it under the same key.
     pub is_count_only: bool,
     /// The timeout for receiving one page from a peer.
     pub page_timeout_ms: u64,
+}
+
+impl OpenSessionRequest {
+    /// Returns true if the run belongs to an incremental job; see [`HoldoutStrategy::SinceParent`].
+    #[must_use]
+    pub fn is_incremental(&self) -> bool {
+        self.hold_out == Some(HoldoutStrategy::SinceParent)
+    }
 }
 
 /// A side of the user-item matrix.
@@ -277,6 +285,8 @@ pub enum TrainRequest {
         is_concurrent: bool,
         phase: EncodedMessage,
     },
+    /// Asks how far the worker is with the phase that it started last. The response is [`TrainResponse::Progress`].
+    GetProgress,
 }
 
 /// A worker's response to a [`TrainRequest`].
@@ -323,6 +333,8 @@ pub enum TrainResponse {
     Published { parts: Vec<PublishedPart> },
     /// The response to [`TrainRequest::ListCheckpoints`].
     Checkpoints(Vec<CheckpointInfo>),
+    /// The response to [`TrainRequest::GetProgress`]: the finished share of the phase, from 0 to 1.
+    Progress(f64),
 }
 
 /// Data that can be read from a worker. Repeated reads within a phase return the same bytes.

@@ -106,6 +106,10 @@ pub enum HoldoutStrategy {
     Random(f32),
     /// Holds out each user's newest positive (leave-last-out).
     LastOne,
+    /// Holds out, for a small sample of users, the positives that arrived after the training snapshot of
+    /// [`JobPlan::parent`]. This makes the job *incremental*: its only runs continue from the parent, and the evaluated
+    /// model is published.
+    SinceParent,
 }
 
 /// Settings for evaluating a model before it is published.
@@ -141,6 +145,12 @@ pub struct JobSettings {
 }
 
 impl JobSettings {
+    /// Returns true if the job updates its parent in one pass; see [`HoldoutStrategy::SinceParent`].
+    #[must_use]
+    pub fn is_incremental(&self) -> bool {
+        self.evaluation.as_ref().is_some_and(|evaluation| evaluation.hold_out == HoldoutStrategy::SinceParent)
+    }
+
     /// Checks that the evaluation settings are in range.
     ///
     /// # Errors
@@ -183,6 +193,31 @@ pub struct PartRef {
     pub bytes: u64,
     /// The nodes that stored the part when it was published.
     pub holders: Vec<u64>,
+}
+
+/// The earlier version from which a job continues.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParentVersion {
+    /// One part per item virtual worker.
+    pub parts: Vec<PartRef>,
+    pub global: PartRef,
+    /// The log index of its training snapshot for each user virtual worker. Neither it nor any of its ancestors has seen
+    /// a later event.
+    pub snapshot_positions: Vec<u64>,
+}
+
+impl ParentVersion {
+    pub(crate) fn validate(&self) -> Result<(), TrainError> {
+        let expected = usize::from(VIRTUAL_WORKERS);
+        if self.parts.len() == expected && self.snapshot_positions.len() == expected {
+            return Ok(());
+        }
+        Err(TrainError::Invalid(format!(
+            "the version to continue from must have {expected} parts and snapshot positions, not {} and {}",
+            self.parts.len(),
+            self.snapshot_positions.len()
+        )))
+    }
 }
 
 /// The live version, with which the new model is compared.
@@ -277,9 +312,9 @@ pub struct JobPlan {
     /// The attempt number. It increases whenever the job restarts, and workers reject requests from older attempts.
     pub job_epoch: u64,
     pub settings: JobSettings,
-    /// The parts from which the final run warm-starts, one per item virtual worker. An evaluation run always starts
-    /// from scratch, because the earlier version was trained on the holdout.
-    pub warm_start_parts: Option<Vec<PartRef>>,
+    /// The version from which the final run continues, or every run of an incremental job. Any other evaluation run
+    /// starts from scratch, because the earlier version was trained on its holdout.
+    pub parent: Option<ParentVersion>,
     /// The live version to compare the model with, if any.
     pub live_baseline: Option<LiveBaseline>,
     pub assignment: WorkerAssignment,
@@ -306,18 +341,19 @@ impl JobPlan {
             return Err(TrainError::Invalid(format!("the live version must have {expected} snapshot positions")));
         }
 
-        let Some(parts) = &self.warm_start_parts else { return Ok(()) };
         let skips_final_run = self.settings.evaluation.as_ref().is_some_and(|evaluation| !evaluation.retrain);
-        if !self.settings.algorithm.is_warm_start() || skips_final_run {
+        let algorithm = &self.settings.algorithm;
+        if self.settings.is_incremental() {
+            if !(algorithm.is_incremental() && skips_final_run && self.parent.is_some()) {
+                return Err(TrainError::Invalid(
+                    "an incremental job requires incremental, a parent and no refit".into(),
+                ));
+            }
+        } else if self.parent.is_some() && (algorithm.is_incremental() || !algorithm.is_warm_start() || skips_final_run)
+        {
             return Err(TrainError::Invalid("a warm start requires warm_epochs and a final run on all data".into()));
         }
-        if parts.len() != expected {
-            return Err(TrainError::Invalid(format!(
-                "the version for a warm start must have {expected} parts, not {}",
-                parts.len()
-            )));
-        }
-        Ok(())
+        self.parent.as_ref().map_or(Ok(()), ParentVersion::validate)
     }
 
     /// Returns the sorted ids of all nodes that take part, including those that only store checkpoints.
@@ -333,7 +369,7 @@ impl JobPlan {
 /// A job's progress report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainingProgress {
-    /// The phase just completed or, in the first report, just started.
+    /// The phase that has just started, advanced or completed.
     pub phase: TrainingPhase,
     /// The step of the job that the phase belongs to, counted from 1. It never decreases within an attempt.
     pub step: u32,
@@ -341,6 +377,10 @@ pub struct TrainingProgress {
     pub steps: u32,
     /// Describes the step to a user, such as "counting item pairs".
     pub activity: String,
+    /// The estimated share of the job's work that is done, from 0 to 1. It never decreases within an attempt.
+    pub share: f64,
+    /// The estimated time until the job has finished, or `None` while `share` is 0.
+    pub remaining_seconds: Option<f64>,
     /// The number of completed epochs (or rounds) in this run. It restarts at 0 with each run.
     pub epoch: u16,
     /// The total number of epochs (or rounds) in this run.
@@ -349,7 +389,7 @@ pub struct TrainingProgress {
     pub is_evaluation_run: bool,
     /// The training loss after this epoch, if the algorithm has one.
     pub loss: Option<f64>,
-    /// The time since the job started.
+    /// The time since the attempt started.
     pub seconds: f64,
     /// The number of bytes that workers have fetched from one another so far.
     pub bytes_pulled: u64,

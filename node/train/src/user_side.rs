@@ -1,6 +1,7 @@
 //! Builds a worker's user-item matrix from its users' histories and splits off the holdout. It does no I/O.
 use crate::{
     ItemInterner, Positive, SLOTS, SLOTS_PER_VIRTUAL_WORKER, TrainError, UserHistory, VIRTUAL_WORKERS, item_interner,
+    new_likes::NewLikeSampler,
     plan::{DatasetCounts, HoldoutStrategy, WorkerAssignment},
     timeline::{UserTimeline, UserTimelines},
 };
@@ -80,6 +81,8 @@ pub(crate) struct SplitOptions<'a> {
     pub(crate) history_max: usize,
     /// The log index of the live version's training snapshot per virtual worker. Empty if no version is live.
     pub(crate) live_snapshot_positions: &'a [u64],
+    /// The same for the version from which the run continues. Empty if there is none.
+    pub(crate) parent_snapshot_positions: &'a [u64],
     /// Whether to build timelines, which cost 24 bytes per positive.
     pub(crate) needs_event_order: bool,
     /// Whether to hold out some users entirely. They get a timeline but are neither trained on nor evaluated.
@@ -140,6 +143,8 @@ impl SplitUsers {
         };
         let hasher = SeededHasher::new(options.seed);
         let live_position = options.live_snapshot_positions.get(usize::from(virtual_worker)).copied();
+        let parent_position = options.parent_snapshot_positions.get(usize::from(virtual_worker));
+        let mut new_likes = NewLikeSampler::new(parent_position.copied().unwrap_or(u64::MAX));
         // One user in eight is a cold-start user, up to 4 per virtual worker (256 in total). Users are ordered by slot,
         // which is a hash, so the first ones are a random sample.
         let has_cold_start_users = options.holds_out_cold_start_users && options.needs_event_order;
@@ -157,7 +162,10 @@ impl SplitUsers {
             if index < cold_start_count {
                 split.push_cold_start_user(user, positives, items.keys);
             } else {
-                let held_out = choose_holdout(&user.id, positives, items.keys, options.hold_out, &hasher);
+                let held_out = match options.hold_out {
+                    Some(HoldoutStrategy::SinceParent) => new_likes.choose(positives, || hasher.hash(&[&user.id, ""])),
+                    strategy => choose_holdout(&user.id, positives, items.keys, strategy, &hasher),
+                };
                 split.push_user(positives, &held_out, live_position);
                 if options.needs_event_order {
                     split.push_timeline(user, positives, &held_out, items.keys);
@@ -216,7 +224,7 @@ fn choose_holdout(
     hasher: &SeededHasher,
 ) -> Vec<usize> {
     let count = match strategy {
-        None => 0,
+        None | Some(HoldoutStrategy::SinceParent) => 0,
         Some(HoldoutStrategy::LastOne) => 1,
         Some(HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction)) => {
             (positives.len() as f64 * f64::from(fraction)).round() as usize
@@ -559,6 +567,7 @@ mod tests {
             seed,
             history_max: 10,
             live_snapshot_positions: &[],
+            parent_snapshot_positions: &[],
             needs_event_order: true,
             holds_out_cold_start_users: false,
         }

@@ -210,6 +210,8 @@ impl From<&JobProgress> for v1::JobProgress {
             step: progress.step,
             steps: progress.steps,
             activity: progress.activity.clone(),
+            share: progress.share,
+            remaining_seconds: progress.remaining_seconds,
             epoch: progress.epoch,
             epochs: progress.epochs,
             loss: progress.loss,
@@ -234,6 +236,7 @@ impl From<&TrainingJob> for v1::Job {
             schema_revision: job.schema_revision,
             progress_history: Vec::new(),
             waiting_reason: String::new(),
+            full_run_reason: job.full_run_reason.clone().unwrap_or_default(),
         }
     }
 }

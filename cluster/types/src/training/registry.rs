@@ -123,7 +123,7 @@ impl AlgorithmRegistry {
         let default = self.0.iter().find(|spec| spec.can_be_default_for(&given)).map(|spec| spec.name());
         let spec = self.find(named.as_deref().or(default).unwrap_or_default())?;
         let name = spec.name().to_owned();
-        let is_explicit = named.is_some() || given.0.keys().any(|key| declares_key(spec, key));
+        let is_explicit = named.is_some() || given.0.keys().any(|key| self.is_exclusive_key(spec, key));
         let is_provisional = !is_explicit && spec.id_only_replacement().is_some();
         let mut algorithm =
             AlgorithmSettings { title: name.clone(), name, is_provisional, ..AlgorithmSettings::default() };
@@ -134,6 +134,7 @@ impl AlgorithmRegistry {
             return Err(self.unknown_key_error(key, spec.name(), named.is_none()));
         }
         spec.complete(&mut settings)?;
+        settings.algorithm.check_continuation()?;
         Ok(settings)
     }
 
@@ -150,7 +151,7 @@ impl AlgorithmRegistry {
             _ => return Ok(settings),
         };
         let mut given = RawSettings::from(&settings);
-        given.0.retain(|key, _| !declares_key(spec, key));
+        given.0.retain(|key, _| !self.is_exclusive_key(spec, key));
         given.0.insert(ALGORITHM_KEY.to_owned(), SettingValue::Text(replacement.to_owned()));
         let mut settings = self.parse_settings(given)?;
         settings.algorithm.title += ", the default for data that has only ids";
@@ -233,6 +234,12 @@ impl AlgorithmRegistry {
             let existing: Vec<&str> = self.0.iter().map(|spec| spec.name()).collect();
             Error::invalid(ALGORITHM_KEY, format!("unknown algorithm \"{name:.64}\"; known: {}", existing.join(", ")))
         })
+    }
+
+    /// Returns true if `spec` has a setting that its replacement for id-only data lacks.
+    fn is_exclusive_key(&self, spec: &dyn AlgorithmSpec, key: &str) -> bool {
+        let replacement = spec.id_only_replacement().and_then(|name| self.find(name).ok());
+        declares_key(spec, key) && !replacement.is_some_and(|replacement| declares_key(replacement, key))
     }
 
     fn setting_specs(

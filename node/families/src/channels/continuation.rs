@@ -9,6 +9,8 @@ use docent_train::TrainError;
 pub enum Continuation {
     /// The model of the same job's evaluation run, which lacks only the held-out likes.
     Refit,
+    /// The model of the job's parent version, which lacks the events since its training snapshot.
+    Incremental,
 }
 
 /// Supplies an owner with the parts of the model from which its channel continues.
@@ -19,4 +21,7 @@ pub trait EarlierParts: Send + Sync {
     /// # Errors
     /// [`TrainError::Input`] if a part cannot be read, and [`TrainError::OutOfOrder`] if it has not been trained.
     async fn fetch(&self) -> Result<Vec<Bytes>, TrainError>;
+
+    /// Drops any copies that were kept for a later [`Self::fetch`].
+    fn release(&self) {}
 }

@@ -20,7 +20,8 @@ use docent_train::worker::TrainingSession;
 use docent_train::{JobResult, SLOTS, TrainError};
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::{
-    AlgorithmSettings, AlgorithmSpec, RawSettings, SettingValue, SettingsTable, TrainSettings, integer,
+    AlgorithmSettings, AlgorithmSpec, CONTINUATION_SETTINGS, RawSettings, SettingValue, SettingsTable, TrainSettings,
+    flag, integer,
 };
 use docent_types::{Error, Result};
 use std::sync::Arc;
@@ -31,6 +32,15 @@ docent_types::settings! {
         /// Number of items up to which a query searches the whole catalog. In a larger one it reads this many vectors
         /// and half as many content postings, and the metric candidates.vector_recall says what that misses
         search_items_max: u32 = integer(64, 1 << 30), Fixed("32768");
+    }
+}
+
+docent_types::settings! {
+    /// Decision 0061 describes incremental jobs.
+    struct IncrementalOptions {
+        /// Update the live version with what has changed since it was trained, and keep its ranker. If that is not
+        /// possible, the job is a full run and says why
+        incremental: bool = flag(), Fixed("false");
     }
 }
 
@@ -85,8 +95,14 @@ impl CompositePreset {
     /// Returns the model from which a run continues, or `None` if it starts from scratch.
     fn continuation(&self, request: &OpenSessionRequest) -> Option<Continuation> {
         let run = request.key.run;
-        let is_final_run = run >= self.model_count();
-        (is_final_run && self.refits_by_continuing(run, &request.algorithm)).then_some(Continuation::Refit)
+        let continuation = if request.is_incremental() {
+            Continuation::Incremental
+        } else if run >= self.model_count() {
+            Continuation::Refit
+        } else {
+            return None;
+        };
+        self.trainer_for_run(run).can_continue(&request.algorithm, continuation).then_some(continuation)
     }
 
     /// Returns the index of the [`VectorChannel`] in [`Self::channels`].
@@ -123,10 +139,20 @@ impl AlgorithmSpec for CompositePreset {
 
     fn tables(&self) -> &'static [SettingsTable] {
         match self.ranker {
-            RankerKind::Learned => {
-                &[LearnedRankerOptions::TABLE, RetrievalOptions::TABLE, ContinuedVectorOptions::TABLE]
-            }
-            RankerKind::Blend => &[VectorModelChoice::TABLE, RetrievalOptions::TABLE, ContinuedVectorOptions::TABLE],
+            RankerKind::Learned => &[
+                LearnedRankerOptions::TABLE,
+                RetrievalOptions::TABLE,
+                IncrementalOptions::TABLE,
+                ContinuedVectorOptions::TABLE,
+                CONTINUATION_SETTINGS,
+            ],
+            RankerKind::Blend => &[
+                VectorModelChoice::TABLE,
+                RetrievalOptions::TABLE,
+                IncrementalOptions::TABLE,
+                ContinuedVectorOptions::TABLE,
+                CONTINUATION_SETTINGS,
+            ],
         }
     }
 
@@ -134,9 +160,9 @@ impl AlgorithmSpec for CompositePreset {
         Ok([GraphAlgorithm.tables(), VectorChannel::vector_algorithm(settings)?.blended_tables()].concat())
     }
 
-    /// A composite model needs a holdout and does not support warm starts. Only a blend can choose its vector model.
+    /// A composite model needs a holdout and has no `warm_epochs`. Only a blend can choose its vector model.
     fn can_be_default_for(&self, explicit: &RawSettings) -> bool {
-        let has_warm_start = explicit.0.keys().any(|key| key.starts_with("warm_") && !explicit.is_zero(key));
+        let has_warm_start = explicit.0.contains_key("warm_epochs") && !explicit.is_zero("warm_epochs");
         let needs_blend = explicit.0.contains_key("blend_with");
         !explicit.is_zero("holdout") && !has_warm_start && (self.ranker == RankerKind::Blend || !needs_blend)
     }
@@ -149,6 +175,10 @@ impl AlgorithmSpec for CompositePreset {
         if settings.holdout == 0.0 {
             let message = format!("holdout must be above 0, because a {} fits its ranker on held-out data", self.name);
             return Err(Error::invalid("holdout", message));
+        }
+        if IncrementalOptions::read(&settings.algorithm)?.incremental && !settings.refit {
+            let message = "incremental requires refit, so that the full runs in between are trained on all data";
+            return Err(Error::invalid("incremental", message));
         }
         let vector_algorithm = VectorChannel::vector_algorithm(&settings.algorithm)?;
         match self.ranker {
@@ -206,7 +236,8 @@ impl TrainableAlgorithm for CompositePreset {
     }
 
     fn holds_out_cold_start_users(&self, request: &OpenSessionRequest) -> bool {
-        self.learned_options(&request.algorithm).ok().flatten().is_some_and(|options| options.cold_start_holdout)
+        let options = self.learned_options(&request.algorithm).ok().flatten();
+        !request.is_incremental() && options.is_some_and(|options| options.cold_start_holdout)
     }
 
     fn model_count(&self) -> u8 {

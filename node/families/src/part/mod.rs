@@ -7,7 +7,8 @@
 //! item part    "DOCM" version=1 kind=0 layout 0, followed by, for each layout:
 //!   1 (vectors)     item table | count x dim f32
 //!   8 (composite)   count u32 | count x (length u64 | the part of a trained channel) | item activity (postcard)
-//!   9 (neighbours)  item table | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
+//!  10 (neighbours)  item table | count x (pairs u64, factor f64)
+//!                   | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
 //! global part  "DOCM" version=1 kind=1 code 0 | the algorithm's GlobalPart
 //! ```
 mod composite;
@@ -21,7 +22,7 @@ pub use global::GlobalPart;
 pub(crate) use global::{algorithm_code, decode_exact};
 pub use item_table::PartItem;
 pub(crate) use neighbours::EncodedNeighbours;
-pub use neighbours::{NeighbourPart, NeighbourWeight};
+pub use neighbours::{CountingRecord, NeighbourPart, NeighbourWeight};
 pub use vectors::VectorPart;
 
 use docent_serving::algorithm::PartBytes;
@@ -33,7 +34,7 @@ const KIND_ITEMS: u8 = 0;
 const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
 const LAYOUT_COMPOSITE: u8 = 8;
-const LAYOUT_NEIGHBOURS: u8 = 9;
+const LAYOUT_NEIGHBOURS: u8 = 10;
 /// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 

@@ -1,7 +1,8 @@
 //! The item part of a neighbourhood model, which holds the incoming edges of its items.
 //!
 //! ```text
-//! item table | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
+//! item table | items x (pair count u64, target factor f64)
+//! | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
 //! ```
 //! The edges are grouped by source, in the order of the fingerprints. `target` is twice the target's index, plus 1 for
 //! the last edge of a source. It is a `u16` in a part of up to 32,768 items, and otherwise a `u32`. A source has only
@@ -12,6 +13,25 @@ use docent_train::wire::ByteReader;
 
 pub use docent_model::graph::NeighbourWeight;
 
+/// What a later version needs to know about an item in order to update the model without counting all items again.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct CountingRecord {
+    /// The number of pairs that the item had as a source when its outgoing edges were last counted.
+    pub pair_count: u64,
+    /// The factor by which the weights of its incoming edges are normalized. It is finite and greater than 0.
+    pub target_factor: f64,
+}
+
+impl CountingRecord {
+    fn decode(bytes: &[[u8; 8]; 2]) -> Self {
+        Self { pair_count: u64::from_le_bytes(bytes[0]), target_factor: f64::from_le_bytes(bytes[1]) }
+    }
+
+    fn is_valid(&self) -> bool {
+        self.target_factor > 0.0 && self.target_factor.is_finite()
+    }
+}
+
 /// The items of a contiguous slot range, with all edges that point to them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NeighbourPart {
@@ -19,6 +39,8 @@ pub struct NeighbourPart {
     pub slots: (u16, u16),
     /// The targets, sorted by (slot, id).
     pub items: Vec<PartItem>,
+    /// One entry per item.
+    pub records: Vec<CountingRecord>,
     /// Strictly ascending by (source, target index).
     pub neighbours: Vec<NeighbourWeight>,
 }
@@ -32,6 +54,10 @@ impl NeighbourPart {
         self.check()?;
         let mut bytes = header(KIND_ITEMS, LAYOUT_NEIGHBOURS).to_vec();
         item_table::write(&mut bytes, 0, self.slots, &self.items)?;
+        for record in &self.records {
+            bytes.extend_from_slice(&record.pair_count.to_le_bytes());
+            bytes.extend_from_slice(&record.target_factor.to_le_bytes());
+        }
         let edges_by_source = self.neighbours.chunk_by(|a, b| a.source == b.source);
         let source_count = edges_by_source.clone().count();
         let edge_count = self.neighbours.len();
@@ -65,14 +91,33 @@ impl NeighbourPart {
     pub fn decode(bytes: &[u8]) -> Result<Self, PartFormatError> {
         let mut encoded = EncodedNeighbours::parse(bytes)?;
         let items = std::mem::take(&mut encoded.items);
-        let mut part = Self { slots: encoded.slots, items, neighbours: Vec::with_capacity(encoded.edge_count()) };
+        let records = std::mem::take(&mut encoded.records);
+        let mut part =
+            Self { slots: encoded.slots, items, records, neighbours: Vec::with_capacity(encoded.edge_count()) };
         part.neighbours.extend(encoded.into_edges());
         Ok(part)
     }
 
     fn check(&self) -> Result<(), PartFormatError> {
+        check_records(&self.records, self.items.len())?;
         check_edges(self.neighbours.iter().copied(), self.items.len())
     }
+}
+
+fn check_records(records: &[CountingRecord], item_count: usize) -> Result<(), PartFormatError> {
+    if records.len() == item_count && records.iter().all(CountingRecord::is_valid) {
+        return Ok(());
+    }
+    Err(PartFormatError::Corrupt("an item has no valid normalization factor"))
+}
+
+/// Reads the item table and the record of each item.
+fn read_items(reader: &mut ByteReader<'_>) -> Result<(PartItemTable, Vec<CountingRecord>), PartFormatError> {
+    let table = item_table::read(reader)?;
+    let words = reader.take(table.items.len().saturating_mul(RECORD_BYTES)).ok_or_else(truncated)?.as_chunks().0;
+    let records: Vec<CountingRecord> = words.as_chunks().0.iter().map(CountingRecord::decode).collect();
+    check_records(&records, table.items.len())?;
+    Ok((table, records))
 }
 
 /// Checks that the edges are in order, point to one of `item_count` items and have valid weights.
@@ -90,6 +135,8 @@ fn check_edges(edges: impl Iterator<Item = NeighbourWeight>, item_count: usize) 
     Ok(())
 }
 
+/// The size of a [`CountingRecord`].
+const RECORD_BYTES: usize = 16;
 /// The size of a source's fingerprint.
 const SOURCE_BYTES: usize = 8;
 /// The number of items whose indexes, with the flag of a source's last edge, fit into 32 bits.
@@ -106,14 +153,21 @@ fn edge_bytes(is_compact: bool) -> usize {
 pub(crate) struct EncodedNeighbours<'a> {
     slots: (u16, u16),
     pub(crate) items: Vec<PartItem>,
+    pub(crate) records: Vec<CountingRecord>,
     edges: EncodedEdges<'a>,
 }
 
 impl<'a> EncodedNeighbours<'a> {
+    /// Reads only the items of a part and their records. It never panics.
+    pub(crate) fn parse_items(bytes: &[u8]) -> Result<(Vec<PartItem>, Vec<CountingRecord>), PartFormatError> {
+        let (table, records) = read_items(&mut ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_NEIGHBOURS)?))?;
+        Ok((table.items, records))
+    }
+
     /// Validates a part. It never panics.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, PartFormatError> {
         let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_NEIGHBOURS)?);
-        let PartItemTable { width, slots, items } = item_table::read(&mut reader)?;
+        let (PartItemTable { width, slots, items }, records) = read_items(&mut reader)?;
         let source_count = reader.u32().ok_or_else(truncated)? as usize;
         let edge_count = reader.u32().ok_or_else(truncated)? as usize;
         let sources = reader.take(source_count.saturating_mul(SOURCE_BYTES)).ok_or_else(truncated)?.as_chunks().0;
@@ -131,7 +185,7 @@ impl<'a> EncodedNeighbours<'a> {
         if !(unchecked.sources.is_empty() && unchecked.edges.is_empty()) {
             return Err(PartFormatError::Corrupt("its edges do not match its sources"));
         }
-        Ok(Self { slots, items, edges })
+        Ok(Self { slots, items, records, edges })
     }
 
     pub(crate) fn edge_count(&self) -> usize {
@@ -186,6 +240,7 @@ mod tests {
         NeighbourPart {
             slots: (64, 128),
             items: vec![row(64, "b"), row(70, "a")],
+            records: vec![CountingRecord { pair_count: 7, target_factor: 0.5 }; 2],
             neighbours: vec![neighbour(5, 0, 0.5), neighbour(5, 1, 2.0), neighbour(u64::MAX, 1, 0.25)],
         }
     }
@@ -195,12 +250,12 @@ mod tests {
         let bytes = part().encode().unwrap();
         assert_eq!(NeighbourPart::decode(&bytes).unwrap(), part());
         assert_eq!(&blake3::hash(&bytes).to_hex()[..16], FROZEN, "the format changed: raise its version");
-        let empty = NeighbourPart { items: Vec::new(), neighbours: Vec::new(), ..part() };
+        let empty = NeighbourPart { slots: (64, 128), items: Vec::new(), records: Vec::new(), neighbours: Vec::new() };
         assert_eq!(NeighbourPart::decode(&empty.encode().unwrap()).unwrap(), empty);
         assert!(super::super::VectorPart::decode(&bytes).is_err(), "a neighbour part is not a vector part");
     }
 
-    const FROZEN: &str = "d4db08d205e23ca8";
+    const FROZEN: &str = "d9fb1ca5a64d5df8";
 
     #[test]
     fn the_last_item_is_addressed_on_both_sides_of_the_limit_of_compact_targets() {
@@ -208,6 +263,7 @@ mod tests {
             let mut large = part();
             let item = |index| PartItem { slot: 64, id: format!("{index:05}").into(), positives: 1 };
             large.items = (0..item_count).map(item).collect();
+            large.records.resize(large.items.len(), large.records[0]);
             large.neighbours[1].target_index = item_count - 1;
             assert_eq!(NeighbourPart::decode(&large.encode().unwrap()).unwrap(), large);
         }

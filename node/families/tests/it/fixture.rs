@@ -429,6 +429,12 @@ pub(crate) struct FakeTransport {
     duplicates_requests: AtomicBool,
 }
 
+impl FakeTransport {
+    pub(crate) fn worker(&self, node: u64) -> &TrainingWorker {
+        &self.workers.get().unwrap()[&node]
+    }
+}
+
 impl WorkerTransport for FakeTransport {
     fn call(&self, node: u64, request: TrainRequest, _: Duration) -> BoxFuture<'_, Result<TrainResponse, TrainError>> {
         Box::pin(async move {
@@ -563,12 +569,24 @@ impl TrainingFixture {
     }
 
     pub(crate) fn worker(&self, node: u64) -> &TrainingWorker {
-        &self.network.workers.get().unwrap()[&node]
+        self.network.worker(node)
     }
 
     pub(crate) async fn count_dataset(&self, plan: &JobPlan) -> Result<DatasetCounts, TrainError> {
         let driver = TrainingDriver::new(trainable_algorithms(), Arc::new(|| Duration::ZERO));
         driver.count_dataset(plan, self.network.clone(), |_| (), &CancellationToken::new()).await
+    }
+
+    /// Runs a job whose driver polls the workers as often as it can, and returns its progress reports.
+    pub(crate) async fn run_with_polling(&self, plan: JobPlan) -> Vec<TrainingProgress> {
+        let clock = docent_runtime::SystemClock::default();
+        let driver =
+            TrainingDriver::new(trainable_algorithms(), Arc::new(move || docent_runtime::Clock::monotonic(&clock)))
+                .with_progress_polling(Duration::from_millis(1));
+        let reports = Mutex::new(Vec::new());
+        let record = |report| reports.lock().unwrap().push(report);
+        driver.run(plan, self.network.clone(), record, CancellationToken::new()).await.unwrap();
+        reports.into_inner().unwrap()
     }
 
     pub(crate) async fn run(&self, plan: JobPlan) -> Result<JobResult, TrainError> {

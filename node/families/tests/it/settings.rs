@@ -54,6 +54,11 @@ const REJECTED: &[(&str, &str)] = &[
     ("warm_epochs", "algorithm=softmax warm_epochs=1"),
     ("warm_epochs", "algorithm=blend warm_epochs=1"),
     ("warm_from", "algorithm=ials warm_from=1"),
+    ("warm_from", "warm_from=1"),
+    ("full_run_hours", "full_run_hours=1"),
+    ("full_run_hours", "incremental=true full_run_hours=0"),
+    ("incremental", "incremental=true refit=false"),
+    ("incremental", "algorithm=ials incremental=true"),
     ("staleness", "algorithm=softmax staleness=17"),
     ("staleness", "algorithm=tower staleness=1"),
     ("staleness", "algorithm=graph staleness=1"),
@@ -148,6 +153,7 @@ fn explicit_settings_are_kept_and_the_others_are_derived_from_the_dataset_size()
 fn id_only_data_gets_the_blend_unless_the_hybrid_was_requested() {
     for (given, is_id_only, algorithm) in [
         ("dim=8 refit=false", true, "blend"),
+        ("incremental=true full_run_hours=6", true, "blend"),
         ("dim=8", false, "hybrid"),
         ("dim=8 algorithm=hybrid", true, "hybrid"),
         ("dim=8 trees=40", true, "hybrid"),

@@ -1,17 +1,18 @@
 //! Jobs that warm-start from an earlier version.
 use crate::{
     fixture::{
-        TestDataset, TrainingFixture, graph_plan, phase, plan, random_assignment, with_checkpoints, with_settings,
+        TestDataset, TrainingFixture, as_parent, graph_plan, phase, plan, random_assignment, with_checkpoints,
+        with_settings,
     },
     hashes, with_evaluation,
 };
 use docent_families::channels::ials;
-use docent_train::{JobPlan, JobResult, PartRef, TrainError, TrainRequest, WorkerAssignment};
+use docent_train::{JobPlan, JobResult, ParentVersion, TrainError, TrainRequest, WorkerAssignment};
 use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Clone)]
 struct WarmStart {
-    parts: Vec<PartRef>,
+    parent: ParentVersion,
     epochs: u16,
 }
 
@@ -21,13 +22,8 @@ type PartFiles = BTreeMap<[u8; 32], Vec<u8>>;
 async fn train_earlier_version(data: &TestDataset, epochs: u16) -> (PartFiles, WarmStart) {
     let cluster = TrainingFixture::healthy(2, &data.before(300, 100));
     let outcome = cluster.run(plan(random_assignment(2, 0))).await.unwrap();
-    let part = |part: &docent_train::PublishedPart| PartRef {
-        blake3: part.blake3,
-        bytes: part.bytes,
-        holders: vec![part.node],
-    };
     let files = cluster.parts.lock().unwrap().clone();
-    (files, WarmStart { parts: outcome.parts[..64].iter().map(part).collect(), epochs })
+    (files, WarmStart { parent: as_parent(&outcome, 1), epochs })
 }
 
 fn with_files(files: &PartFiles, cluster: TrainingFixture) -> TrainingFixture {
@@ -37,7 +33,7 @@ fn with_files(files: &PartFiles, cluster: TrainingFixture) -> TrainingFixture {
 
 fn warm_started(warm_start: &WarmStart, plan: JobPlan) -> JobPlan {
     JobPlan {
-        warm_start_parts: Some(warm_start.parts.clone()),
+        parent: Some(warm_start.parent.clone()),
         ..with_settings(plan, &format!("warm_epochs={}", warm_start.epochs))
     }
 }
@@ -101,10 +97,10 @@ async fn an_unusable_warm_start_is_rejected() {
     let (files, warm_start) = train_earlier_version(&data, 1).await;
     let single = || plan(WorkerAssignment::single_node(1));
     let cluster = with_files(&files, TrainingFixture::healthy(1, &data));
-    let missing_a_part = WarmStart { parts: warm_start.parts[..63].to_vec(), ..warm_start.clone() };
+    let mut missing_a_part = warm_start.clone();
+    missing_a_part.parent.parts.pop();
     let without_epochs = WarmStart { epochs: 0, ..warm_start.clone() };
-    let graph =
-        JobPlan { warm_start_parts: Some(warm_start.parts.clone()), ..graph_plan(WorkerAssignment::single_node(1)) };
+    let graph = JobPlan { parent: Some(warm_start.parent.clone()), ..graph_plan(WorkerAssignment::single_node(1)) };
     for plan in [
         warm_started(&missing_a_part, single()),
         warm_started(&without_epochs, single()),

@@ -221,6 +221,8 @@ pub(crate) fn job() -> TrainingJob {
         id: 7,
         state: JobState::Running,
         settings: TrainSettings::default(),
+        requested_algorithm: None,
+        full_run_reason: Some("no version is live".to_owned()),
         epoch: 2,
         driver: Some(NodeId(1)),
         progress: Some(JobProgress { phase: "load".to_owned(), ..JobProgress::default() }),

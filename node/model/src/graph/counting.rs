@@ -79,6 +79,22 @@ impl HistoryIndex {
         Self { items, history_starts, occurrences, occurrence_starts, weights }
     }
 
+    /// Forgets the pairs of every source for which `is_counted` is false. Such an item is still a target of the others.
+    pub fn retain_sources(&mut self, is_counted: &[bool]) {
+        let mut kept = 0;
+        for item in 0..self.item_count() {
+            let range = self.occurrence_starts[item]..self.occurrence_starts[item + 1];
+            self.occurrence_starts[item] = kept;
+            if is_counted.get(item) == Some(&true) {
+                self.occurrences.copy_within(range.clone(), kept);
+                kept += range.len();
+            }
+        }
+        let item_count = self.item_count();
+        self.occurrence_starts[item_count] = kept;
+        self.occurrences.truncate(kept);
+    }
+
     /// Returns the number of items in the model.
     #[must_use]
     pub fn item_count(&self) -> usize {

@@ -25,18 +25,20 @@
 //!
 //! These are the anisotropic kernels of Coifman and Lafon (*Diffusion maps*, 2006), with one exponent for each side.
 //! [`EdgeWeighting::neighbours`] applies the first step. The second needs all edges of a target, so the target's owner
-//! applies it with [`normalize_targets`].
+//! applies it with [`normalize_part`].
 //!
 //! Sums over users are fixed-point integers in units of 2^-32, so they are identical in any order of addition and for
 //! any assignment of users to workers.
 mod counting;
 mod edges;
+mod update;
 
 pub use counting::{HistoryIndex, PairWeights, encode_counts, select_neighbours};
 pub use edges::{
     NeighbourWeight, NumberedEdge, decode_blocks, edges_by_fingerprint, encode_blocks, matrix_by_source,
     normalize_targets,
 };
+pub use update::{KeptTarget, merge_edges, needs_recount, normalize_part};
 
 use crate::{
     AdjacencyMatrix, ModelError,

@@ -180,7 +180,7 @@ impl JobContext<'_> {
         trainer_state: &(impl Serialize + Sync),
     ) {
         let interval = self.plan.checkpoints.as_ref().map(|checkpoints| checkpoints.interval);
-        if interval.is_some_and(|interval| (self.clock)().saturating_sub(self.last_checkpoint_at) >= interval) {
+        if interval.is_some_and(|interval| self.now().saturating_sub(self.last_checkpoint_at) >= interval) {
             self.save_checkpoint(input, step, wire::encode(trainer_state)).await;
         }
     }
@@ -205,6 +205,6 @@ impl JobContext<'_> {
         if let Err(error) = self.exchange(&self.plan.nodes(), &request).await {
             tracing::warn!(job = self.plan.job, step, %error, "cannot save a checkpoint; continuing without it");
         }
-        self.last_checkpoint_at = (self.clock)();
+        self.last_checkpoint_at = self.now();
     }
 }

@@ -39,6 +39,8 @@ impl JobContext<'_> {
     async fn count_dataset(&mut self) -> Result<DatasetCounts, TrainError> {
         let request = OpenSessionRequest { is_count_only: true, ..self.open_session_request(EVALUATION_RUN) };
         let key = request.key;
+        self.is_counting = true;
+        self.run = self.steps().first_run();
         let counts = self.load_users(request).await?;
         let mut counts = self.select_items(key, counts).await?;
         let (item_counts, content_counts) = self.shuffle(TrainRequest::Shuffle(key)).await?;

@@ -4,9 +4,11 @@
 mod checkpoint;
 mod dataset_size;
 mod item_selection;
+mod progress;
 mod steps;
 
 pub use checkpoint::{ResumePoint, SavedCheckpoint};
+pub use progress::PhaseSpan;
 
 use crate::{
     JobPlan, JobResult, JobSettings, LiveComparison, PopularityBaseline, PublishedPart, TrainError, TrainRequest,
@@ -23,6 +25,7 @@ use docent_model::{
     reduction_tree::{self, ReductionNode},
 };
 use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,25 +37,34 @@ use tokio_util::sync::CancellationToken;
 /// Returns the time elapsed since an arbitrary fixed point.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// The timeout of the best-effort calls that close a session or list checkpoints.
+/// The timeout of the best-effort calls that close a session, list checkpoints or ask for progress.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs training jobs by coordinating their workers.
-#[derive(Clone)]
+/// Runs one attempt of a training job by coordinating its workers.
 pub struct TrainingDriver {
     algorithms: TrainableAlgorithms,
     clock: MonotonicClock,
+    started_at: Duration,
+    /// The interval at which workers are asked how far they are with a long phase, or `None` if they are not asked.
+    poll_interval: Option<Duration>,
+    /// The highest [`TrainingProgress::share`] so far.
+    reported_share: Mutex<f64>,
 }
 
 impl TrainingDriver {
     /// Creates a driver. `clock` times progress reports and checkpoints, and never affects the model.
     #[must_use]
     pub fn new(algorithms: TrainableAlgorithms, clock: MonotonicClock) -> Self {
-        Self { algorithms, clock }
+        Self { algorithms, started_at: clock(), clock, poll_interval: None, reported_share: Mutex::new(0.0) }
     }
 
-    /// Returns the report for a job that is just starting. The next one follows only when the users are loaded, which
-    /// can take minutes.
+    /// Also reports progress within long phases, for which it polls the workers at this interval.
+    #[must_use]
+    pub fn with_progress_polling(self, interval: Duration) -> Self {
+        Self { poll_interval: Some(interval), ..self }
+    }
+
+    /// Returns the report for a job that is just starting.
     ///
     /// # Errors
     /// [`TrainError::Invalid`] if the algorithm is unknown.
@@ -64,6 +76,8 @@ impl TrainingDriver {
             step: step.number,
             steps: if settings.algorithm.is_provisional { 0 } else { step.step_count },
             activity: step.activity,
+            share: 0.0,
+            remaining_seconds: None,
             epoch: 0,
             epochs: 0,
             is_evaluation_run: settings.evaluation.is_some(),
@@ -107,8 +121,9 @@ pub struct JobContext<'a> {
     algorithm: &'static dyn TrainableAlgorithm,
     transport: &'a dyn WorkerTransport,
     progress: &'a (dyn Fn(TrainingProgress) + Sync),
-    clock: &'a MonotonicClock,
-    started_at: Duration,
+    driver: &'a TrainingDriver,
+    /// True if the job only measures its dataset.
+    is_counting: bool,
     /// The run in progress.
     run: u8,
     /// The number of epochs in that run.
@@ -159,21 +174,20 @@ impl<'a> JobContext<'a> {
         progress: &'a (dyn Fn(TrainingProgress) + Sync),
         cancel: &'a CancellationToken,
     ) -> Result<Self, TrainError> {
-        let started_at = (driver.clock)();
         Ok(JobContext {
             plan,
             evaluation_results: EvaluationResults::default(),
             algorithm: algorithm::find_algorithm(&driver.algorithms, &plan.settings.algorithm.name)?,
             transport,
             progress,
-            clock: &driver.clock,
-            started_at,
+            driver,
+            is_counting: false,
             run: EVALUATION_RUN,
             epochs: 0,
             activity: "",
             bytes_pulled: 0,
             waited_us: AtomicU64::new(0),
-            last_checkpoint_at: started_at,
+            last_checkpoint_at: (driver.clock)(),
             cancel,
         })
     }
@@ -200,7 +214,7 @@ impl<'a> JobContext<'a> {
     pub fn finish(&mut self, mut parts: Vec<PublishedPart>, global: Vec<u8>, trained: TrainedModel) -> JobResult {
         let TrainedModel { input: ShuffledInput { counts, .. }, losses, .. } = trained;
         parts.push(PublishedPart::from_bytes(&global, None, counts.items, 0));
-        self.report_progress(TrainingPhase::Publish, self.epochs, losses.last().copied());
+        self.report_step_share(TrainingPhase::Publish, 1.0, losses.last().copied());
         let EvaluationResults { reports, comparison, baseline, metrics, .. } =
             std::mem::take(&mut self.evaluation_results);
         JobResult {
@@ -265,7 +279,7 @@ impl<'a> JobContext<'a> {
             assignment: plan.assignment.clone(),
             live_baseline: plan.live_baseline.clone().filter(|_| is_evaluation),
             hold_out: plan.settings.evaluation.as_ref().filter(|_| is_evaluation).map(|evaluation| evaluation.hold_out),
-            warm_start_parts: plan.warm_start_parts.clone().filter(|_| !is_evaluation),
+            parent: plan.parent.clone().filter(|_| !is_evaluation || plan.settings.is_incremental()),
             is_count_only: false,
             page_timeout_ms: u64::try_from(plan.page_timeout.as_millis()).unwrap_or(u64::MAX),
         }
@@ -275,7 +289,10 @@ impl<'a> JobContext<'a> {
         let key = request.key;
         self.broadcast(&self.plan.nodes(), &TrainRequest::Open(Box::new(request))).await?;
         let mut counts = DatasetCounts::default();
-        for (node, response) in self.broadcast(&self.plan.assignment.user_nodes(), &TrainRequest::Load(key)).await? {
+        let user_nodes = self.plan.assignment.user_nodes();
+        for (node, response) in
+            self.broadcast_with_progress(&user_nodes, &TrainRequest::Load(key), self.load_span()).await?
+        {
             let TrainResponse::Loaded(worker_counts) = response else { return Err(unexpected_response(node)) };
             counts.add(worker_counts);
         }
@@ -324,7 +341,9 @@ impl<'a> JobContext<'a> {
     ) -> Result<Vec<EvaluationReport>, TrainError> {
         let mut metric_sums = Vec::new();
         let mut live_sums = Vec::new();
-        for (node, response) in self.broadcast(&self.plan.assignment.user_nodes(), request).await? {
+        // The steps before the ranking, such as building an index, and the comparison after it report no progress.
+        let span = PhaseSpan { phase: TrainingPhase::Evaluate, shares: 0.3..0.8 };
+        for (node, response) in self.broadcast_with_progress(&self.plan.assignment.user_nodes(), request, span).await? {
             let TrainResponse::Evaluated { sums, live_comparison, bytes_pulled } = response else {
                 return Err(unexpected_response(node));
             };
@@ -346,7 +365,7 @@ impl<'a> JobContext<'a> {
         let item_count = usize::try_from(trained.input.counts.items).unwrap_or(usize::MAX);
         let exposure_counts =
             self.fetch_exposure_counts(trained.input.key, item_count.saturating_mul(cutoffs.len())).await?;
-        self.report_progress(TrainingPhase::Evaluate, self.epochs, trained.losses.last().copied());
+        self.report_step_share(TrainingPhase::Evaluate, 1.0, trained.losses.last().copied());
         if sums_by_cutoff.iter().all(MetricSums::is_empty) {
             return Ok(Vec::new());
         }
@@ -435,7 +454,7 @@ impl<'a> JobContext<'a> {
 
     /// Returns the monotonic time. It may be used for progress reports, but must not affect the model.
     pub fn now(&self) -> Duration {
-        (self.clock)()
+        (self.driver.clock)()
     }
 
     /// Adds bytes transferred and time spent waiting to the job's progress, for requests sent with
@@ -473,7 +492,23 @@ impl<'a> JobContext<'a> {
 
     /// Broadcasts a request that only moves data between workers.
     pub async fn exchange(&mut self, nodes: &[u64], request: &TrainRequest) -> Result<(), TrainError> {
-        for (node, response) in self.broadcast(nodes, request).await? {
+        let responses = self.broadcast(nodes, request).await?;
+        self.record_exchange(responses)
+    }
+
+    /// Like [`JobContext::exchange`], but reports the progress of the workers while they run the phase.
+    pub async fn exchange_with_progress(
+        &mut self,
+        nodes: &[u64],
+        request: &TrainRequest,
+        span: PhaseSpan,
+    ) -> Result<(), TrainError> {
+        let responses = self.broadcast_with_progress(nodes, request, span).await?;
+        self.record_exchange(responses)
+    }
+
+    fn record_exchange(&mut self, responses: Vec<(u64, TrainResponse)>) -> Result<(), TrainError> {
+        for (node, response) in responses {
             let TrainResponse::Exchanged { bytes_pulled } = response else { return Err(unexpected_response(node)) };
             self.bytes_pulled += bytes_pulled;
         }
@@ -496,36 +531,6 @@ impl<'a> JobContext<'a> {
         let slowest = finish_times.iter().max().copied().unwrap_or_default();
         self.add_waited(finish_times.iter().map(|finished_at| slowest.saturating_sub(*finished_at)).sum());
         Ok(responses)
-    }
-
-    /// Reports that a phase, or one epoch of it, is complete.
-    pub fn report_progress(&self, phase: TrainingPhase, epoch: u16, loss: Option<f64>) {
-        let seconds = (self.clock)().saturating_sub(self.started_at).as_secs_f64();
-        tracing::info!(
-            job = self.plan.job,
-            ?phase,
-            epoch,
-            loss,
-            seconds,
-            bytes_pulled = self.bytes_pulled,
-            "training progress"
-        );
-        let steps = JobSteps::new(self.algorithm.model_count(), &self.plan.settings);
-        let step = steps.step_for(phase, self.run, self.activity);
-        (self.progress)(TrainingProgress {
-            phase,
-            step: step.number,
-            steps: step.step_count,
-            activity: step.activity,
-            epoch,
-            epochs: self.epochs,
-            is_evaluation_run: self.is_evaluation_run(self.run),
-            loss,
-            seconds,
-            bytes_pulled: self.bytes_pulled,
-            waited_seconds: Duration::from_micros(self.waited_us.load(Ordering::Relaxed)).as_secs_f64(),
-            worker_count: u32::try_from(self.plan.assignment.nodes().len()).unwrap_or(u32::MAX),
-        });
     }
 }
 

@@ -101,6 +101,7 @@ impl TrainingSession {
             let users = evaluation.evaluated_users(range.clone())?;
             let lists = ranker.clone().rank(self, evaluation.clone(), users.clone(), max_cutoff).await?;
             ranked.push(RankedUsers { virtual_worker: *virtual_worker, users, lists });
+            self.finish_unit_of_work(evaluation.users.side.virtual_workers.len());
         }
         let input = evaluation.clone();
         let (sums, exposure_counts) = self.compute(move || input.measure(ranked)).await?;

@@ -7,6 +7,7 @@ mod item_numbering;
 mod item_selection;
 mod live_comparison;
 mod memory_check;
+mod progress;
 mod publish;
 mod registry;
 mod session;
@@ -21,7 +22,7 @@ pub use users::WorkerUsers;
 
 use crate::{
     CheckpointStore, LiveRecommender, NodeMemory, PartSink, PartSource, TrainError, TrainRequest, TrainResponse,
-    VIRTUAL_WORKERS, WorkerTransport,
+    WorkerTransport,
     algorithm::TrainableAlgorithms,
     blob::BlobContent,
     input::TrainingInputs,
@@ -35,6 +36,7 @@ use docent_runtime::{BlockingExecutor, Clock};
 use history_cache::TrainingHistoryCache;
 use memory_check::JobBudget;
 use parking_lot::Mutex;
+use progress::PhaseProgress;
 use registry::SessionRegistry;
 use std::sync::Arc;
 
@@ -91,6 +93,7 @@ struct WorkerContext {
     checkpoint_index: CheckpointIndex,
     history_cache: TrainingHistoryCache,
     job_budget: JobBudget,
+    phase_progress: PhaseProgress,
 }
 
 impl TrainingWorker {
@@ -111,6 +114,7 @@ impl TrainingWorker {
             checkpoint_index: CheckpointIndex::default(),
             history_cache: TrainingHistoryCache::default(),
             job_budget: JobBudget::default(),
+            phase_progress: PhaseProgress::default(),
         };
         Ok(Self { context: Arc::new(context), registry })
     }
@@ -138,6 +142,7 @@ impl TrainingWorker {
             TrainRequest::ListCheckpoints { job } => {
                 Ok(TrainResponse::Checkpoints(self.context.checkpoint_index.list(job)))
             }
+            TrainRequest::GetProgress => Ok(TrainResponse::Progress(self.context.phase_progress.share())),
             TrainRequest::Load(key)
             | TrainRequest::CountPositives(key)
             | TrainRequest::SelectItems { key, .. }
@@ -193,8 +198,8 @@ impl TrainingWorker {
 
     fn open(&self, request: OpenSessionRequest) -> Result<TrainResponse, TrainError> {
         request.assignment.validate()?;
-        if request.warm_start_parts.as_ref().is_some_and(|parts| parts.len() != usize::from(VIRTUAL_WORKERS)) {
-            return Err(TrainError::Invalid(format!("a warm start needs {VIRTUAL_WORKERS} model parts")));
+        if let Some(parent) = &request.parent {
+            parent.validate()?;
         }
         let key = request.key;
         // This records the budget before the job allocates anything.

@@ -10,7 +10,7 @@ use crate::{
     algorithm::{self, TrainableAlgorithm, WorkerTrainer},
     blob::{self, BlobContent},
     message::{BlobId, BlobStream, OpenSessionRequest, PartialSums, ReadBlobRequest, ReadSource},
-    plan::WorkerAssignment,
+    plan::{ParentVersion, WorkerAssignment},
     shuffle::{self, ItemSide},
     user_side::ItemKey,
 };
@@ -176,6 +176,11 @@ impl TrainingSession {
         shared.downcast().map_err(|_| TrainError::Invalid("the runs of an attempt use different algorithms".into()))
     }
 
+    /// Records, for the job's progress, that one more of the current phase's `unit_count` units of work is done.
+    pub fn finish_unit_of_work(&self, unit_count: usize) {
+        self.context.phase_progress.finish_unit(unit_count);
+    }
+
     /// Builds the response to a phase that only moved data.
     pub fn exchanged_response(&self) -> TrainResponse {
         TrainResponse::Exchanged { bytes_pulled: self.take_bytes_pulled() }
@@ -201,6 +206,7 @@ impl TrainingSession {
         {
             return Ok(response.clone());
         }
+        self.context.phase_progress.reset();
         let response = match &request {
             TrainRequest::Load(_) => self.load_users().await,
             TrainRequest::CountPositives(_) => self.count_positives().await,
@@ -220,7 +226,10 @@ impl TrainingSession {
             TrainRequest::RestoreCheckpoint { barrier, holders, items, .. } => {
                 self.restore(*barrier, holders, ItemNumbering::new(items)?).await
             }
-            TrainRequest::Open(_) | TrainRequest::Close(_) | TrainRequest::ListCheckpoints { .. } => {
+            TrainRequest::Open(_)
+            | TrainRequest::Close(_)
+            | TrainRequest::ListCheckpoints { .. }
+            | TrainRequest::GetProgress => {
                 Err(TrainError::Internal("a session received a request that is not a training phase".into()))
             }
         }?;
@@ -337,12 +346,21 @@ impl TrainingSession {
         self.compute(work).await?
     }
 
-    /// Fetches the warm-start parts of this owner's virtual workers. Returns none if the run starts from scratch.
-    pub async fn fetch_warm_start_parts(&self) -> Result<Vec<Vec<u8>>, TrainError> {
-        let Some(parts) = &self.request.warm_start_parts else { return Ok(Vec::new()) };
-        let owned = WorkerAssignment::virtual_workers_on(&self.request.assignment.items, self.context.options.node);
-        let owned_parts = owned.iter().filter_map(|virtual_worker| parts.get(usize::from(*virtual_worker)));
-        try_join_all(owned_parts.map(|part| self.context.dependencies.source.get(part))).await
+    /// Fetches the part of a virtual worker from the version that the run continues from.
+    pub async fn fetch_parent_part(&self, virtual_worker: u16) -> Result<Vec<u8>, TrainError> {
+        let part = self.parent()?.parts.get(usize::from(virtual_worker));
+        let part = part.ok_or_else(|| TrainError::Invalid(format!("there is no virtual worker {virtual_worker}")))?;
+        self.context.dependencies.source.get(part).await
+    }
+
+    /// Fetches the global part of the version that the run continues from.
+    pub async fn fetch_parent_global(&self) -> Result<Vec<u8>, TrainError> {
+        self.context.dependencies.source.get(&self.parent()?.global).await
+    }
+
+    fn parent(&self) -> Result<&ParentVersion, TrainError> {
+        let parent = self.request.parent.as_ref();
+        parent.ok_or_else(|| TrainError::Invalid("the run does not continue from an earlier version".into()))
     }
 
     /// Looks up the number and the owner of each referenced item.

@@ -86,6 +86,7 @@ fn read_user_side(
             }
             let users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
             loading_check.record(&users)?;
+            context.phase_progress.finish_unit(assigned.len());
             loaded.push(user_side::validate_and_sort_users(virtual_worker, users)?);
         }
         Ok(user_side::LoadedBatch { items, loaded })
@@ -116,6 +117,7 @@ fn split_options<'a>(context: &WorkerContext, request: &'a OpenSessionRequest) -
         hold_out: request.hold_out,
         seed: request.seed,
         history_max: request.history_max as usize,
+        parent_snapshot_positions: request.parent.as_ref().map_or(&[], |parent| &parent.snapshot_positions),
         live_snapshot_positions: live.map_or(&[], |live| &live.snapshot_positions),
     })
 }

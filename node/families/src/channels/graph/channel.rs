@@ -1,15 +1,19 @@
 //! The graph filter as a channel of a composite model.
 
-use super::GraphAlgorithm;
+use super::{GraphAlgorithm, build_worker};
 use crate::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
+    Continuation, EarlierParts,
 };
 use crate::composite::{CompositeQuery, IndexedItems};
 use crate::part::{EncodedNeighbours, PartRange};
 use docent_index::{NeighbourEdge, PostingLists, SparseScores};
-use docent_train::algorithm::TrainableAlgorithm;
+use docent_train::TrainError;
+use docent_train::algorithm::{TrainableAlgorithm, WorkerTrainer};
+use docent_train::worker::TrainingSession;
 use docent_types::Result;
 use docent_types::training::AlgorithmSettings;
+use std::sync::Arc;
 
 /// Proposes the items that most often occur together with the items of the history.
 pub struct GraphChannel;
@@ -31,6 +35,19 @@ impl Channel for GraphChannel {
 impl ChannelTrainer for GraphChannel {
     fn algorithm(&self, _: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm> {
         Ok(&GraphAlgorithm)
+    }
+
+    fn can_continue(&self, _: &AlgorithmSettings, continuation: Continuation) -> bool {
+        continuation == Continuation::Incremental
+    }
+
+    fn continued_worker_trainer(
+        &self,
+        session: Arc<TrainingSession>,
+        _: Continuation,
+        parent: Arc<dyn EarlierParts>,
+    ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        build_worker(session, Some(parent))
     }
 }
 

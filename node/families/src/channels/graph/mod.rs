@@ -11,6 +11,7 @@ mod global;
 pub(crate) mod memory;
 mod ranker;
 pub(crate) mod serving;
+mod update;
 pub(crate) mod worker;
 
 pub use channel::GraphChannel;
@@ -19,6 +20,7 @@ pub use global::GraphGlobal;
 pub use serving::GraphQuery;
 pub use worker::{GraphBlob, GraphRequest};
 
+use crate::channels::EarlierParts;
 use crate::part::{self, GlobalPart};
 use async_trait::async_trait;
 use docent_model::{
@@ -39,7 +41,7 @@ use docent_types::training::{
     AlgorithmSettings, AlgorithmSpec, SettingValue, SettingsTable, TrainSettings, choice, integer, number, positive,
 };
 use std::sync::Arc;
-use worker::{COUNT_ROUNDS, NeighbourWorker, PairCounting};
+use worker::{COUNT_ROUNDS, NeighbourWorker, PairCounting, RecountedItems};
 
 docent_types::settings! {
     /// Defaults were chosen on held-out training data of six data sets (decision 0039).
@@ -129,12 +131,11 @@ impl TrainableAlgorithm for GraphAlgorithm {
             items,
             positives,
         };
-        Ok(Box::new(NeighbourDriver { activity: "counting item pairs", global_part }))
+        Ok(Box::new(NeighbourDriver { name: self.name(), activity: "counting item pairs", global_part }))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        let counting = CooccurrenceCounting::new(&session.request.algorithm)?;
-        Ok(Arc::new(NeighbourWorker::new(Arc::new(counting), session)))
+        build_worker(session, None)
     }
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
@@ -142,6 +143,15 @@ impl TrainableAlgorithm for GraphAlgorithm {
         // A like pairs its item with every other item of its history.
         Ok(memory::estimate_neighbour_memory(share, neighbours, f64::INFINITY))
     }
+}
+
+/// Creates one worker's side of a run, which updates the `parent` model if there is one.
+fn build_worker(
+    session: Arc<TrainingSession>,
+    parent: Option<Arc<dyn EarlierParts>>,
+) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+    let counting = CooccurrenceCounting::new(&session.request.algorithm)?;
+    Ok(Arc::new(NeighbourWorker::new(Arc::new(counting), session, parent)))
 }
 
 impl ServableAlgorithm for GraphAlgorithm {
@@ -192,6 +202,17 @@ impl PairCounting for CooccurrenceCounting {
         HistoryIndex::new(&mut histories, item_count, PairWeights::PerUser(weights))
     }
 
+    fn pair_counts(&self, side: &UserSide) -> Vec<u64> {
+        let mut counts = vec![0; side.referenced_items.len()];
+        for user in 0..side.adjacency.row_count() {
+            let (items, _) = side.adjacency.row(user);
+            for item in items {
+                counts[*item as usize] += items.len() as u64 - 1;
+            }
+        }
+        counts
+    }
+
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {
         Arc::new(ranker::NeighbourRanker(by_source))
     }
@@ -199,10 +220,22 @@ impl PairCounting for CooccurrenceCounting {
 
 /// The driver's side of a neighbourhood model, which runs the counting rounds.
 pub(crate) struct NeighbourDriver<F> {
+    /// The algorithm's name, with which its metrics start.
+    pub(crate) name: &'static str,
     /// See [`DriverTrainer::activity`].
     pub(crate) activity: &'static str,
     /// Builds the global part from the dataset's size.
     pub(crate) global_part: F,
+}
+
+/// Has the owners choose the sources to count again, and all workers load that choice. Returns their number.
+async fn select_sources(job: &mut JobContext<'_>, input: &ShuffledInput) -> Result<u64, TrainError> {
+    let assignment = &job.plan.assignment;
+    let select = GraphRequest::SelectSources { items: input.item_counts.clone() }.to_request(input.key);
+    let responses: Vec<(u64, RecountedItems)> = job.broadcast_and_decode(&assignment.item_nodes(), &select).await?;
+    let load = GraphRequest::LoadSelection { items: input.item_counts.clone() }.to_request(input.key);
+    job.exchange(&assignment.nodes(), &load).await?;
+    Ok(responses.iter().map(|(_, RecountedItems(count))| count).sum())
 }
 
 #[async_trait]
@@ -222,6 +255,10 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
         start: ResumePoint,
     ) -> Result<Vec<f64>, TrainError> {
         job.locate_items(input).await?;
+        if job.plan.settings.is_incremental() {
+            let recounted = select_sources(job, input).await?;
+            job.evaluation_results.metrics.insert(format!("{}.recounted_items", self.name), recounted as f64);
+        }
         for round in (0..COUNT_ROUNDS).skip(start.step as usize) {
             let count = GraphRequest::Count { items: input.item_counts.clone(), round }.to_request(input.key);
             job.exchange(&job.plan.assignment.item_nodes(), &count).await?;

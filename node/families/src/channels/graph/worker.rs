@@ -6,10 +6,14 @@
 //! 2. **Publish.** Owners exchange the edges so that each has those that point *to* its items. An item shard can then
 //!    score its own items for any history.
 //!
+//! An incremental run first selects the sources to count, and takes the other edges from its parent (see `update`).
+//!
 //! Items are identified by their global [`ItemNumbering`]. Counts are fixed-point integers, so their sums do not depend
 //! on the order of the workers. The computations themselves are in [`docent_model::graph`].
 
-use crate::part::{self, PartItem, decode_exact};
+use super::update::ChangedSources;
+use crate::channels::EarlierParts;
+use crate::part::{self, CountingRecord, PartItem, decode_exact};
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::AdjacencyMatrix;
@@ -47,6 +51,25 @@ pub enum GraphRequest {
         /// The round, below `COUNT_ROUNDS`.
         round: u16,
     },
+    /// Asks an owner in an incremental run to choose which of its items are counted again. The response is their
+    /// number.
+    SelectSources {
+        /// The number of items in each virtual worker.
+        items: Vec<u32>,
+    },
+    /// Asks every worker to pull the choices of all owners. The response is `Exchanged`.
+    LoadSelection {
+        /// The number of items in each virtual worker.
+        items: Vec<u32>,
+    },
+}
+
+/// The response to [`GraphRequest::SelectSources`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct RecountedItems(pub(super) u64);
+
+impl AlgorithmMessage for RecountedItems {
+    const KIND: &'static str = "number of recounted items";
 }
 
 impl AlgorithmMessage for GraphRequest {
@@ -70,6 +93,10 @@ pub enum GraphBlob {
     Fingerprints,
     /// Served by an owner after counting: the blocks of edges from its items to those of one virtual worker.
     Edges { virtual_worker: u16 },
+    /// Served by a user worker: the number of pairs (`u64`) that each item number has in its users' histories.
+    PairCounts,
+    /// Served by an owner in an incremental run: those of its sources whose edges are not taken from the parent.
+    ChangedSources,
 }
 
 impl AlgorithmMessage for GraphBlob {
@@ -85,6 +112,9 @@ pub(crate) trait PairCounting: Send + Sync {
     /// model's `item_count` items.
     fn index_histories(&self, side: &UserSide, item_numbers: &[u32], item_count: usize) -> HistoryIndex;
 
+    /// Returns, for each referenced item, the number of pairs that it forms as a source in the users' histories.
+    fn pair_counts(&self, side: &UserSide) -> Vec<u64>;
+
     /// Returns a ranker for the weight matrix, which has one row per source.
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker>;
 }
@@ -93,6 +123,8 @@ pub(crate) trait PairCounting: Send + Sync {
 pub(crate) struct NeighbourWorker {
     session: Arc<TrainingSession>,
     pairing: Arc<dyn PairCounting>,
+    /// The model that an incremental run updates.
+    parent: Option<Arc<dyn EarlierParts>>,
     state: Mutex<NeighbourWorkerState>,
 }
 
@@ -110,6 +142,18 @@ struct NeighbourWorkerState {
     /// On a user worker: the counts that each owner requested last, so that a broken stream resumes without counting
     /// again. The session's cache of blobs is not used, because it would hold a quarter of all pairs.
     served_counts: BTreeMap<u64, ServedCounts>,
+    /// On an owner in an incremental run: its own choice of sources.
+    own_selection: Option<Arc<OwnSelection>>,
+    /// In an incremental run: the choices of all owners.
+    changed_sources: Option<Arc<ChangedSources>>,
+}
+
+/// An owner's choice of the sources to count again.
+struct OwnSelection {
+    /// The encoded [`ChangedSources`].
+    changes: Bytes,
+    /// The [`CountingRecord::pair_count`] of each of its items, by item number.
+    pair_counts: Vec<u64>,
 }
 
 /// The encoded counts of some source items.
@@ -125,8 +169,13 @@ type ReceivedBlocks = Vec<(u64, Bytes)>;
 #[async_trait]
 impl WorkerTrainer for NeighbourWorker {
     async fn run_phase(&self, phase: &EncodedMessage) -> Result<TrainResponse, TrainError> {
-        let GraphRequest::Count { items, round } = phase.decode()?;
-        self.count_round(Arc::new(ItemNumbering::new(&items)?), round).await
+        match phase.decode()? {
+            GraphRequest::Count { items, round } => {
+                self.count_round(Arc::new(ItemNumbering::new(&items)?), round).await
+            }
+            GraphRequest::SelectSources { items } => self.select_sources(ItemNumbering::new(&items)?).await,
+            GraphRequest::LoadSelection { items } => self.load_selection(&ItemNumbering::new(&items)?).await,
+        }
     }
 
     async fn serve_blob(&self, blob: &EncodedMessage) -> Result<BlobContent, TrainError> {
@@ -137,11 +186,18 @@ impl WorkerTrainer for NeighbourWorker {
             }
             GraphBlob::UserWeightSums => {
                 let histories = self.histories()?;
-                let encode = move || Ok(wire::encode(&histories.index().user_weight_sums()));
+                let changed_sources = self.changed_sources()?;
+                let encode = move || Ok(wire::encode(&histories.index(changed_sources.as_deref()).user_weight_sums()));
                 self.session.cached_blob(GraphBlob::UserWeightSums, encode).await.map(BlobContent::from)
             }
             GraphBlob::Edges { virtual_worker } => self.own_blocks_to(virtual_worker).map(BlobContent::Chunks),
             GraphBlob::Fingerprints => self.serve_fingerprints(),
+            GraphBlob::PairCounts => {
+                let histories = self.histories()?;
+                let encode = move || Ok(wire::encode(&histories.pair_counts()));
+                self.session.cached_blob(GraphBlob::PairCounts, encode).await.map(BlobContent::from)
+            }
+            GraphBlob::ChangedSources => Ok(self.own_selection()?.changes.clone().into()),
         }
     }
 
@@ -217,21 +273,44 @@ impl WorkerTrainer for NeighbourWorker {
             received.insert(*virtual_worker, self.fetch_blocks_to(*virtual_worker).await?);
         }
 
+        let mut parent_parts = BTreeMap::new();
+        let pair_counts = match &self.parent {
+            Some(parent) => {
+                let owned = writer.items.virtual_workers.iter().map(|(virtual_worker, _)| *virtual_worker);
+                parent_parts.extend(owned.zip(parent.fetch().await?));
+                // Each of the parent's parts is then freed as soon as it has been updated.
+                parent.release();
+                self.own_selection()?.pair_counts.clone()
+            }
+            None => self.sum_over_users(GraphBlob::PairCounts, numbering.item_count()).await?,
+        };
+        let changed_sources = self.changed_sources()?;
+
         let settings = self.pairing.settings(numbering.item_count());
         let request = self.session.request.clone();
         let work = move || {
             let fingerprints = decode_fingerprints(fingerprint_blobs, &numbering, &request.assignment)?;
             let received = Mutex::new(received);
+            let parent_parts = Mutex::new(parent_parts);
             writer.write_parts(|virtual_worker, rows| {
                 let blocks = received.lock().remove(&virtual_worker).unwrap_or_default();
                 let targets = numbering.range_for_virtual_worker(virtual_worker);
                 let mut edges = Vec::new();
                 decode_edges(&blocks, numbering.item_count(), &targets, &mut edges)?;
-                graph::normalize_targets(&settings, &mut edges, &targets);
+                let mut neighbours = graph::edges_by_fingerprint(&edges, targets.start as u32, &fingerprints);
+                let parent_part = parent_parts.lock().remove(&virtual_worker);
+                if let (Some(parent_part), Some(changed)) = (parent_part, &changed_sources) {
+                    neighbours = changed.merge_edges(&parent_part, &writer.items.items[rows.clone()], &neighbours)?;
+                }
+                let factors = graph::normalize_part(&settings, &mut neighbours, targets.len());
+                let records = pair_counts[targets].iter().zip(factors);
                 let part = part::NeighbourPart {
                     slots: PartWriter::slots(virtual_worker),
                     items: PartItem::from_item_side(&writer.items, rows),
-                    neighbours: graph::edges_by_fingerprint(&edges, targets.start as u32, &fingerprints),
+                    records: records
+                        .map(|(&pair_count, target_factor)| CountingRecord { pair_count, target_factor })
+                        .collect(),
+                    neighbours,
                 };
                 Ok((part.encode().map_err(part::PartFormatError::into_diverged)?, ()))
             })
@@ -242,8 +321,70 @@ impl WorkerTrainer for NeighbourWorker {
 }
 
 impl NeighbourWorker {
-    pub(crate) fn new(pairing: Arc<dyn PairCounting>, session: Arc<TrainingSession>) -> Self {
-        Self { session, pairing, state: Mutex::default() }
+    pub(crate) fn new(
+        pairing: Arc<dyn PairCounting>,
+        session: Arc<TrainingSession>,
+        parent: Option<Arc<dyn EarlierParts>>,
+    ) -> Self {
+        Self { session, pairing, parent, state: Mutex::default() }
+    }
+
+    /// Chooses which of this owner's items are counted again.
+    async fn select_sources(&self, numbering: ItemNumbering) -> Result<TrainResponse, TrainError> {
+        let parent = self.parent.as_ref().ok_or_else(|| TrainError::Invalid("the run is not incremental".into()))?;
+        let parent_parts = parent.fetch().await?;
+        let mut pair_counts = self.sum_over_users(GraphBlob::PairCounts, numbering.item_count()).await?;
+        let side = self.session.items()?;
+        let work = move || {
+            let mut changes = ChangedSources::default();
+            for ((virtual_worker, rows), part) in side.virtual_workers.iter().zip(parent_parts) {
+                let numbers = numbering.range_for_virtual_worker(*virtual_worker);
+                if numbers.len() != rows.len() {
+                    return Err(TrainError::Invalid("the items were shuffled with a different numbering".into()));
+                }
+                changes.add_part(&part, &side.items[rows.clone()], numbers.start as u32, &mut pair_counts[numbers])?;
+            }
+            let count = RecountedItems(changes.recounted.len() as u64);
+            Ok((count, OwnSelection { changes: wire::encode(&changes).into(), pair_counts }))
+        };
+        let (count, selection) = self.session.compute(work).await??;
+        self.state.lock().own_selection = Some(Arc::new(selection));
+        Ok(TrainResponse::Algorithm(count.to_encoded()))
+    }
+
+    /// Pulls and combines the owners' choices of the sources to count again.
+    async fn load_selection(&self, numbering: &ItemNumbering) -> Result<TrainResponse, TrainError> {
+        let blobs = self.session.pull_from_owners(GraphBlob::ChangedSources).await?;
+        let item_count = numbering.item_count();
+        let work = move || {
+            let mut all = ChangedSources::default();
+            for (node, blob) in blobs {
+                let changes = decode_exact::<ChangedSources>(&blob).ok();
+                let changes =
+                    changes.filter(|changes| changes.recounted.iter().all(|item| (*item as usize) < item_count));
+                let changes =
+                    changes.ok_or(TrainError::Malformed { node, reason: "invalid changed sources".into() })?;
+                all.recounted.extend(changes.recounted);
+                all.replaced.extend(changes.replaced);
+            }
+            all.replaced.sort_unstable();
+            Ok::<_, TrainError>(all)
+        };
+        let changed_sources = self.session.compute(work).await??;
+        self.state.lock().changed_sources = Some(Arc::new(changed_sources));
+        Ok(self.session.exchanged_response())
+    }
+
+    fn own_selection(&self) -> Result<Arc<OwnSelection>, TrainError> {
+        self.state.lock().own_selection.clone().ok_or_else(sources_not_selected)
+    }
+
+    /// Returns the sources that an incremental run counts again, or `None` in a run that counts all.
+    fn changed_sources(&self) -> Result<Option<Arc<ChangedSources>>, TrainError> {
+        if self.parent.is_none() {
+            return Ok(None);
+        }
+        self.state.lock().changed_sources.clone().ok_or_else(sources_not_selected).map(Some)
     }
 
     /// Computes the neighbours of this owner's items in the virtual workers that belong to `round`.
@@ -270,6 +411,7 @@ impl NeighbourWorker {
     ) -> Result<Vec<Bytes>, TrainError> {
         let user_nodes = self.session.request.assignment.user_nodes();
         let histories = if user_nodes.contains(&self.session.node()) { Some(self.histories()?) } else { None };
+        let changed_sources = self.changed_sources()?;
         if histories.as_ref().is_some_and(|histories| histories.item_count != numbering.item_count()) {
             return Err(TrainError::Invalid("the items were located with a different numbering".into()));
         }
@@ -281,7 +423,7 @@ impl NeighbourWorker {
         let target_ranges: Vec<_> = (0..VIRTUAL_WORKERS).map(|id| numbering.range_for_virtual_worker(id)).collect();
         let threads = self.session.threads();
         let work = move || {
-            let histories = histories.as_ref().map(LocalHistories::index);
+            let histories = histories.as_ref().map(|histories| histories.index(changed_sources.as_deref()));
             let received: Vec<(u64, &[u8])> = received.iter().map(|(node, bytes)| (*node, &bytes[..])).collect();
             let edges =
                 graph::select_neighbours(threads, &weighting, &sources, histories, &received).map_err(malformed)?;
@@ -305,7 +447,7 @@ impl NeighbourWorker {
         let positives = self.session.fetch_positive_counts(numbering).await?;
         let settings = self.pairing.settings(numbering.item_count());
         let user_weight_sums = match settings.item_norm {
-            ItemNorm::Weights => self.fetch_user_weight_sums(numbering.item_count()).await?,
+            ItemNorm::Weights => self.sum_over_users(GraphBlob::UserWeightSums, numbering.item_count()).await?,
             ItemNorm::Positives | ItemNorm::Length { .. } => Vec::new(),
         };
         let work = move || Arc::new(EdgeWeighting::new(&settings, &positives, &user_weight_sums));
@@ -314,13 +456,13 @@ impl NeighbourWorker {
         Ok(weighting)
     }
 
-    /// Returns, for each item, the summed weights of its users on all workers.
-    async fn fetch_user_weight_sums(&self, item_count: usize) -> Result<Vec<u64>, TrainError> {
+    /// Pulls a blob with one number per item from every user worker, and returns the sums.
+    async fn sum_over_users(&self, blob: GraphBlob, item_count: usize) -> Result<Vec<u64>, TrainError> {
         let mut totals = vec![0u64; item_count];
         for node in self.session.request.assignment.user_nodes() {
-            let blob = self.session.pull(node, GraphBlob::UserWeightSums).await?;
-            let Some(sums) = decode_exact::<Vec<u64>>(&blob).ok().filter(|sums| sums.len() == item_count) else {
-                return Err(TrainError::Malformed { node, reason: "wrong number of user weight sums".into() });
+            let bytes = self.session.pull(node, blob).await?;
+            let Some(sums) = decode_exact::<Vec<u64>>(&bytes).ok().filter(|sums| sums.len() == item_count) else {
+                return Err(TrainError::Malformed { node, reason: "wrong number of sums by item".into() });
             };
             for (total, sum) in totals.iter_mut().zip(sums) {
                 *total = total.saturating_add(sum);
@@ -364,7 +506,9 @@ impl NeighbourWorker {
             served.chunks.clone()
         };
         let threads = self.session.threads();
-        let count = move || into_bytes(graph::encode_counts(threads, histories.index(), &sources));
+        let changed_sources = self.changed_sources()?;
+        let count =
+            move || into_bytes(graph::encode_counts(threads, histories.index(changed_sources.as_deref()), &sources));
         self.session.compute(move || chunks.get_or_init(count).clone()).await?.map(BlobContent::Chunks)
     }
 
@@ -418,10 +562,39 @@ struct LocalHistories {
 }
 
 impl LocalHistories {
-    /// Returns the index. The first call of a run builds it.
-    fn index(&self) -> &HistoryIndex {
-        self.index.get_or_init(|| self.pairing.index_histories(&self.users.side, &self.item_numbers, self.item_count))
+    /// Returns the index, which has the pairs of only the changed sources if there is a selection. The first call of a
+    /// run builds it.
+    fn index(&self, changed_sources: Option<&ChangedSources>) -> &HistoryIndex {
+        self.index.get_or_init(|| {
+            let mut index = self.pairing.index_histories(&self.users.side, &self.item_numbers, self.item_count);
+            if let Some(changed) = changed_sources {
+                let mut is_counted = vec![false; self.item_count];
+                for item in &changed.recounted {
+                    if let Some(is_counted) = is_counted.get_mut(*item as usize) {
+                        *is_counted = true;
+                    }
+                }
+                index.retain_sources(&is_counted);
+            }
+            index
+        })
     }
+
+    /// Returns the number of pairs of each item number.
+    fn pair_counts(&self) -> Vec<u64> {
+        let mut by_number = vec![0; self.item_count];
+        for (number, count) in self.item_numbers.iter().zip(self.pairing.pair_counts(&self.users.side)) {
+            // An item that is only held out has no number.
+            if let Some(entry) = by_number.get_mut(*number as usize) {
+                *entry = count;
+            }
+        }
+        by_number
+    }
+}
+
+fn sources_not_selected() -> TrainError {
+    TrainError::out_of_order("update neighbours", "the sources to count have not been selected yet")
 }
 
 fn malformed(error: MalformedData) -> TrainError {

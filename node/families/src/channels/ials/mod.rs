@@ -31,15 +31,17 @@ use bytes::Bytes;
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{FoldInSolver, IalsHyperparameters, TrainingKernel, gramian};
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
-use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
 use docent_train::worker::TrainingSession;
+use docent_train::{TrainError, WorkerAssignment};
 use docent_types::training::SettingDefault::{Fixed, FromData, Unset};
 use docent_types::training::{
-    AlgorithmSettings, AlgorithmSpec, SettingValue, SettingsTable, TrainSettings, choice, integer, number, positive,
+    AlgorithmSettings, AlgorithmSpec, CONTINUATION_SETTINGS, SettingValue, SettingsTable, TrainSettings, choice,
+    integer, number, positive,
 };
+use futures::future::try_join_all;
 use precision::RowPrecision;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -62,13 +64,11 @@ docent_types::settings! {
 }
 
 docent_types::settings! {
-    /// These settings do not apply in a blend, whose vector model has no version of its own to start from.
+    /// This setting does not apply in a blend, whose vector model has no version of its own to start from.
     struct WarmStartOptions {
         /// Epochs to train from the live version, if it has the same algorithm and dimensions. The evaluated
         /// model still trains from scratch, because the live version has seen the held-out data
         warm_epochs: Option<u16> = integer(0, 1_000), Unset("none");
-        /// Version to warm-start from: staged, live or previously live
-        warm_from: Option<u64> = integer(1, u64::MAX), Unset("the live one");
     }
 }
 
@@ -129,7 +129,7 @@ impl IalsAlgorithm {
 
 /// Returns the number of epochs if the run continues from an earlier iALS version.
 fn warm_epochs(request: &OpenSessionRequest) -> Result<Option<u16>, TrainError> {
-    Ok(WarmStartOptions::read(&request.algorithm)?.warm_epochs.filter(|_| request.warm_start_parts.is_some()))
+    Ok(WarmStartOptions::read(&request.algorithm)?.warm_epochs.filter(|_| request.parent.is_some()))
 }
 
 /// The parts of the earlier iALS version from which a session continues.
@@ -138,7 +138,11 @@ struct StoredParts(Arc<TrainingSession>);
 #[async_trait]
 impl EarlierParts for StoredParts {
     async fn fetch(&self) -> Result<Vec<Bytes>, TrainError> {
-        Ok(self.0.fetch_warm_start_parts().await?.into_iter().map(Bytes::from).collect())
+        let session = &self.0;
+        let owned = WorkerAssignment::virtual_workers_on(&session.request.assignment.items, session.node());
+        let parts =
+            try_join_all(owned.into_iter().map(|virtual_worker| session.fetch_parent_part(virtual_worker))).await?;
+        Ok(parts.into_iter().map(Bytes::from).collect())
     }
 }
 
@@ -152,23 +156,20 @@ impl AlgorithmSpec for IalsAlgorithm {
     }
 
     fn tables(&self) -> &'static [SettingsTable] {
-        &[VectorOptions::TABLE, IalsOptions::TABLE, WarmStartOptions::TABLE]
+        &[VectorOptions::TABLE, IalsOptions::TABLE, WarmStartOptions::TABLE, CONTINUATION_SETTINGS]
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         // `warm_epochs = 0` means the same as not setting it.
         settings.algorithm.values.retain(|key, value| key != "warm_epochs" || *value != SettingValue::Integer(0));
-        let (field, message) = match WarmStartOptions::read(&settings.algorithm)? {
-            WarmStartOptions { warm_epochs: None, warm_from: Some(_) } => {
-                ("warm_from", "warm_from requires warm_epochs, the number of epochs to train from that version")
-            }
-            WarmStartOptions { warm_epochs: Some(_), .. } if settings.holdout > 0.0 && !settings.refit => (
-                "warm_epochs",
-                "warm_epochs requires refit, because the starting version has already seen the held-out data",
-            ),
-            _ => return Ok(()),
-        };
-        Err(docent_types::Error::invalid(field, message))
+        if WarmStartOptions::read(&settings.algorithm)?.warm_epochs.is_some()
+            && settings.holdout > 0.0
+            && !settings.refit
+        {
+            let message = "warm_epochs requires refit, because the starting version has already seen the held-out data";
+            return Err(docent_types::Error::invalid("warm_epochs", message));
+        }
+        Ok(())
     }
 }
 

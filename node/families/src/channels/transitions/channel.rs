@@ -4,6 +4,7 @@ use super::{TransitionsAlgorithm, TransitionsOptions, build_worker};
 use crate::channels::graph::merge_neighbour_parts;
 use crate::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
+    Continuation, EarlierParts,
 };
 use crate::composite::{CompositeQuery, IndexedItems};
 use docent_index::{PostingLists, SparseScores};
@@ -52,7 +53,21 @@ impl ChannelTrainer for TransitionsChannel {
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         let orders_by_id = false;
-        build_worker(TransitionsOptions::read(&default_settings()?)?, orders_by_id, session)
+        build_worker(TransitionsOptions::read(&default_settings()?)?, orders_by_id, session, None)
+    }
+
+    fn can_continue(&self, _: &AlgorithmSettings, continuation: Continuation) -> bool {
+        continuation == Continuation::Incremental
+    }
+
+    fn continued_worker_trainer(
+        &self,
+        session: Arc<TrainingSession>,
+        _: Continuation,
+        parent: Arc<dyn EarlierParts>,
+    ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        let orders_by_id = false;
+        build_worker(TransitionsOptions::read(&default_settings()?)?, orders_by_id, session, Some(parent))
     }
 
     fn estimate_memory(&self, _: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {

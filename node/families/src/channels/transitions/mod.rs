@@ -12,6 +12,7 @@ mod model;
 
 pub use channel::TransitionsChannel;
 
+use crate::channels::EarlierParts;
 use crate::channels::graph::memory::estimate_neighbour_memory;
 use crate::channels::graph::worker::{NeighbourWorker, PairCounting};
 use crate::channels::graph::{NeighbourDriver, neighbour_count};
@@ -83,13 +84,14 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
         let recency = TransitionsOptions::read(&request.algorithm)?.recency;
         Ok(Box::new(NeighbourDriver {
+            name: self.name(),
             activity: "counting item transitions",
             global_part: move |_| TransitionsModel { recency },
         }))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        build_worker(TransitionsOptions::read(&session.request.algorithm)?, true, session)
+        build_worker(TransitionsOptions::read(&session.request.algorithm)?, true, session, None)
     }
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
@@ -108,11 +110,12 @@ fn build_worker(
     options: TransitionsOptions,
     orders_by_id: bool,
     session: Arc<TrainingSession>,
+    parent: Option<Arc<dyn EarlierParts>>,
 ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
     let counting = TransitionCounting { options, orders_by_id };
     // The number of items affects only the default number of neighbours, which is always valid.
     counting.settings(0).validate()?;
-    Ok(Arc::new(NeighbourWorker::new(Arc::new(counting), session)))
+    Ok(Arc::new(NeighbourWorker::new(Arc::new(counting), session, parent)))
 }
 
 impl ServableAlgorithm for TransitionsAlgorithm {
@@ -172,6 +175,19 @@ impl PairCounting for TransitionCounting {
         let mut histories = (0..side.adjacency.row_count())
             .map(|user| self.sequence(side, user).into_iter().map(|item| item_numbers[item as usize]).collect());
         HistoryIndex::new(&mut histories, item_count, PairWeights::ByDistance { later, earlier })
+    }
+
+    fn pair_counts(&self, side: &UserSide) -> Vec<u64> {
+        let window = usize::from(self.options.window);
+        let mut counts = vec![0; side.referenced_items.len()];
+        for user in 0..side.adjacency.row_count() {
+            let sequence = self.sequence(side, user);
+            for (position, item) in sequence.iter().enumerate() {
+                let later_items = sequence.len() - position - 1;
+                counts[*item as usize] += (position.min(window) + later_items.min(window)) as u64;
+            }
+        }
+        counts
     }
 
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {

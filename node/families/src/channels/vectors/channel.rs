@@ -35,6 +35,8 @@ docent_types::settings! {
         /// Epochs for which the refit continues from the evaluated ials vectors, at most `epochs`. With 0, and with
         /// another vector model, it trains from scratch
         refit_epochs: u16 = integer(0, 1_000), Fixed("3");
+        /// Epochs for which an incremental job continues from its parent's ials vectors, at most `epochs`
+        incremental_epochs: u16 = integer(1, 1_000), Fixed("1");
     }
 }
 
@@ -43,6 +45,7 @@ fn continued_epochs(settings: &AlgorithmSettings, continuation: Continuation) ->
     let options = ContinuedVectorOptions::read(settings)?;
     let epochs = match continuation {
         Continuation::Refit => options.refit_epochs,
+        Continuation::Incremental => options.incremental_epochs,
     };
     Ok(epochs.min(VectorOptions::read(settings)?.epochs))
 }

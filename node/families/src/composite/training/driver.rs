@@ -1,12 +1,14 @@
 //! The driver's side of a composite model. It trains a version on the holdout split, fits the ranker by replaying the
 //! holdout against that version, and then refits the channels on all data. The vectors continue from the evaluated ones.
+//!
+//! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker.
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use crate::composite::CompositePreset;
 use crate::part::decode_exact;
 use crate::ranker::{FittedRanker, ModelRanker};
 use docent_train::algorithm::TrainableAlgorithm;
-use docent_train::driver::{JobContext, SavedCheckpoint, TrainedModel, unexpected_response};
+use docent_train::driver::{JobContext, PhaseSpan, SavedCheckpoint, TrainedModel, unexpected_response};
 use docent_train::message::{AlgorithmMessage, SessionKey};
 use docent_train::plan::TrainingPhase;
 use docent_train::{JobResult, TrainError, TrainRequest, wire};
@@ -26,6 +28,10 @@ pub(in crate::composite) async fn run_job(
     let should_retrain = evaluation.retrain;
     let channel_count = preset.model_count();
     let mut saved = job.find_latest_checkpoint().await;
+    if job.plan.settings.is_incremental() {
+        let trained = train_channels(job, 0, channel_count, &mut saved).await?;
+        return finish_incremental_job(job, trained).await;
+    }
     let mut evaluated = None;
     if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
         && !results.learned_parameters.is_empty()
@@ -48,11 +54,37 @@ pub(in crate::composite) async fn run_job(
         Some(trained) if !should_retrain => trained,
         _ => train_channels(job, channel_count, channel_count, &mut saved).await?,
     };
-    let key = trained.input.key;
     job.report_progress(TrainingPhase::Publish, trained.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
     let StatisticsReport(metrics) = build_global_part(job, &trained, Some(ranker)).await?;
     job.evaluation_results.metrics.extend(metrics);
+    publish(job, trained).await
+}
+
+/// Combines the updated channels with the parent's ranker, evaluates the version on the new likes that were held out,
+/// and publishes it.
+async fn finish_incremental_job(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobResult, TrainError> {
+    let key = trained.input.key;
+    let assignment = &job.plan.assignment;
+    job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
+    job.exchange(&assignment.item_nodes(), &CompositeRequest::ListPositives.to_request(key)).await?;
+    let vectors = job.build_global_part(&trained).await?;
+    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { vectors }).await?;
+    job.evaluation_results.metrics.extend(metrics);
+
+    if trained.input.counts.held_out > 0 {
+        let load = CompositeRequest::LoadVersion { item_counts: trained.input.item_counts.clone(), keeps_parts: true };
+        job.exchange(&assignment.nodes(), &load.to_request(key)).await?;
+        job.exchange(&assignment.user_nodes(), &CompositeRequest::UseParentRanker.to_request(key)).await?;
+        job.evaluate(&trained).await?;
+    }
+    job.report_progress(TrainingPhase::Publish, trained.trainer.epochs(), None);
+    publish(job, trained).await
+}
+
+/// Fetches the global part from the chief worker, and has the owners store their parts.
+async fn publish(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobResult, TrainError> {
+    let key = trained.input.key;
     let global = job.fetch_blob(chief_worker(&job.plan.assignment), key, CompositeBlob::Global.into()).await?;
     let parts = job.publish(CompositeRequest::Publish.to_request(key)).await?;
     Ok(job.finish(parts, global.into(), trained))
@@ -124,11 +156,13 @@ async fn fit_and_evaluate(
     // The following steps take long, so their start is reported as well as their end.
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     build_global_part(job, trained, None).await?;
+    job.report_step_share(TrainingPhase::FitRanker, 0.1, None);
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
-    job.exchange(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key)).await?;
+    let span = PhaseSpan { phase: TrainingPhase::FitRanker, shares: 0.25..0.8 };
+    job.exchange_with_progress(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key), span).await?;
     let fitted: FittedRanker = call_chief(job, key, CompositeRequest::FitRanker).await?;
-    job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
+    job.report_step_share(TrainingPhase::FitRanker, 1.0, None);
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;

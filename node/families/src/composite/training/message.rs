@@ -42,6 +42,15 @@ pub enum CompositeRequest {
     SetRankers([ModelRanker; 2]),
     /// Asks an owner to store its parts. The response is `Published`.
     Publish,
+    /// Asks an owner in an incremental job to build [`CompositeBlob::ItemPositives`].
+    ListPositives,
+    /// Takes the place of [`Self::BuildGlobalPart`] in an incremental job, and has the same response.
+    UpdateGlobalPart {
+        /// The global part of the vector channel's model.
+        vectors: Vec<u8>,
+    },
+    /// Takes the place of [`Self::SetRankers`] in an incremental job.
+    UseParentRanker,
 }
 
 impl AlgorithmMessage for CompositeRequest {
@@ -63,6 +72,8 @@ pub enum CompositeBlob {
     Global,
     /// Served by a user worker: a [`crate::ranker::ReplayedUser`] for each replayed user of a virtual worker.
     Examples(u16),
+    /// Served by an owner in an incremental job: the number of positives of each of a virtual worker's items.
+    ItemPositives(u16),
 }
 
 impl AlgorithmMessage for CompositeBlob {

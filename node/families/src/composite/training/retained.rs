@@ -1,6 +1,7 @@
 //! The model parts that an owner keeps in memory from one run of an attempt to the next.
 
 use crate::channels::EarlierParts;
+use crate::part::CompositePart;
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_train::worker::TrainingSession;
@@ -68,7 +69,29 @@ impl EarlierChannelParts {
 
     async fn fetch_part(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
         let retained = self.retained.earlier.lock().get(&(virtual_worker, self.channel)).cloned();
-        retained.ok_or_else(|| TrainError::out_of_order("refit a channel", "its evaluation run has not been trained"))
+        match retained {
+            Some(part) => Ok(part),
+            None if self.session.request.is_incremental() => self.fetch_from_parent(virtual_worker).await,
+            None => Err(TrainError::out_of_order("refit a channel", "its evaluation run has not been trained")),
+        }
+    }
+
+    /// Reads one of the parent's parts, and retains the data of this channel and of the later ones.
+    async fn fetch_from_parent(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
+        let stored = Bytes::from(self.session.fetch_parent_part(virtual_worker).await?);
+        let retained = self.retained.clone();
+        let own_channel = self.channel;
+        let work = move || {
+            let channels = CompositePart::decode(&stored)?.channels;
+            let mut earlier = retained.earlier.lock();
+            for (channel, bytes) in channels.iter().enumerate().skip(own_channel) {
+                // A copy can be freed as soon as its channel has been updated.
+                earlier.insert((virtual_worker, channel), Bytes::copy_from_slice(bytes));
+            }
+            let part = earlier.get(&(virtual_worker, own_channel)).cloned();
+            part.ok_or_else(|| TrainError::Input("the version to continue from has other channels".into()))
+        };
+        self.session.compute(work).await?
     }
 }
 
@@ -81,5 +104,9 @@ impl EarlierParts for EarlierChannelParts {
             parts.push(self.fetch_part(virtual_worker).await?);
         }
         Ok(parts)
+    }
+
+    fn release(&self) {
+        self.retained.release_earlier(self.channel);
     }
 }

@@ -1,6 +1,8 @@
 //! The worker's side of a composite model. Each run's channel is trained by its own algorithm, and its parts are
 //! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
 
+mod incremental;
+
 use super::evaluation::CompositeRanker;
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
@@ -171,8 +173,10 @@ impl CompositeWorker {
         let side = self.session.items()?;
         let input = self.session.item_input()?;
         let days = if self.needs_daily_likes()? { self.sum_daily_likes(&side).await? } else { DailyLikes::new() };
-        let is_replayed = self.session.request.hold_out.is_some();
-        let has_statistics = self.options.is_some();
+        // An incremental job keeps its parent's ranker and vocabulary.
+        let is_incremental = self.session.request.is_incremental();
+        let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
+        let has_statistics = self.options.is_some() && !is_incremental;
         let retained = self.retained.clone();
         let threads = self.session.threads();
 
@@ -282,6 +286,7 @@ impl CompositeWorker {
             let users = replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
             let encoded = self.session.compute(move || wire::encode(&users)).await?;
             self.serve(CompositeBlob::Examples(*virtual_worker), encoded);
+            self.session.finish_unit_of_work(replayer.evaluation.users.side.virtual_workers.len());
         }
         Ok(())
     }
@@ -372,6 +377,9 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::FitRanker => return self.fit_ranker().await,
             CompositeRequest::SetRankers(rankers) => self.set_rankers(rankers)?,
             CompositeRequest::Publish => return self.store_parts().await,
+            CompositeRequest::ListPositives => self.list_positives().await?,
+            CompositeRequest::UpdateGlobalPart { vectors } => return self.update_global_part(vectors).await,
+            CompositeRequest::UseParentRanker => self.use_parent_ranker()?,
         }
         Ok(self.session.exchanged_response())
     }
@@ -397,10 +405,11 @@ impl WorkerTrainer for CompositeWorker {
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {
         let request = &self.session.request;
         let channel = self.preset.trained_channel_index(request.key.run);
-        self.retained.release_earlier(channel);
         writer.sink = Arc::new(RetainingPartSink { retained: self.retained.clone(), channel });
         let output = self.channel.publish(writer).await?;
-        if request.hold_out.is_some() && self.preset.refits_by_continuing(request.key.run, &request.algorithm) {
+        self.retained.release_earlier(channel);
+        let may_be_refitted = request.hold_out.is_some() && !request.is_incremental();
+        if may_be_refitted && self.preset.refits_by_continuing(request.key.run, &request.algorithm) {
             self.retained.keep_for_refit(channel);
         }
         Ok(output)

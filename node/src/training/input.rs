@@ -10,6 +10,7 @@ use docent_rpc::PeerClient;
 use docent_shard::UserShard;
 use docent_shard::item::scan_item_records;
 use docent_shard::record::ItemRecord;
+use docent_shard::restore::read_lineage;
 use docent_shard::training::{PositivePair, TrainingUser, scan_training_users};
 use docent_train::input::TrainingInputs;
 use docent_train::{
@@ -87,17 +88,24 @@ impl SnapshotInput {
     }
 }
 
-fn to_positive(pair: PositivePair) -> Positive {
+/// Returns the amount by which the sequence numbers of a shard's events exceed the positions of its training snapshots.
+/// It is zero unless the shard was restored from a backup.
+fn restore_offset(shard: &PinnedShard) -> Result<u64, TrainError> {
+    let lineage = read_lineage(&*shard.view, Keyspace::Users).map_err(input_error)?;
+    Ok(lineage.map_or(0, |lineage| lineage.sequence_base))
+}
+
+fn to_positive(pair: PositivePair, restore_offset: u64) -> Positive {
     Positive {
         item: pair.item,
         confidence: pair.confidence,
         last_ts_ms: pair.last_ms,
-        first_log_index: pair.first_log_index,
+        first_log_index: pair.first_log_index.saturating_sub(restore_offset),
     }
 }
 
-fn to_user_history(user: TrainingUser) -> UserHistory {
-    let positives = user.positives.into_iter().map(to_positive).collect();
+fn to_user_history(user: TrainingUser, restore_offset: u64) -> UserHistory {
+    let positives = user.positives.into_iter().map(|pair| to_positive(pair, restore_offset)).collect();
     let has_side_features = user.side_features != UserSideFeatures::default();
     let side_features = has_side_features.then(|| Arc::new(user.side_features));
     UserHistory { slot: user.slot.0, id: user.user_id.as_arc().clone(), positives, side_features }
@@ -106,10 +114,11 @@ fn to_user_history(user: TrainingUser) -> UserHistory {
 impl UserInput for SnapshotInput {
     fn users(&self, virtual_worker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
+        let restore_offset = restore_offset(shard)?;
         let mut histories = Vec::new();
         let item_number = &mut |item: &str| self.item_number(items, item);
         scan_training_users(&*shard.view, &TenantId::default(), slots, &self.schema, item_number, &mut |user| {
-            histories.push(to_user_history(user));
+            histories.push(to_user_history(user, restore_offset));
             Ok(ControlFlow::Continue(()))
         })
         .map_err(input_error)?;
@@ -122,7 +131,8 @@ impl UserInput for SnapshotInput {
         let item_number = &mut |item: &str| self.item_number(items, item);
         let user_shard = UserShard::new(self.hasher);
         let user = user_shard.training_user(&*shard.view, &TenantId::default(), &user_id, &self.schema, item_number);
-        Ok(user.map_err(input_error)?.map(to_user_history))
+        let restore_offset = restore_offset(shard)?;
+        Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
 
     fn clicked_recommendations(&self, virtual_worker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {

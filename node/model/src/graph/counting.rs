@@ -4,11 +4,16 @@
 //! sums that another worker needs are encoded, by [`encode_counts`].
 
 use super::{EdgeWeighting, MalformedData, NumberedEdge};
+use crate::kernel::prefetch;
 use crate::parallel;
 use std::ops::Range;
 
 /// The number of sources per parallel task. It is small because the work per source varies widely.
 const SOURCES_PER_TASK: usize = 32;
+/// How many occurrences ahead a history is prefetched.
+const PREFETCH_DISTANCE: usize = 6;
+/// The number of a history's items that are prefetched. The processor fetches the rest of a longer one by itself.
+const PREFETCHED_ITEMS: usize = 48;
 
 /// Defines which pairs of a history count, and how much. Weights are in units of 2^-32.
 #[derive(Debug)]
@@ -119,8 +124,30 @@ impl HistoryIndex {
         &self.items[self.history_starts[user as usize]..self.history_starts[user as usize + 1]]
     }
 
-    fn occurrences(&self, item: u32) -> &[Occurrence] {
-        &self.occurrences[self.occurrence_starts[item as usize]..self.occurrence_starts[item as usize + 1]]
+    /// Returns the indexes of an item's occurrences.
+    fn occurrence_range(&self, item: u32) -> Range<usize> {
+        self.occurrence_starts[item as usize]..self.occurrence_starts[item as usize + 1]
+    }
+
+    /// Prefetches what the occurrences after the one at `index` will read. Histories are scattered in memory, and
+    /// waiting for them would take longer than counting them.
+    #[inline]
+    fn prefetch_after(&self, index: usize) {
+        if let Some(distant) = self.occurrences.get(index + 2 * PREFETCH_DISTANCE) {
+            let user = distant.user as usize;
+            prefetch(&self.history_starts[user..=user]);
+            if let PairWeights::PerUser(weights) = &self.weights {
+                prefetch(&weights[user..=user]);
+            }
+        }
+        if let Some(near) = self.occurrences.get(index + PREFETCH_DISTANCE) {
+            let history = self.history(near.user);
+            let first_read = match &self.weights {
+                PairWeights::PerUser(_) => 0,
+                PairWeights::ByDistance { earlier, .. } => (near.position as usize).saturating_sub(earlier.len()),
+            };
+            prefetch(&history[first_read..history.len().min(first_read + PREFETCHED_ITEMS)]);
+        }
     }
 }
 
@@ -142,25 +169,21 @@ impl CooccurrenceCounter {
 
     /// Adds the pairs that `source` forms in the given histories.
     fn count(&mut self, histories: &HistoryIndex, source: u32) {
-        for occurrence in histories.occurrences(source) {
+        for index in histories.occurrence_range(source) {
+            histories.prefetch_after(index);
+            let occurrence = histories.occurrences[index];
             let history = histories.history(occurrence.user);
+            let (before, from_source) = history.split_at(occurrence.position as usize);
+            let after = &from_source[1..];
             match &histories.weights {
                 PairWeights::PerUser(weights) => {
                     let weight = weights[occurrence.user as usize];
-                    for item in history {
-                        if *item != source {
-                            self.add(*item, weight);
-                        }
-                    }
+                    self.add_all(before.iter().map(|item| (*item, weight)));
+                    self.add_all(after.iter().map(|item| (*item, weight)));
                 }
                 PairWeights::ByDistance { later, earlier } => {
-                    let position = occurrence.position as usize;
-                    for step in 0..later.len().min(history.len() - position - 1) {
-                        self.add(history[position + step + 1], later[step]);
-                    }
-                    for step in 0..earlier.len().min(position) {
-                        self.add(history[position - step - 1], earlier[step]);
-                    }
+                    self.add_all(after.iter().copied().zip(later.iter().copied()));
+                    self.add_all(before.iter().rev().copied().zip(earlier.iter().copied()));
                 }
             }
         }
@@ -175,16 +198,23 @@ impl CooccurrenceCounter {
         &self.taken
     }
 
-    /// Adds a weight to an item's sum.
+    /// Adds each weight to the sum of its item.
     #[inline]
-    fn add(&mut self, item: u32, weight: u64) {
-        let sum = &mut self.sums[item as usize];
-        let is_new = *sum == 0 && weight != 0;
-        // The sum cannot saturate in practice: that would take 2^32 users of weight 1.0.
-        *sum = sum.saturating_add(weight);
-        // Whether an item is new cannot be predicted, so it is always written, and only counted if it is new.
-        self.touched[self.touched_count] = item;
-        self.touched_count += usize::from(is_new);
+    fn add_all(&mut self, weights: impl Iterator<Item = (u32, u64)>) {
+        // Local copies stay in registers, whereas fields would be read again after every store.
+        let sums = &mut self.sums[..];
+        let touched = &mut self.touched[..];
+        let mut touched_count = self.touched_count;
+        for (item, weight) in weights {
+            let sum = &mut sums[item as usize];
+            let is_new = (*sum == 0) & (weight != 0);
+            // The sum cannot saturate in practice: that would take 2^32 users of weight 1.0.
+            *sum = sum.saturating_add(weight);
+            // Whether an item is new cannot be predicted, so it is always written, and only counted if it is new.
+            touched[touched_count] = item;
+            touched_count += usize::from(is_new);
+        }
+        self.touched_count = touched_count;
     }
 
     /// Adds one source's sums from [`encode_counts`]. Returns `None` if they are malformed.
@@ -193,9 +223,7 @@ impl CooccurrenceCounter {
         if !rest.is_empty() || sums.iter().any(|(item, _)| *item as usize >= self.sums.len()) {
             return None;
         }
-        for (item, sum) in sums {
-            self.add(item, sum);
-        }
+        self.add_all(sums.into_iter());
         Some(())
     }
 }

@@ -258,15 +258,24 @@ impl EdgeWeighting {
     fn strongest_targets(&self, sums: &[(u32, u64)]) -> Vec<(u32, f32)> {
         // Positive floats are ordered like their bits. With the inverted bits of the strength in its upper half and the
         // target in its lower half, the smallest key is the best, and two keys are compared by one instruction.
-        let mut keys: Vec<u64> = Vec::with_capacity(sums.len());
+        let limit = self.settings.neighbours as usize;
+        let mut keys: Vec<u64> = Vec::with_capacity(sums.len().min(4 * limit));
+        // A popular source has many times more targets than it keeps, and most fail this bound without being stored.
+        let mut first_dropped_key = u64::MAX;
         for (target, sum) in sums {
             if (*target as usize) < self.item_count() {
                 let factor = self.target_factors.get(*target as usize).copied().unwrap_or(1.0);
                 let strength = (*sum as f64 / FIXED_POINT_ONE * factor) as f32;
-                keys.push(u64::from(!strength.to_bits()) << 32 | u64::from(*target));
+                let key = u64::from(!strength.to_bits()) << 32 | u64::from(*target);
+                if key < first_dropped_key {
+                    keys.push(key);
+                }
+                if keys.len() == 4 * limit {
+                    first_dropped_key = *keys.select_nth_unstable(limit).1;
+                    keys.truncate(limit);
+                }
             }
         }
-        let limit = self.settings.neighbours as usize;
         if keys.len() > limit {
             keys.select_nth_unstable(limit);
             keys.truncate(limit);

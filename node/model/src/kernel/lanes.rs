@@ -6,23 +6,29 @@
 /// The number of values in a vector. It is also the width of a tile and the unit of strides.
 pub(super) const LANES: usize = 16;
 
+/// Hints that `words` will be read soon.
+#[inline(always)]
+#[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
+pub(crate) fn prefetch<W>(words: &[W]) {
+    #[cfg(target_arch = "x86_64")]
+    for line in words.chunks(64 / size_of::<W>()) {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = words;
+}
+
 /// The vector operations of one instruction set. A value of an implementing type proves that the CPU supports it.
 pub(super) trait InstructionSet: Copy {
     /// A vector of [`LANES`] values.
     type Lanes: Copy;
 
-    /// Hints that `words` will be read soon.
+    /// See [`prefetch`].
     #[inline(always)]
-    #[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
     fn prefetch<W>(self, words: &[W]) {
-        #[cfg(target_arch = "x86_64")]
-        for line in words.chunks(64 / size_of::<W>()) {
-            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
-            unsafe { _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast()) };
-        }
-        #[cfg(not(target_arch = "x86_64"))]
-        let _ = words;
+        prefetch(words);
     }
 
     fn splat(self, value: f32) -> Self::Lanes;

@@ -25,6 +25,7 @@ pub(crate) use conjugate_gradient::SolverTile;
 pub use factor_table::FactorTable;
 pub(crate) use gemm::{COLUMN_ALIGNMENT, ExpScoresTask, LeafRows, MAX_LEAVES, ROW_ALIGNMENT, to_blocked_layout};
 pub(crate) use generic::{NormalEquations, RankTask, SolveRowsTask, horizontal_sum};
+pub(crate) use lanes::prefetch;
 use lanes::{LANES, PortableSimd};
 
 /// The instruction set the kernels run on.

@@ -96,33 +96,51 @@ impl QuadraticApproximation {
     fn add(&mut self, weights: &FeatureVector, example: &RankingExample) {
         let scores: Vec<f32> = example.candidates.iter().map(|features| dot(weights, features)).collect();
         let (loss, derivatives) = example.loss(&scores);
+        let weight = example.weight();
+        self.loss += loss;
 
-        let mut gradient = [0.0; FEATURE_COUNT];
-        let mut sums = [0.0; FEATURE_COUNT];
-        let mut products = [[0.0; FEATURE_COUNT]; FEATURE_COUNT];
-        for (features, (slope, mass)) in example.candidates.iter().zip(derivatives) {
-            let features = features.map(f64::from);
-            for (feature, value) in features.into_iter().enumerate().filter(|(_, value)| *value != 0.0) {
-                gradient[feature] += slope * value;
-                sums[feature] += mass * value;
-                for (product, other_value) in products[feature].iter_mut().zip(&features) {
-                    *product += mass * value * other_value;
+        // A feature that is the same for all candidates affects no probability, and about half of them are.
+        let Some(first) = example.candidates.first() else { return };
+        let varying = (0..FEATURE_COUNT)
+            .filter(|feature| example.candidates.iter().any(|other| other[*feature] != first[*feature]));
+        let varying: Vec<usize> = varying.collect();
+        // By the chain rule, the `base` parameters get the factor 1 and the `early` ones the short-history factor.
+        let early_factor = f64::from(short_history_factor(example.history_len));
+
+        // Each column holds a feature's deviations from its mean, scaled so that a dot product gives a covariance.
+        let scales: Vec<f32> = derivatives.iter().map(|(_, mass)| (*mass as f32).sqrt()).collect();
+        let mut columns: Vec<Vec<f32>> = Vec::with_capacity(varying.len());
+        for &feature in &varying {
+            let mut gradient = 0.0;
+            let mut weighted_sum = 0.0;
+            for (features, (slope, mass)) in example.candidates.iter().zip(&derivatives) {
+                gradient += slope * f64::from(features[feature]);
+                weighted_sum += mass * f64::from(features[feature]);
+            }
+            self.gradient[feature] += gradient;
+            self.gradient[FEATURE_COUNT + feature] += early_factor * gradient;
+            let mean = (weighted_sum / weight) as f32;
+            let deviations = example.candidates.iter().map(|features| features[feature] - mean);
+            columns.push(deviations.zip(&scales).map(|(deviation, scale)| deviation * scale).collect());
+        }
+
+        for (index, (&feature, column)) in varying.iter().zip(&columns).enumerate() {
+            for (&other, other_column) in varying.iter().zip(&columns).take(index + 1) {
+                let covariance = f64::from(dot(column, other_column));
+                self.add_covariance(feature, other, covariance, early_factor);
+                if other != feature {
+                    self.add_covariance(other, feature, covariance, early_factor);
                 }
             }
         }
+    }
 
-        // By the chain rule, the `base` parameters get the factor 1 and the `early` ones the short-history factor.
-        let factors = [1.0, f64::from(short_history_factor(example.history_len))];
-        let weight = example.weight();
-        self.loss += loss;
-        for (i, row) in self.hessian.iter_mut().enumerate() {
-            self.gradient[i] += factors[i / FEATURE_COUNT] * gradient[i % FEATURE_COUNT];
-            for (j, cell) in row.iter_mut().enumerate() {
-                let covariance = products[i % FEATURE_COUNT][j % FEATURE_COUNT]
-                    - sums[i % FEATURE_COUNT] * sums[j % FEATURE_COUNT] / weight;
-                *cell += factors[i / FEATURE_COUNT] * factors[j / FEATURE_COUNT] * covariance;
-            }
-        }
+    /// Adds the covariance of two features to the four cells of their `base` and `early` parameters.
+    fn add_covariance(&mut self, row: usize, column: usize, covariance: f64, early_factor: f64) {
+        self.hessian[row][column] += covariance;
+        self.hessian[row][FEATURE_COUNT + column] += early_factor * covariance;
+        self.hessian[FEATURE_COUNT + row][column] += early_factor * covariance;
+        self.hessian[FEATURE_COUNT + row][FEATURE_COUNT + column] += early_factor * early_factor * covariance;
     }
 
     /// Solves `hessian * step = gradient` by Gauss-Jordan elimination. The Hessian is positive definite, so no pivoting

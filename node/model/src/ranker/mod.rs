@@ -4,6 +4,7 @@
 //! listwise approach*, 2007), so a score is a log-probability plus a constant of the list. A candidate's score depends
 //! on no other candidate, so lists from different shards can be merged by score.
 
+mod feature_columns;
 mod linear;
 
 pub use linear::LinearRanker;
@@ -29,6 +30,7 @@ pub type FeatureVector = [f32; FEATURE_COUNT];
 pub struct RankingExample {
     /// The number of liked items in the query's history.
     pub history_len: u32,
+    #[serde(with = "feature_columns")]
     pub candidates: Vec<FeatureVector>,
     /// The liked candidates, as an index into `candidates` and an inverse propensity weight: the reciprocal of the
     /// probability that the user looked at that position (Joachims, Swaminathan and Schnabel, *Unbiased
@@ -83,7 +85,7 @@ impl RankingExample {
 pub struct RegressionTree {
     /// The feature and threshold of each inner node. A value below the threshold goes to the left child.
     pub splits: [(u8, f32); SPLITS_PER_TREE],
-    /// Users look at marked items half as often, so a hit on one has twice the weight.
+    /// The value of each node. A leaf's is added to the score, and those of inner nodes attribute it to features.
     pub values: [f32; 2 * SPLITS_PER_TREE + 1],
 }
 
@@ -93,10 +95,29 @@ impl RegressionTree {
         2 * node + 1 + usize::from(features[usize::from(feature)] >= threshold)
     }
 
-    /// Adds the value of each candidate's leaf to its score.
+    /// Adds the value of each candidate's leaf to its score. There must be one score for each candidate.
     pub fn add_to(&self, scores: &mut [f32], candidates: &[FeatureVector]) {
-        for (score, features) in scores.iter_mut().zip(candidates) {
-            let leaf = (0..TREE_DEPTH).fold(0, |node, _| self.child(node, features));
+        // Each step down a tree waits for the one before, so several candidates descend together.
+        const GROUP_SIZE: usize = 4;
+        let (score_groups, last_scores) = scores.as_chunks_mut::<GROUP_SIZE>();
+        let (groups, last_candidates) = candidates.as_chunks::<GROUP_SIZE>();
+        for (scores, group) in score_groups.iter_mut().zip(groups) {
+            self.add_to_group(scores, group);
+        }
+        for (score, features) in last_scores.iter_mut().zip(last_candidates) {
+            self.add_to_group(std::array::from_mut(score), std::array::from_ref(features));
+        }
+    }
+
+    #[inline]
+    fn add_to_group<const N: usize>(&self, scores: &mut [f32; N], candidates: &[FeatureVector; N]) {
+        let mut nodes = [0; N];
+        for _ in 0..TREE_DEPTH {
+            for (node, features) in nodes.iter_mut().zip(candidates) {
+                *node = self.child(*node, features);
+            }
+        }
+        for (score, leaf) in scores.iter_mut().zip(nodes) {
             *score += self.values[leaf];
         }
     }

@@ -18,7 +18,7 @@ const BINS: u16 = 64;
 /// With fewer examples than this, no trees are fitted.
 const MIN_EXAMPLES: usize = 50;
 /// The largest expected number of candidates, besides the hits, that the trees see of each example.
-const SAMPLED_CANDIDATES: f64 = 64.0;
+const SAMPLED_CANDIDATES: f64 = 48.0;
 
 /// Fits `trees` trees to the residuals of `linear`. Returns the linear ranker alone if the data is insufficient.
 pub(super) fn fit_boosted_trees(

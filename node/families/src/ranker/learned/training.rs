@@ -64,12 +64,18 @@ fn select_ranker(
     let linear = [0, 1].map(|half| Ranker::from(halves[half].linear));
 
     // The trees must gain more than one standard error over the linear weights.
-    let tree_gain = ndcg_gain(&users, &boosted, &linear);
-    let (fitted, trees) = if tree_gain.mean() > tree_gain.standard_error() { (boosted, trees) } else { (linear, 0) };
+    let boosted_ndcg = ndcg_by_user(&users, &boosted);
+    let linear_ndcg = ndcg_by_user(&users, &linear);
+    let tree_gain = ndcg_gain(&boosted_ndcg, &linear_ndcg);
+    let (fitted, fitted_ndcg, trees) = if tree_gain.mean() > tree_gain.standard_error() {
+        (boosted, boosted_ndcg, trees)
+    } else {
+        (linear, linear_ndcg, 0)
+    };
 
     // The fitted ranker must be significantly better than the best fixed one.
     let baseline = best_baseline(&users);
-    let gain = ndcg_gain(&users, &fitted, &baseline);
+    let gain = ndcg_gain(&fitted_ndcg, &ndcg_by_user(&users, &baseline));
     let use_fitted = users.len() >= MIN_REPLAYED_USERS && gain.is_significant();
     let (ranker, cross_fitted) = if use_fitted {
         (fit_without_half(all_users, None, trees, stop)?, fitted)
@@ -104,23 +110,25 @@ fn fit_without_half(
 /// Returns the best ranker with fixed weights, once for each half of the users.
 fn best_baseline(users: &[&ReplayedUser]) -> [Ranker; 2] {
     let for_both_halves = |linear| [linear; 2].map(Ranker::from);
-    let default = for_both_halves(default_weights());
     if users.len() < MIN_REPLAYED_USERS {
-        return default;
+        return for_both_halves(default_weights());
     }
-    let gains =
-        baseline_rankers().map(|baseline| (ndcg_gain(users, &for_both_halves(baseline), &default).sum, baseline));
-    for_both_halves(gains.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(default_weights(), |(_, baseline)| baseline))
+    let totals = baseline_rankers()
+        .map(|baseline| (ndcg_by_user(users, &for_both_halves(baseline)).iter().sum::<f64>(), baseline));
+    for_both_halves(totals.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(default_weights(), |(_, baseline)| baseline))
 }
 
-/// Returns the NDCG gain of `candidate` over `baseline`. It is averaged per user first, because one user's replay
-/// points are not independent.
-fn ndcg_gain(users: &[&ReplayedUser], candidate: &[Ranker; 2], baseline: &[Ranker; 2]) -> NdcgGain {
+/// Returns each user's mean NDCG. Rankers are compared by user, because one user's replay points are not independent.
+fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
+    users.iter().map(|user| weighted_ndcg_sum(user, rankers) / f64::from(user.replay_point_count).max(1.0)).collect()
+}
+
+/// Returns the gain of one ranker over another, from their [`ndcg_by_user`].
+fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
     let mut gain = NdcgGain::default();
-    for user in users {
-        let difference = weighted_ndcg_sum(user, candidate) - weighted_ndcg_sum(user, baseline);
-        let mean = difference / f64::from(user.replay_point_count).max(1.0);
-        gain.add(NdcgGain { user_count: 1.0, sum: mean, sum_of_squares: mean * mean });
+    for (candidate, baseline) in candidate.iter().zip(baseline) {
+        let difference = candidate - baseline;
+        gain.add(NdcgGain { user_count: 1.0, sum: difference, sum_of_squares: difference * difference });
     }
     gain
 }

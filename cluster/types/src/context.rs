@@ -29,12 +29,42 @@ pub struct EncodedContext {
     pub position: Option<u32>,
 }
 
-/// A user's training input other than the liked items: attributes, and the contexts of the likes.
+/// What training keeps of a positive event, apart from its item and its time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventDetails {
+    /// The event's context, as an index into [`UserSideFeatures::contexts`] plus 1, or 0 if it has none.
+    pub context_number: u32,
+    /// The event's type, as its index among the schema's types in order of their names.
+    pub event_type: u16,
+    /// The event's session, as a number from 1 that is unique among the user's sessions, or 0 if it has none. A user's
+    /// sessions beyond the 65,535th share the last number.
+    pub session: u16,
+}
+
+/// A positive event on an item that the same user liked again later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RepeatedEvent {
+    pub item_fingerprint: u64,
+    /// The event time, in milliseconds since the Unix epoch.
+    pub timestamp_ms: i64,
+    pub details: EventDetails,
+}
+
+/// A user's training input other than the newest like of each item.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct UserSideFeatures {
     pub attribute_features: Vec<ContextFeature>,
-    /// The context of each item's newest like, if it has one, by the item's fingerprint.
-    pub contexts: BTreeMap<u64, EncodedContext>,
+    /// The contexts of the user's events. Consecutive events mostly share one.
+    pub contexts: Vec<EncodedContext>,
+    /// All positive events except the newest of each item, sorted by fingerprint and time.
+    pub repeated_events: Vec<RepeatedEvent>,
+}
+
+impl UserSideFeatures {
+    /// Returns the context of one of the user's events, if it has one.
+    pub fn context(&self, event: EventDetails) -> Option<&EncodedContext> {
+        self.contexts.get(event.context_number.checked_sub(1)? as usize)
+    }
 }
 
 /// Checks the size limits of a request's context and the format of its location.

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// The minimum number of users of a feature. A rarer feature, such as an address, would expose one user's history in
 /// the model.
@@ -30,8 +30,8 @@ pub struct ContextLikeCounts(BTreeMap<ContextFeature, FeatureLikeCounts>);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct FeatureLikeCounts {
     user_count: u32,
-    /// The number of likes of each item, keyed by the item's fingerprint.
-    likes: BTreeMap<u64, u32>,
+    /// The number of likes of each item, sorted by the item's fingerprint.
+    likes: Vec<(u64, u32)>,
 }
 
 /// The fitted prior of one context feature.
@@ -55,20 +55,71 @@ struct LikePairs {
     expected: f64,
 }
 
-impl ContextLikeCounts {
-    /// Adds one user's likes. A liked item's fingerprint must appear once with each of its features.
-    pub fn add_user(&mut self, mut likes: Vec<(ContextFeature, u64)>) {
-        likes.sort_unstable();
-        for feature_likes in likes.chunk_by(|a, b| a.0 == b.0) {
-            self.add(feature_likes[0].0, 1, feature_likes.iter().map(|(_, item)| (*item, 1)));
-        }
+/// Collects the likes of one worker's users by context feature, at four bytes for each pair of a like and a feature.
+#[derive(Debug, Default)]
+pub struct ContextLikeCounter {
+    by_feature: BTreeMap<ContextFeature, CollectedLikes>,
+    /// The number of users so far, which identifies the current one.
+    current_user: u32,
+}
+
+#[derive(Debug, Default)]
+struct CollectedLikes {
+    user_count: u32,
+    last_user: u32,
+    items: Vec<u32>,
+}
+
+impl ContextLikeCounter {
+    /// Starts the next user, to whom the following likes belong.
+    pub fn start_user(&mut self) {
+        self.current_user += 1;
     }
 
+    /// Adds the current user's like of the item with this number, under one of the like's features.
+    pub fn add(&mut self, feature: ContextFeature, item: u32) {
+        let likes = self.by_feature.entry(feature).or_default();
+        likes.user_count += u32::from(likes.last_user != self.current_user);
+        likes.last_user = self.current_user;
+        likes.items.push(item);
+    }
+
+    /// Returns the counts. `fingerprints` has an entry for each item number.
+    #[must_use]
+    pub fn finish(self, fingerprints: &[u64]) -> ContextLikeCounts {
+        let mut counts = BTreeMap::new();
+        for (feature, CollectedLikes { user_count, mut items, .. }) in self.by_feature {
+            items.sort_unstable();
+            let by_item = items.chunk_by(|a, b| a == b);
+            let likes = by_item.map(|same| (fingerprints[same[0] as usize], same.len() as u32)).collect();
+            counts.insert(feature, FeatureLikeCounts { user_count, likes: sum_by_item(likes) });
+        }
+        ContextLikeCounts(counts)
+    }
+}
+
+/// Sorts (fingerprint, count) pairs and adds up those of the same item.
+fn sum_by_item(mut likes: Vec<(u64, u32)>) -> Vec<(u64, u32)> {
+    likes.sort_unstable_by_key(|(item, _)| *item);
+    likes.dedup_by(|duplicate, first| {
+        let is_same_item = duplicate.0 == first.0;
+        if is_same_item {
+            first.1 = first.1.saturating_add(duplicate.1);
+        }
+        is_same_item
+    });
+    likes
+}
+
+impl ContextLikeCounts {
     /// Adds the counts of other users.
     #[must_use]
     pub fn merge(mut self, other: ContextLikeCounts) -> ContextLikeCounts {
-        for (feature, counts) in other.0 {
-            self.add(feature, counts.user_count, counts.likes.into_iter());
+        for (feature, other_counts) in other.0 {
+            let counts = self.0.entry(feature).or_default();
+            counts.user_count = counts.user_count.saturating_add(other_counts.user_count);
+            counts.likes.extend(other_counts.likes);
+            counts.likes = sum_by_item(std::mem::take(&mut counts.likes));
         }
         self
     }
@@ -78,7 +129,7 @@ impl ContextLikeCounts {
     pub fn without_likes(&self) -> ContextLikeCounts {
         let mut user_counts = BTreeMap::new();
         for (feature, counts) in &self.0 {
-            user_counts.insert(*feature, FeatureLikeCounts { user_count: counts.user_count, likes: BTreeMap::new() });
+            user_counts.insert(*feature, FeatureLikeCounts { user_count: counts.user_count, likes: Vec::new() });
         }
         ContextLikeCounts(user_counts)
     }
@@ -95,23 +146,17 @@ impl ContextLikeCounts {
         ContextLikeCounts(selected.collect())
     }
 
-    fn add(&mut self, feature: ContextFeature, user_count: u32, likes: impl Iterator<Item = (u64, u32)>) {
-        let counts = self.0.entry(feature).or_default();
-        counts.user_count = counts.user_count.saturating_add(user_count);
-        for (item, likes) in likes {
-            counts.likes.entry(item).and_modify(|sum| *sum = sum.saturating_add(likes)).or_insert(likes);
-        }
-    }
-
-    /// Fits a prior for each informative feature. `positives` maps the fingerprint of each of the model's items to its
-    /// total number of positives.
-    pub fn fit(self, positives: &BTreeMap<u64, u32>) -> BTreeMap<ContextFeature, ContextPrior> {
+    /// Fits a prior for each informative feature. `positives` has the fingerprint of each of the model's items with
+    /// its total number of positives.
+    pub fn fit(self, positives: Vec<(u64, u32)>) -> BTreeMap<ContextFeature, ContextPrior> {
         let ContextLikeCounts(mut counts_by_feature) = self;
-        let all_likes = total_likes(positives).max(1.0);
+        let all_likes = total_likes(&positives).max(1.0);
+        // The map is only used for lookups, so its order affects no result.
+        let positives: HashMap<u64, u32> = positives.into_iter().collect();
 
         let mut pairs_by_key = BTreeMap::<u32, LikePairs>::new();
         for ((key, _), counts) in &mut counts_by_feature {
-            counts.likes.retain(|item, _| positives.contains_key(item));
+            counts.likes.retain(|(item, _)| positives.contains_key(item));
             let like_fraction = total_likes(&counts.likes) / all_likes;
             let pairs = pairs_by_key.entry(*key).or_default();
             pairs.expected += like_fraction * (all_likes - positives.len() as f64);
@@ -134,20 +179,20 @@ impl ContextLikeCounts {
     }
 }
 
-fn total_likes(likes_by_item: &BTreeMap<u64, u32>) -> f64 {
-    likes_by_item.values().map(|likes| f64::from(*likes)).sum()
+fn total_likes(likes_by_item: &[(u64, u32)]) -> f64 {
+    likes_by_item.iter().map(|(_, likes)| f64::from(*likes)).sum()
 }
 
 impl ContextPrior {
-    fn new(likes_by_item: BTreeMap<u64, u32>, all_likes: f64, lift_variance: f64) -> ContextPrior {
-        let like_fraction = (total_likes(&likes_by_item) / all_likes) as f32;
+    fn new(mut likes: Vec<(u64, u32)>, all_likes: f64, lift_variance: f64) -> ContextPrior {
+        let like_fraction = (total_likes(&likes) / all_likes) as f32;
 
-        let mut likes: Vec<(u64, u32)> = likes_by_item.into_iter().collect();
-        likes.sort_by_key(|(_, count)| Reverse(*count));
+        likes.sort_unstable_by_key(|(_, count)| Reverse(*count));
         // An item with a single like is never listed, because that would expose one user's history.
         let max_unlisted_likes = likes.get(MAX_ITEMS_PER_FEATURE).map_or(1, |(_, count)| *count);
         likes.retain(|(_, count)| *count > max_unlisted_likes);
         likes.sort_unstable();
+        likes.shrink_to_fit();
 
         ContextPrior { like_fraction, strength: (1.0 / lift_variance) as f32, max_unlisted_likes, likes }
     }
@@ -176,12 +221,17 @@ mod tests {
     #[test]
     fn an_informative_key_lifts_its_items_and_uninformative_or_rare_keys_are_dropped() {
         let mut counts = ContextLikeCounts::default();
-        for user in 0..200 {
-            counts.add_user(
-                [(0, user % 2), (1, user % 7), (2, user)].map(|feature| (feature, u64::from(user % 2))).to_vec(),
-            );
+        for users in [0..70, 70..200] {
+            let mut counter = ContextLikeCounter::default();
+            for user in users {
+                counter.start_user();
+                for feature in [(0, user % 2), (1, user % 7), (2, user)] {
+                    counter.add(feature, user % 2);
+                }
+            }
+            counts = counts.merge(counter.finish(&[0, 1]));
         }
-        let priors = counts.select_frequent(&counts.without_likes()).fit(&[(0, 100), (1, 100)].into());
+        let priors = counts.select_frequent(&counts.without_likes()).fit(vec![(0, 100), (1, 100)]);
         let lift = |feature, item| priors[&feature].lift(item, 100);
         assert!(lift((0, 1), 1) > 1.9 && lift((0, 1), 0) < 0.1);
 

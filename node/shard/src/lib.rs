@@ -38,6 +38,7 @@ pub mod conformance;
 pub mod context_features;
 pub mod digest;
 pub mod erasure;
+mod event_details;
 mod feedback;
 mod forwarded_writes;
 pub mod history;

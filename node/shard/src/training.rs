@@ -6,15 +6,17 @@
 
 use crate::UserShard;
 use crate::context_features;
+use crate::event_details::EventDetailsEncoder;
 use crate::feedback::aggregate_likes;
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::view::StateView;
 use docent_placement::hash::fingerprint;
-use docent_types::context::{ContextFeature, EncodedContext, UserSideFeatures};
+use docent_types::context::{ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::error::Result;
 use docent_types::schema::Schema;
 use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
@@ -30,6 +32,8 @@ pub struct PositivePair {
     /// The log index of the earliest of the events. It shows whether an earlier training snapshot contained the pair;
     /// no model depends on it.
     pub first_log_index: u64,
+    /// The type, session and context of the newest event.
+    pub details: EventDetails,
 }
 
 /// One user's training input.
@@ -148,6 +152,7 @@ struct TrainingUserBuilder {
     item_id_buffer: String,
     events: Vec<TrainingEvent>,
     has_dislikes: bool,
+    details: EventDetailsEncoder,
 }
 
 struct TrainingEvent {
@@ -158,8 +163,7 @@ struct TrainingEvent {
     signal: f32,
     timestamp_ms: i64,
     log_index: u64,
-    /// The item's fingerprint and the event's context, if it has one.
-    context: Option<Box<(u64, EncodedContext)>>,
+    details: EventDetails,
 }
 
 impl TrainingUserBuilder {
@@ -172,6 +176,7 @@ impl TrainingUserBuilder {
             item_id_buffer: String::new(),
             events: Vec::new(),
             has_dislikes: false,
+            details: EventDetailsEncoder::default(),
         }
     }
 
@@ -198,18 +203,13 @@ impl TrainingUserBuilder {
 
         let start = self.item_id_buffer.len();
         self.item_id_buffer.push_str(event.item_id);
-        let encoded_context = EncodedContext {
-            position: event.position,
-            ..context_features::encode_context(event.context.iter().copied())
-        };
-        let has_context = encoded_context != EncodedContext::default();
         self.events.push(TrainingEvent {
             item_id_range: start..self.item_id_buffer.len(),
             item: 0,
             signal,
             timestamp_ms: event.timestamp_ms,
             log_index: event.sequence.log_index,
-            context: has_context.then(|| Box::new((fingerprint(event.item_id), encoded_context))),
+            details: self.details.encode(event, schema),
         });
         self.has_dislikes |= signal < 0.0;
     }
@@ -240,31 +240,40 @@ impl TrainingUserBuilder {
         for event in &mut self.events {
             event.item = item_number(&self.item_id_buffer[event.item_id_range.clone()])?;
         }
-        self.item_id_buffer.clear();
+        let contexts = self.details.finish_user();
         if self.events.is_empty() {
+            self.item_id_buffer.clear();
             return Ok(None);
         }
         self.events.sort_by_key(|event| event.item);
         let mut positives = Vec::with_capacity(self.events.len());
-        let mut contexts = BTreeMap::new();
-        for item_events in self.events.chunk_by_mut(|a, b| a.item == b.item) {
+        let mut repeated_events = Vec::new();
+        for item_events in self.events.chunk_by(|a, b| a.item == b.item) {
             if let Some((confidence, last_ms)) =
                 aggregate_likes(item_events.iter().map(|event| (event.signal, event.timestamp_ms)))
             {
                 let first_log_index = item_events.iter().map(|event| event.log_index).min().unwrap_or(0);
-                positives.push(PositivePair { item: item_events[0].item, confidence, last_ms, first_log_index });
-
-                // The pair takes its context from its newest event.
-                let mut newest_events = item_events.iter_mut().filter(|event| event.timestamp_ms == last_ms);
-                if let Some(context) = newest_events.find_map(|event| event.context.take()) {
-                    let (item_fingerprint, encoded_context) = *context;
-                    contexts.insert(item_fingerprint, encoded_context);
+                let newest = newest_event_index(item_events);
+                let TrainingEvent { item, details, .. } = item_events[newest];
+                positives.push(PositivePair { item, confidence, last_ms, first_log_index, details });
+                for (_, event) in item_events.iter().enumerate().filter(|(index, _)| *index != newest) {
+                    repeated_events.push(RepeatedEvent {
+                        item_fingerprint: fingerprint(&self.item_id_buffer[event.item_id_range.clone()]),
+                        timestamp_ms: event.timestamp_ms,
+                        details: event.details,
+                    });
                 }
             }
         }
+        repeated_events.sort_by_key(|event| (event.item_fingerprint, event.timestamp_ms));
+        repeated_events.shrink_to_fit();
+        positives.shrink_to_fit();
         self.events.clear();
+        self.item_id_buffer.clear();
+
         let (user_id, _) = key::split_id(&self.user_key)?;
-        let side_features = UserSideFeatures { attribute_features: std::mem::take(&mut self.attributes), contexts };
+        let attribute_features = std::mem::take(&mut self.attributes);
+        let side_features = UserSideFeatures { attribute_features, contexts, repeated_events };
         Ok(Some(TrainingUser {
             slot: self.slot,
             user_id: check_stored_id(UserId::new(user_id))?,
@@ -272,4 +281,13 @@ impl TrainingUserBuilder {
             side_features,
         }))
     }
+}
+
+/// Returns the index of the newest of an item's events. Among equally new ones, the first that has a context wins.
+fn newest_event_index(events: &[TrainingEvent]) -> usize {
+    let newest = events
+        .iter()
+        .enumerate()
+        .max_by_key(|(index, event)| (event.timestamp_ms, event.details.context_number != 0, Reverse(*index)));
+    newest.map_or(0, |(index, _)| index)
 }

@@ -101,6 +101,7 @@ fn to_positive(pair: PositivePair, restore_offset: u64) -> Positive {
         confidence: pair.confidence,
         last_ts_ms: pair.last_ms,
         first_log_index: pair.first_log_index.saturating_sub(restore_offset),
+        details: pair.details,
     }
 }
 

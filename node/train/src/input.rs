@@ -1,7 +1,7 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, memory::MemoryBudget, plan::PartRef, user_side::ItemKey};
 use docent_types::{
-    context::{ContextFeature, UserSideFeatures},
+    context::{ContextFeature, EventDetails, UserSideFeatures},
     item::Item,
     recommendation_store::ClickedRecommendation,
     schema::Schema,
@@ -21,6 +21,8 @@ pub struct Positive {
     pub last_ts_ms: i64,
     /// The log index of the first event. It is used only to tell whether the live version was trained on this pair.
     pub first_log_index: u64,
+    /// The type, session and context of the newest event. [`UserSideFeatures::repeated_events`] has the older ones.
+    pub details: EventDetails,
 }
 
 /// A user's positives in the training snapshot, already filtered by consent.
@@ -32,7 +34,7 @@ pub struct UserHistory {
     pub id: Arc<str>,
     /// One entry per item, in any order.
     pub positives: Vec<Positive>,
-    /// `None` for a user without attributes and contexts.
+    /// `None` for a user without attributes, contexts and repeated events.
     pub side_features: Option<Arc<UserSideFeatures>>,
 }
 

@@ -83,7 +83,7 @@ pub(crate) struct SplitOptions<'a> {
     pub(crate) live_snapshot_positions: &'a [u64],
     /// The same for the version from which the run continues. Empty if there is none.
     pub(crate) parent_snapshot_positions: &'a [u64],
-    /// Whether to build timelines, which cost 24 bytes per positive.
+    /// Whether to build timelines, which cost 32 bytes per positive.
     pub(crate) needs_event_order: bool,
     /// Whether to hold out some users entirely. They get a timeline but are neither trained on nor evaluated.
     pub(crate) holds_out_cold_start_users: bool,
@@ -187,7 +187,8 @@ impl SplitUsers {
     }
 
     fn push_timeline(&mut self, user: &UserHistory, positives: &[Positive], held_out: &[usize], keys: &[ItemKey]) {
-        let trained = training_positives(positives, held_out).copied().collect();
+        let mut trained = Vec::with_capacity(positives.len() - held_out.len());
+        trained.extend(training_positives(positives, held_out));
         let held_out = held_out.iter().map(|index| positives[*index]).collect();
         self.timelines.push(UserTimeline::new(user.id.clone(), trained, held_out, user.side_features.clone(), keys));
     }
@@ -237,6 +238,15 @@ fn choose_holdout(
 
     let is_random = matches!(strategy, Some(HoldoutStrategy::Random(_)));
     let mut indexes: Vec<usize> = (0..positives.len()).collect();
+    if !is_random {
+        // Hashing is slow, and matters only if the oldest held-out positive ties with one that is trained on.
+        indexes.sort_unstable_by_key(|index| Reverse(positives[*index].last_ts_ms));
+        if positives[indexes[count - 1]].last_ts_ms != positives[indexes[count]].last_ts_ms {
+            indexes.truncate(count);
+            indexes.sort_unstable();
+            return indexes;
+        }
+    }
     indexes.sort_by_cached_key(|&index| {
         let Positive { item, last_ts_ms, .. } = positives[index];
         // A random split ignores the time, so that the hash alone decides.
@@ -294,9 +304,12 @@ fn flag_used_items(cached_item_count: usize, batches: &[LoadedBatch]) -> Vec<boo
 
 /// Estimates the memory that a user's history takes in the history cache.
 fn history_bytes(user: &UserHistory) -> u64 {
-    let contexts = user.side_features.iter().flat_map(|features| features.contexts.values());
-    let context_bytes: usize = contexts.map(|context| 2 * size_of_val(context) + size_of_val(&*context.features)).sum();
-    (size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives) + context_bytes) as u64
+    let mut bytes = size_of::<UserHistory>() + user.id.len() + size_of_val(&*user.positives);
+    if let Some(features) = &user.side_features {
+        bytes += size_of_val(&**features) + size_of_val(&*features.contexts) + size_of_val(&*features.repeated_events);
+        bytes += features.contexts.iter().map(|context| size_of_val(&*context.features)).sum::<usize>();
+    }
+    bytes as u64
 }
 
 /// Splits the loaded users and concatenates them into one [`UserSide`].
@@ -552,6 +565,7 @@ mod tests {
             confidence: 1.0,
             last_ts_ms: *time,
             first_log_index: 5,
+            details: Default::default(),
         };
         UserHistory {
             slot: 3,

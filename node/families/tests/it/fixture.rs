@@ -6,7 +6,6 @@ pub(crate) use plans::*;
 
 use bytes::Bytes;
 pub(crate) use docent_families::presets::ALGORITHMS;
-use docent_placement::hash::fingerprint;
 use docent_shard::context_features;
 use docent_train::{
     BlobStream, CheckpointStore, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, NodeMemory, PartRef, PartSink,
@@ -23,7 +22,7 @@ use docent_train::{
 use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue};
 use docent_types::{
     ItemId,
-    context::{ContextFeature, EncodedContext, UserSideFeatures},
+    context::{ContextFeature, EncodedContext, EventDetails, UserSideFeatures},
     item::Item,
     recommendation_store::{ClickedRecommendation, Impression, StoredRecommendation},
     schema::{Schema, attribute::AttributeType, feature::FeatureSpec},
@@ -230,14 +229,19 @@ impl DatasetView {
                 confidence: *confidence,
                 last_ts_ms: *last_ts_ms,
                 first_log_index: 1 + first_state as u64,
+                details: EventDetails { context_number: positives.len() as u32 + 1, ..EventDetails::default() },
             });
         }
 
         let contexts = user.positives.iter().map(|(id, ..)| {
             let context = context_features::encode_context([("device", device(id))].into_iter());
-            (fingerprint(id), EncodedContext { position: Some(4), ..context })
+            EncodedContext { position: Some(4), ..context }
         });
-        let side_features = UserSideFeatures { attribute_features: user.attributes(), contexts: contexts.collect() };
+        let side_features = UserSideFeatures {
+            attribute_features: user.attributes(),
+            contexts: contexts.collect(),
+            repeated_events: Vec::new(),
+        };
         Ok(UserHistory { slot: user.slot, id: user.id, positives, side_features: Some(Arc::new(side_features)) })
     }
 

@@ -311,6 +311,36 @@ fn a_user_who_opts_out_of_training_is_not_in_the_training_input() {
 }
 
 #[test]
+fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
+    let sent = [(1, 10, "view", "a", "phone"), (2, 20, "view", "a", "phone"), (1, 30, "purchase", "b", "desktop")];
+    let mut events = Vec::new();
+    for (id, (item, timestamp_ms, event_type, session, device)) in (0..).zip(sent) {
+        events.push(Event {
+            event_type: event_type.into(),
+            session_id: Some(session.into()),
+            context: [("device".to_owned(), device.to_owned())].into(),
+            ..view(id, item, timestamp_ms)
+        });
+    }
+    let mut state = InMemoryView::default();
+    apply_users(&mut state, 1, &[append(events)], 1);
+
+    let schema = Schema::default();
+    let item_number = &mut |item: &str| Ok(u32::from(item != item_id(1).as_str()));
+    let user = user_shard().training_user(&state, &tenant(), &user_id(0), &schema, item_number).unwrap().unwrap();
+    let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
+    let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
+
+    let type_name = |index: u16| schema.types.keys().nth(index.into()).unwrap().as_str();
+    assert_eq!([purchase.event_type, second_view.event_type].map(type_name), ["purchase", "view"]);
+    assert_eq!((first_view.timestamp_ms, first_view.details), (10, second_view));
+    assert!(![0, second_view.session].contains(&purchase.session), "{user:?}");
+    let context = user.side_features.context(purchase).unwrap();
+    assert_eq!(context.features, [docent_shard::context_features::context_feature("device", "desktop")]);
+    assert_eq!(user.side_features.contexts.len(), 2, "equal contexts are stored once");
+}
+
+#[test]
 fn the_training_scan_separates_users_of_one_slot_and_skips_other_tenants() {
     let slot = |user: u32| hasher().slot(&tenant(), &format!("u{user}"));
     let same_slot: Vec<u32> = (0..100_000).filter(|user| slot(*user) == slot(0)).take(6).collect();

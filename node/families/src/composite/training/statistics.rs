@@ -12,7 +12,7 @@ use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::learned::LearnedRankerOptions;
 use docent_model::content::{SampledItem, TermCounts, TermFrequencies, Vocabulary, popularity_factor};
 use docent_model::embedding::PcaProjection;
-use docent_model::priors::ContextLikeCounts;
+use docent_model::priors::{ContextLikeCounter, ContextLikeCounts};
 use docent_placement::hash::fingerprint;
 use docent_train::user_side::UserSide;
 use docent_train::{ItemInput, TrainError};
@@ -20,7 +20,7 @@ use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The number of items that each virtual worker contributes to the sample, 65,536 in total.
 const SAMPLE_ITEMS_PER_VIRTUAL_WORKER: usize = 1_024;
@@ -59,14 +59,14 @@ pub(super) fn visit_trained_items(
     items: &[&str],
     visit: &mut dyn FnMut(&Item),
 ) -> Result<(), TrainError> {
-    let mut unvisited: BTreeSet<&str> = items.iter().copied().collect();
+    let mut unvisited: HashSet<&str> = items.iter().copied().collect();
     input.visit_items(virtual_worker, &mut |item| {
         if unvisited.remove(item.item_id.as_str()) {
             visit(item);
         }
     })?;
-    for id in unvisited {
-        visit(&Item::stub(ItemId::new(id)?));
+    for id in items.iter().filter(|id| unvisited.contains(**id)) {
+        visit(&Item::stub(ItemId::new(*id)?));
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ impl ItemSummary {
     ) -> Result<ItemSummary, TrainError> {
         let schema = input.schema();
         let ids: Vec<&str> = rows.items.iter().map(|item| &*item.id).collect();
-        let indexes: BTreeMap<&str, usize> = ids.iter().copied().zip(0..).collect();
+        let indexes: HashMap<&str, usize> = ids.iter().copied().zip(0..).collect();
         let mut contents = vec![ItemContent::default(); ids.len()];
         visit_trained_items(input, virtual_worker, &ids, &mut |item| {
             contents[indexes[item.item_id.as_str()]] = extract_terms(item, &schema.attributes.items, &schema.features);
@@ -118,26 +118,39 @@ impl ContextLikes {
     /// Counts the likes of a worker's users.
     pub(super) fn count(side: &UserSide, options: &LearnedRankerOptions) -> ContextLikes {
         let mut likes = ContextLikes::default();
+        let mut counter = ContextLikeCounter::default();
+        let mut features = Vec::new();
         for (_, rows) in &side.virtual_workers {
             let mut budget = MAX_CONTEXT_LIKES;
             for user in rows.clone().map(|row| TimelineView::new(side, row)) {
                 let max_pairs = budget.min(MAX_CONTEXT_LIKES_PER_USER);
-                let mut pairs = Vec::new();
+                let has_order = user.timeline.has_order();
+                let mut pair_count = 0;
+                counter.start_user();
                 for like in user.timeline.trained.iter().rev() {
-                    let mut features = user.encoded_context(like, options.time_context).features;
-                    if user.timeline.has_order() {
+                    features.clear();
+                    if options.time_context {
+                        features.extend(user.encoded_context(like, true).features);
+                    } else if let Some(context) = user.recorded_context(like) {
+                        features.extend(&context.features);
+                    }
+                    if has_order {
                         features.push(trend_window(like.last_ts_ms, options.trend_days));
                     }
                     features.extend(user.attributes());
-                    let counted = features.len().min(max_pairs - pairs.len());
-                    pairs.extend(features[..counted].iter().map(|feature| (*feature, user.item_fingerprint(like))));
+                    let counted = features.len().min(max_pairs - pair_count);
+                    for feature in &features[..counted] {
+                        counter.add(*feature, like.item);
+                    }
+                    pair_count += counted;
                     likes.dropped_pairs += (features.len() - counted) as u64;
                 }
-                budget -= pairs.len();
-                likes.counted_pairs += pairs.len() as u64;
-                likes.counts.add_user(pairs);
+                budget -= pair_count;
+                likes.counted_pairs += pair_count as u64;
             }
         }
+        let fingerprints: Vec<u64> = side.timelines.items.iter().map(|(_, id)| fingerprint(id)).collect();
+        likes.counts = counter.finish(&fingerprints);
         likes
     }
 
@@ -200,7 +213,7 @@ pub(super) fn fit_statistics(
         attribute_types: schema.attributes.items.clone(),
         projection,
         vocabulary,
-        priors: context_likes.counts.fit(&positives.into_iter().collect()),
+        priors: context_likes.counts.fit(positives),
         has_clock: options.time_context,
         trend_days: options.trend_days,
         windows: FeatureWindows { features: schema.features.clone(), end_day: last_day.unwrap_or(0) },

@@ -63,14 +63,25 @@ impl<'a> TimelineView<'a> {
 
     /// Returns the context that a like's event recorded, and its hour and weekday if `has_clock` is set.
     pub(super) fn encoded_context(self, like: &Positive, has_clock: bool) -> EncodedContext {
-        let contexts = self.timeline.side_features.as_ref().map(|features| &features.contexts);
-        let recorded = contexts.and_then(|contexts| contexts.get(&self.item_fingerprint(like)));
-        with_time_features(recorded.cloned().unwrap_or_default(), has_clock.then_some(like.last_ts_ms))
+        with_time_features(
+            self.recorded_context(like).cloned().unwrap_or_default(),
+            has_clock.then_some(like.last_ts_ms),
+        )
+    }
+
+    pub(super) fn recorded_context(self, like: &Positive) -> Option<&'a EncodedContext> {
+        self.timeline.side_features.as_ref()?.context(like.details)
+    }
+
+    /// Returns true if any of the user's events has a context feature or a location.
+    pub(super) fn has_contexts(self) -> bool {
+        let mut contexts = self.timeline.side_features.iter().flat_map(|features| &features.contexts);
+        contexts.any(|context| !context.features.is_empty() || context.location.is_some())
     }
 
     /// Returns the list position, counted from 1, that a like's event recorded. A like without one counts as the first.
     pub(super) fn position(self, like: &Positive) -> f32 {
-        self.encoded_context(like, false).position.unwrap_or(1) as f32
+        self.recorded_context(like).and_then(|context| context.position).unwrap_or(1) as f32
     }
 
     /// Builds the query of a request at `now_ms`, for the history `past`.

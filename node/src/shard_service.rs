@@ -55,6 +55,8 @@ const LONG_QUERY_BYTES: usize = 6 << 10;
 const MAX_INLINE_WORK: usize = 1 << 24;
 /// The work per item that is assumed for even the shortest query, because it may still scan all items.
 const MIN_WORK_PER_ITEM: usize = 128;
+/// A search for more hits than this scores so many candidates that its cost is no longer that of an ordinary one.
+const MAX_SHORT_LIST_HITS: u32 = 64;
 /// A search that needs more passes over the items than this, one for each tier of boosts, runs at low priority.
 const MAX_SCAN_PASSES: usize = 8;
 
@@ -367,8 +369,13 @@ impl ShardService {
             RetrievalSource::Model { version, query } => {
                 let indexes =
                     search.shards.iter().filter_map(|exclusions| self.model_index(*version, exclusions.shard).ok());
-                let item_count: usize = indexes.map(|index| index.retriever().len()).sum();
-                let work = pass_count * item_count * query.size_bytes().max(MIN_WORK_PER_ITEM);
+                let is_plain = search.scan_filter.is_none() && search.n <= MAX_SHORT_LIST_HITS;
+                let mut work = 0;
+                for index in indexes {
+                    let retriever = index.retriever();
+                    let full_scan = pass_count * retriever.len() * query.size_bytes().max(MIN_WORK_PER_ITEM);
+                    work += retriever.unfiltered_work().filter(|_| is_plain).unwrap_or(full_scan);
+                }
                 if work <= MAX_INLINE_WORK { ScanPriority::Inline } else { ScanPriority::Normal }
             }
         }

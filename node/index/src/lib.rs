@@ -42,7 +42,7 @@ pub mod top_k;
 
 pub use bitmap::Bitmap;
 pub use error::IndexError;
-pub use exact::{ExactSegment, ScanKernel};
+pub use exact::{ExactSegment, ScanKernel, prefetch};
 pub use exclusions::{ExclusionSet, Exclusions};
 #[cfg(feature = "faiss")]
 pub use hnsw::HnswSegment;

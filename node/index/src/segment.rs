@@ -57,6 +57,11 @@ pub trait VectorSegment: Send + Sync {
     /// have `dim` values.
     fn row(&self, row_index: u32, out: &mut [f32]) -> bool;
 
+    /// Returns a row without copying it, or `None` if it does not exist or the engine cannot lend its rows.
+    fn borrow_row(&self, _row_index: u32) -> Option<&[f32]> {
+        None
+    }
+
     /// Returns the `k` allowed rows with the largest inner product with `query`.
     fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError>;
 

@@ -129,6 +129,12 @@ pub trait Retriever: Debug + Send + Sync {
     /// Returns the number of searchable items.
     fn len(&self) -> usize;
 
+    /// Returns the bytes of vectors that a search for a short list scans if it has no filter, or `None` if its cost
+    /// follows the number of items and the size of the query. It decides on which thread the search runs.
+    fn unfiltered_work(&self) -> Option<usize> {
+        None
+    }
+
     /// Returns true if no item is searchable.
     fn is_empty(&self) -> bool {
         self.len() == 0

@@ -5,7 +5,8 @@ use docent_index::ScoredItem;
 use docent_shard::ApplyEffects;
 use docent_types::item::ItemState;
 use docent_types::{Error, ErrorKind, ItemId, Result};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
+use std::sync::Arc;
 
 /// A version's searchable items of one shard.
 #[derive(Debug)]
@@ -75,9 +76,9 @@ impl ModelIndex {
     }
 
     /// Deletes the items that are not among `existing_ids`, because they were deleted while the index was being built.
-    pub fn retain_items(&self, existing_ids: &BTreeSet<String>) {
+    pub fn retain_items(&self, existing_ids: &HashSet<Arc<str>>) {
         for id in self.0.item_ids() {
-            if !existing_ids.contains(&id) {
+            if !existing_ids.contains(id.as_str()) {
                 self.0.delete_item(&id);
             }
         }

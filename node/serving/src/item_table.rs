@@ -20,7 +20,7 @@ use docent_types::query::ScoredItem;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantId};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -202,9 +202,9 @@ impl ItemTable {
 
         // Catch up with the changes that were applied during the build.
         let mut availability = self.pause_effects();
-        let mut existing_ids = BTreeSet::new();
+        let mut existing_ids = HashSet::new();
         self.for_each_item(&*view()?, |state| {
-            existing_ids.insert(state.item.item_id.to_string());
+            existing_ids.insert(state.item.item_id.as_arc().clone());
             let is_visible = availability.upsert_item(&state);
             index.upsert_item(&ItemState { is_taken_down: !is_visible, ..state });
         })?;

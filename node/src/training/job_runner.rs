@@ -37,9 +37,9 @@ use tokio_util::sync::CancellationToken;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for one phase on a worker.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(3_000);
-/// The approximate number of users on which a model is evaluated. This gives a 95 % confidence interval of about ±3 %
+/// The approximate number of users on which a model is evaluated. This gives a 95 % confidence interval of about ±5 %
 /// of the NDCG. In a large cluster, evaluating all users would take longer than training.
-const MAX_EVALUATED_USERS: u32 = 12_288;
+const MAX_EVALUATED_USERS: u32 = 4_096;
 /// The interval at which the worker's expired state is dropped.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for transferring one page between workers.

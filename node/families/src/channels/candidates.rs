@@ -5,6 +5,9 @@ use docent_index::{ExclusionSet, Exclusions, SparseScores};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
+/// A list reserves memory for at most this many candidates before it has any.
+const MAX_RESERVED_CANDIDATES: usize = 64;
+
 /// An item that a channel proposes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Candidate {
@@ -41,7 +44,7 @@ pub struct CandidateList {
 impl CandidateList {
     /// Creates an empty list for the best `capacity` candidates.
     pub fn new(capacity: usize) -> CandidateList {
-        CandidateList { capacity, candidates: Vec::new() }
+        CandidateList { capacity, candidates: Vec::with_capacity(capacity.min(MAX_RESERVED_CANDIDATES) + 1) }
     }
 
     /// Returns the score below which no candidate can enter the list any more.
@@ -117,6 +120,9 @@ impl<'a> CandidateRequest<'a> {
         // Testing whether an item is allowed costs a cache miss, so the items with the largest scores are tried first.
         // They nearly always fill the list.
         let likely = scores.largest(2 * count);
+        for (number, _) in &likely {
+            self.items.prefetch(*number);
+        }
         let mut list = CandidateList::new(count);
         for (number, score) in &likely {
             self.offer(&mut list, *number, *score);

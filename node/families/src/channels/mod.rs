@@ -199,6 +199,10 @@ pub trait ChannelSearch {
     /// `Invalid` if the query does not fit the model.
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>>;
 
+    /// Starts loading the memory that [`Self::score`] will read for an item; see [`docent_index::prefetch`]. It is
+    /// called for all candidates before the first is scored.
+    fn prefetch(&self, _number: u32) {}
+
     /// Writes the channel's scores for an item, which any channel may have proposed.
     fn score(&self, number: u32, scores: &mut ChannelScores);
 }

@@ -1,7 +1,7 @@
 //! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
 //! ranker orders them.
 
-use super::items::IndexedItems;
+use super::items::{IndexedItems, ItemEntry};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
@@ -9,7 +9,7 @@ use crate::channels::vectors::ItemVectors;
 use crate::channels::{CandidateList, CandidateRequest, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
 use crate::ranker::features::{self, FeatureInput};
-use docent_index::{Exclusions, ScoredItem};
+use docent_index::{Exclusions, ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
@@ -22,7 +22,7 @@ use docent_train::{SLOTS, wire};
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
 use docent_types::{ItemId, Result, SlotRange};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::sync::Arc;
@@ -56,6 +56,10 @@ impl IndexState {
         let terms = model.statistics.tf_idf_vector(&content);
         let entry = self.items.entry_mut(number);
         entry.digest = digest;
+        if !entry.is_trained() {
+            // A cold-start vector follows the content, so the one with which the index was built is out of date.
+            entry.vector_position = None;
+        }
         entry.groups = content.groups;
         if entry.terms == terms && entry.location == content.location {
             return;
@@ -109,7 +113,8 @@ impl CompositeIndex {
             }
         }
         let head_size = model.search_limits.vector_head_size();
-        let vectors = Arc::new(ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, head_size)?);
+        let vectors =
+            Arc::new(ItemVectors::build(&model.vectors, model.clone(), &vector_parts, shard, &items, head_size)?);
 
         let slot_count = usize::from(shard.slots.end - shard.slots.first);
         let catalog_share = slot_count as f64 / f64::from(SLOTS);
@@ -134,26 +139,31 @@ impl CompositeIndex {
         let state = RwLock::new(IndexState { items, channels, deleted_count: 0 });
         let index = CompositeIndex { preset, model, slot_count, vectors, state };
         (shard.for_each_item)(&mut |state| {
-            index.update_content(&state.item);
-            index.set_entry_visible(state.item.item_id.as_str(), !state.is_taken_down);
+            let number = index.update_content(&state.item);
+            if let Some(number) = number {
+                let mut indexed = index.state.write();
+                let entry = indexed.items.entry_mut(number);
+                entry.is_visible = !state.is_taken_down;
+                entry.vector_position = index.vectors.position(&entry.id);
+            }
         })?;
         Ok(index)
     }
 
-    /// Brings an item's content up to date, adding the item if it is new. Returns false if nothing changed.
-    fn update_content(&self, item: &Item) -> bool {
+    /// Brings an item's content up to date, adding the item if it is new. Returns its number, or `None` if nothing changed.
+    fn update_content(&self, item: &Item) -> Option<u32> {
         // Staging upserts every item a second time while the log is paused. Hashing an item is much faster than
         // tokenizing it, so unchanged items are skipped.
         let id = item.item_id.as_str();
         let digest = BuildHasherDefault::<DefaultHasher>::new().hash_one(wire::encode(item));
         if self.state.read().items.get(id).is_some_and(|entry| entry.digest == digest) {
-            return false;
+            return None;
         }
         let content = self.model.statistics.extract_content(item);
         let mut state = self.state.write();
         let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
         state.set_content(&self.model, number, content, digest);
-        true
+        Some(number)
     }
 
     fn set_entry_visible(&self, id: &str, is_visible: bool) {
@@ -167,44 +177,25 @@ impl CompositeIndex {
         }
     }
 
-    /// Returns an item's number in this index and its [packed](ContentPayload::pack) payload.
-    pub(super) fn look_up(&self, id: &str) -> Option<(u32, Vec<f32>)> {
-        let state = self.state.read();
-        let number = state.items.number(id)?;
-        Some((number, ContentPayload::pack(self.vectors.row(id)?, state.items.entry(number))))
-    }
-
-    /// Returns each channel's lists of candidates for a response of `limit` items.
-    pub(super) fn propose(
-        &self,
-        query: &CompositeQuery,
-        exclusions: Exclusions<'_>,
-        limit: usize,
-        is_exhaustive: bool,
-    ) -> Result<Vec<Vec<CandidateList>>> {
-        let state = self.state.read();
-        let mut request =
-            CandidateRequest::new(&state.items, exclusions, self.preset.depth(self.slot_count, limit), limit);
-        request.is_exhaustive = is_exhaustive;
-        state.channels.iter().map(|channel| channel.search(query, &state.items).propose(&request)).collect()
-    }
-
-    /// Computes the ranker's features of the items with these numbers.
-    pub(super) fn compute_features(&self, query: &CompositeQuery, numbers: &[u32]) -> Vec<FeatureVector> {
-        let state = self.state.read();
-        IndexSearch::new(self, &state, query).features(numbers)
+    /// Keeps the items' metadata from changing until the result is dropped.
+    pub(super) fn lock(&self) -> LockedIndex<'_> {
+        LockedIndex { index: self, state: self.state.read() }
     }
 
     fn top_items(&self, encoded: &EncodedQuery, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
         let query: CompositeQuery = encoded.decode()?;
-        let state = self.state.read();
-        let search = IndexSearch::new(self, &state, &query);
+        let locked = self.lock();
+        let search = locked.search(&query);
         let numbers = search.candidates(exclusions, limit)?;
         let scores = self.model.ranker.scores(&query, &search.features(&numbers));
 
-        let mut scored: Vec<_> = numbers.iter().map(|number| &state.items.entry(*number).id).zip(scores).collect();
+        let mut scored: Vec<_> = numbers.iter().map(|number| &search.items.entry(*number).id).zip(scores).collect();
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
-        Ok(scored.into_iter().take(limit).map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
+        scored.truncate(limit);
+        for (id, _) in &scored {
+            prefetch::<str>(id);
+        }
+        Ok(scored.into_iter().map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
     }
 
     /// Returns the edges from `sources` to an item in every channel that has edges, one channel after another.
@@ -215,18 +206,60 @@ impl CompositeIndex {
     }
 }
 
+/// An index that can be searched, because its items cannot change.
+pub(super) struct LockedIndex<'a> {
+    index: &'a CompositeIndex,
+    state: RwLockReadGuard<'a, IndexState>,
+}
+
+impl LockedIndex<'_> {
+    /// Starts a search in all channels.
+    pub(super) fn search<'a>(&'a self, query: &'a CompositeQuery) -> IndexSearch<'a> {
+        let items = &self.state.items;
+        let channels = self.state.channels.iter().map(|channel| channel.search(query, items)).collect();
+        IndexSearch { index: self.index, items, query, channels }
+    }
+
+    /// Returns each item's number in this index and its [packed](ContentPayload::pack) payload, or `None` for an item
+    /// without a vector.
+    pub(super) fn look_up(&self, ids: &[&str]) -> Vec<Option<(u32, Vec<f32>)>> {
+        let items = &self.state.items;
+        let numbers: Vec<Option<u32>> = ids.iter().map(|id| items.number(id)).collect();
+        for number in numbers.iter().flatten() {
+            items.prefetch(*number);
+        }
+        for entry in numbers.iter().flatten().map(|number| items.entry(*number)) {
+            self.index.vectors.prefetch_row(entry);
+            prefetch(&entry.terms[..]);
+        }
+        numbers.into_iter().map(|number| Some((number?, self.payload(items.entry(number?))?))).collect()
+    }
+
+    fn payload(&self, entry: &ItemEntry) -> Option<Vec<f32>> {
+        Some(ContentPayload::pack(&self.index.vectors.entry_row(entry)?, entry))
+    }
+}
+
 /// One query in all channels of an index.
-struct IndexSearch<'a> {
+pub(super) struct IndexSearch<'a> {
     index: &'a CompositeIndex,
     items: &'a IndexedItems,
     query: &'a CompositeQuery,
     channels: Vec<Box<dyn ChannelSearch + 'a>>,
 }
 
-impl<'a> IndexSearch<'a> {
-    fn new(index: &'a CompositeIndex, state: &'a IndexState, query: &'a CompositeQuery) -> IndexSearch<'a> {
-        let channels = state.channels.iter().map(|channel| channel.search(query, &state.items)).collect();
-        IndexSearch { index, items: &state.items, query, channels }
+impl IndexSearch<'_> {
+    /// Returns each channel's lists of candidates for a response of `limit` items.
+    pub(super) fn propose(
+        &self,
+        exclusions: Exclusions<'_>,
+        limit: usize,
+        is_exhaustive: bool,
+    ) -> Result<Vec<Vec<CandidateList>>> {
+        let depth = self.index.preset.depth(self.index.slot_count, limit);
+        let mut request = CandidateRequest::new(self.items, exclusions, depth, limit);
+        request.is_exhaustive = is_exhaustive;
+        self.channels.iter().map(|channel| channel.propose(&request)).collect()
     }
 
     /// Returns the ascending numbers of the candidates for a response of `limit` items.
@@ -251,7 +284,16 @@ impl<'a> IndexSearch<'a> {
     }
 
     /// Computes the ranker's features of the items with these numbers.
-    fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
+    pub(super) fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
+        for number in numbers {
+            self.items.prefetch(*number);
+        }
+        for channel in &self.channels {
+            for number in numbers {
+                channel.prefetch(*number);
+            }
+        }
+
         let windows = &self.index.model.statistics.windows;
         let mut features = Vec::with_capacity(numbers.len());
         for &number in numbers {
@@ -283,7 +325,7 @@ impl Retriever for CompositeIndex {
     /// Returns the query of a user whose history is this one item.
     fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
         let item_id = ItemId::new(id).ok()?;
-        let (_, payload) = self.look_up(id)?;
+        let (_, payload) = self.lock().look_up(&[id]).pop()??;
         let rows = RowsByItem::from([(item_id.clone(), payload)]);
         let liked = vec![Interaction { item_id, confidence: 1.0, last_ms: 0 }];
         let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
@@ -291,18 +333,17 @@ impl Retriever for CompositeIndex {
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
-        let payloads = ids.iter().map(|id| match kind {
-            ItemPayloadKind::Row => self.vectors.row(id),
-            ItemPayloadKind::Content => self.look_up(id).map(|(_, payload)| payload),
-            ItemPayloadKind::Weights(sources) => self.edge_weights(id, sources),
-        });
-        Ok(payloads.collect())
+        Ok(match kind {
+            ItemPayloadKind::Row => ids.iter().map(|id| self.vectors.row(id)).collect(),
+            ItemPayloadKind::Content => self.lock().look_up(ids).into_iter().map(|found| Some(found?.1)).collect(),
+            ItemPayloadKind::Weights(sources) => ids.iter().map(|id| self.edge_weights(id, sources)).collect(),
+        })
     }
 
     fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<FeatureContribution>> {
         let query: CompositeQuery = encoded.decode()?;
-        let Some((number, _)) = self.look_up(id) else { return Ok(Vec::new()) };
-        let values = self.compute_features(&query, &[number])[0];
+        let Some((number, _)) = self.lock().look_up(&[id]).pop().flatten() else { return Ok(Vec::new()) };
+        let values = self.lock().search(&query).features(&[number])[0];
         let Some(contributions) = self.model.ranker.contributions(&query, &values) else { return Ok(Vec::new()) };
         let named = features::names(&self.model.statistics.windows).zip(values).zip(contributions);
         Ok(named.map(|((name, value), contribution)| FeatureContribution { name, value, contribution }).collect())
@@ -310,6 +351,10 @@ impl Retriever for CompositeIndex {
 
     fn len(&self) -> usize {
         self.vectors.len()
+    }
+
+    fn unfiltered_work(&self) -> Option<usize> {
+        Some(self.vectors.scanned_count() * self.model.vectors.encoder.dim() * size_of::<f32>())
     }
 
     fn needs_rebuild(&self) -> bool {
@@ -327,12 +372,16 @@ impl Retriever for CompositeIndex {
     }
 
     fn upsert_item(&self, item: &Item) {
-        if self.update_content(item) {
+        if self.update_content(item).is_some() {
             self.vectors.upsert(item);
         }
     }
 
     fn unhide_item(&self, id: &str) {
+        // Staging unhides every item while the log is paused, and nearly all are visible already.
+        if self.state.read().items.get(id).is_some_and(|entry| entry.is_visible) {
+            return;
+        }
         self.vectors.set_visible(id, true);
         self.set_entry_visible(id, true);
     }

@@ -25,6 +25,8 @@ pub struct ItemEntry {
     pub(crate) activity: ItemActivity,
     /// A hash of the metadata from which the terms, the location and the groups were extracted.
     pub(crate) digest: u64,
+    /// The position of the item's vector in the index of all vectors, or `None` if it can only be found by id.
+    pub(crate) vector_position: Option<u32>,
 }
 
 impl ItemEntry {
@@ -68,6 +70,11 @@ impl IndexedItems {
         &self.entries[number as usize]
     }
 
+    /// Hints that the [`Self::entry`] with this number will be read soon.
+    pub fn prefetch(&self, number: u32) {
+        docent_index::prefetch(self.entry(number));
+    }
+
     pub(crate) fn entry_mut(&mut self, number: u32) -> &mut ItemEntry {
         &mut self.entries[number as usize]
     }
@@ -96,6 +103,7 @@ impl IndexedItems {
             groups: Vec::new(),
             activity,
             digest: 0,
+            vector_position: None,
         });
         number
     }

@@ -74,7 +74,7 @@ impl SearchLimits {
 
     /// Returns the number of content postings that a query reads in a large catalog, across all shards.
     pub(crate) fn max_postings(self) -> usize {
-        self.max_items / 2
+        self.max_items / 4
     }
 
     /// Returns the number of items that the content channel lists for a common term.

@@ -30,7 +30,7 @@ docent_types::settings! {
     /// The settings of every composite model. Decision 0058 has the measurements.
     pub(super) struct RetrievalOptions {
         /// Number of items up to which a query searches the whole catalog. In a larger one it reads this many vectors
-        /// and half as many content postings, and the metric candidates.vector_recall says what that misses
+        /// and a quarter as many content postings, and the metric candidates.vector_recall says what that misses
         search_items_max: u32 = integer(64, 1 << 30), Fixed("32768");
     }
 }

@@ -46,13 +46,15 @@ pub(super) struct ContentPayload<'a> {
 impl<'a> ContentPayload<'a> {
     /// Packs a payload into floats: the row, the location (infinite if there is none), the number of groups, the
     /// groups, and then each term with its weight.
-    pub(super) fn pack(mut row: Vec<f32>, entry: &ItemEntry) -> Vec<f32> {
+    pub(super) fn pack(row: &[f32], entry: &ItemEntry) -> Vec<f32> {
         let ItemEntry { location, groups, terms, .. } = entry;
-        row.extend(location.unwrap_or([f32::INFINITY; 2]));
-        row.push(groups.len() as f32);
-        row.extend(groups.iter().map(|group| *group as f32));
-        row.extend(terms.iter().flat_map(|(term, weight)| [*term as f32, *weight]));
-        row
+        let mut packed = Vec::with_capacity(row.len() + 3 + groups.len() + 2 * terms.len());
+        packed.extend_from_slice(row);
+        packed.extend(location.unwrap_or([f32::INFINITY; 2]));
+        packed.push(groups.len() as f32);
+        packed.extend(groups.iter().map(|group| *group as f32));
+        packed.extend(terms.iter().flat_map(|(term, weight)| [*term as f32, *weight]));
+        packed
     }
 
     pub(super) fn unpack(packed: &'a [f32], dim: usize) -> Option<ContentPayload<'a>> {

@@ -103,6 +103,28 @@ impl DetectedKernel {
     }
 }
 
+/// Hints that `value` will be read soon. Only its first 512 bytes are fetched, as the processor continues by itself.
+///
+/// A search is mostly waiting for memory. Prefetching everything that its next step reads lets those waits overlap.
+#[inline]
+#[cfg_attr(target_arch = "x86_64", allow(unsafe_code, reason = "prefetching is only available as an intrinsic"))]
+pub fn prefetch<T: ?Sized>(value: &T) {
+    #[cfg(target_arch = "x86_64")]
+    {
+        const CACHE_LINE_BYTES: usize = 64;
+        let start = std::ptr::from_ref(value).cast::<i8>();
+        let misalignment = start.addr() % CACHE_LINE_BYTES;
+        let mut offset = 0;
+        while offset < misalignment + size_of_val(value).min(512) {
+            // SAFETY: A prefetch is only a hint that cannot fault on any address, and every x86-64 CPU has it.
+            unsafe { _mm_prefetch::<_MM_HINT_T0>(start.wrapping_add(offset)) };
+            offset += CACHE_LINE_BYTES;
+        }
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = value;
+}
+
 /// A margin of 2^-100 that is added to every bound, because smaller `f32` products may underflow to 0.
 pub(super) const BOUND_EPSILON: f32 = f32::from_bits(27 << 23);
 

@@ -9,7 +9,7 @@ mod quantized_rows;
 
 use filtered_copies::FilteredCopies;
 use kernel::DetectedKernel;
-pub use kernel::ScanKernel;
+pub use kernel::{ScanKernel, prefetch};
 use quantized_rows::{QuantizedQuery, QuantizedRows, ScanCandidates};
 use std::sync::Arc;
 
@@ -22,6 +22,9 @@ use crate::top_k::{SearchHit, TopK};
 /// The number of rows that are scored together. This hides the latency of each row's dependent additions and of its
 /// memory loads.
 const ROWS_PER_GROUP: usize = 8;
+
+/// The number of rows that are prefetched before any is scored. A scan rarely leaves more.
+const MAX_PREFETCHED_ROWS: usize = 256;
 
 /// If fewer than one row in this many is allowed, the allowed rows are scored directly. That is cheaper than scanning
 /// the quantized copy of every row.
@@ -115,6 +118,9 @@ impl ExactSegment {
     /// Scores the given rows exactly and returns the best `k`.
     fn top_k(&self, query: &[f32], k: usize, row_indexes: &[u32]) -> Vec<SearchHit> {
         let mut top = TopK::new(k);
+        for row_index in row_indexes.iter().take(MAX_PREFETCHED_ROWS) {
+            prefetch(self.row_slice(*row_index));
+        }
         for group in row_indexes.chunks(ROWS_PER_GROUP) {
             // An incomplete last group is padded with its last row.
             let scores = dot_group(query, std::array::from_fn(|slot| self.row_slice(group[slot.min(group.len() - 1)])));
@@ -161,6 +167,10 @@ impl VectorSegment for ExactSegment {
         }
         out.copy_from_slice(self.row_slice(row_index));
         true
+    }
+
+    fn borrow_row(&self, row_index: u32) -> Option<&[f32]> {
+        ((row_index as usize) < self.len).then(|| self.row_slice(row_index))
     }
 
     fn search(&self, query: &[f32], k: usize, allowed: &Bitmap) -> Result<Vec<SearchHit>, IndexError> {

@@ -26,7 +26,7 @@ pub use posting_lists::NeighbourEdge;
 
 use crate::bitmap::Bitmap;
 use crate::error::IndexError;
-use crate::exact::ExactSegment;
+use crate::exact::{ExactSegment, prefetch};
 use crate::exclusions::{ExclusionSet, Exclusions, FingerprintIndex};
 use crate::ids::{SortedIds, check_id};
 use crate::score::{check_dim, check_vector};
@@ -263,8 +263,32 @@ impl ItemIndex {
     /// Returns the vector that was at a [`Self::segment_row_index`] when the index was built. It is much faster than
     /// [`Self::row`], but ignores later changes.
     #[must_use]
-    pub fn segment_row(&self, row_index: u32) -> Vec<f32> {
-        self.base.row(row_index)
+    pub fn segment_row(&self, row_index: u32) -> Cow<'_, [f32]> {
+        self.base.segment.borrow_row(row_index).map_or_else(|| Cow::Owned(self.base.row(row_index)), Cow::Borrowed)
+    }
+
+    /// Hints that the vector at a [`Self::segment_row_index`] will be read soon.
+    pub fn prefetch_segment_row(&self, row_index: u32) {
+        if let Some(row) = self.base.segment.borrow_row(row_index) {
+            prefetch(row);
+        }
+    }
+
+    /// Searches like [`Self::search`], but ignores the overlay's vectors and returns each hit's
+    /// [`Self::segment_row_index`] instead of its id.
+    ///
+    /// # Errors
+    /// Fails if the query has the wrong dimension or an invalid component.
+    pub fn search_segment(
+        &self,
+        query: &[f32],
+        k: usize,
+        exclusions: Exclusions<'_>,
+    ) -> Result<Vec<SearchHit>, IndexError> {
+        let overlay = self.overlay_snapshot();
+        let allowed =
+            ExclusionSet::new(exclusions).allowed_rows(&self.base.ids, &self.fingerprints, overlay.live_rows());
+        self.base.segment.search(query, k, &allowed)
     }
 
     /// Iterates over a snapshot of the visible items and their vectors, in ascending order of id.

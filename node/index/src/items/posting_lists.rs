@@ -3,6 +3,7 @@
 //! A history can have thousands of sources, and reading their lists is memory-bound. A source is therefore located by
 //! the leading bits of its fingerprint instead of by a binary search, and each list is contiguous.
 
+use crate::exact::prefetch;
 use crate::sparse_scores::SparseScores;
 
 /// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
@@ -99,15 +100,23 @@ impl PostingLists {
 
         let bits = (sources.len().max(2) as u64).ilog2();
         let shift = u64::BITS - bits;
-        let bucket_numbers = 0..=(1u64 << bits);
-        let buckets =
-            bucket_numbers.map(|bucket| sources.partition_point(|source| source >> shift < bucket) as u32).collect();
+        let mut buckets = vec![0; (1 << bits) + 1];
+        for source in &sources {
+            buckets[(source >> shift) as usize + 1] += 1;
+        }
+        for bucket in 1..buckets.len() {
+            buckets[bucket] += buckets[bucket - 1];
+        }
         Self { sources, starts, postings, buckets, shift, target_count }
+    }
+
+    fn bucket(&self, source: u64) -> usize {
+        (source >> self.shift) as usize
     }
 
     /// Returns a source's postings, which are empty for an unknown source.
     fn postings_for(&self, source: u64) -> &[(u32, f32)] {
-        let bucket = (source >> self.shift) as usize;
+        let bucket = self.bucket(source);
         let bucket_start = self.buckets[bucket] as usize;
         let bucket_end = self.buckets[bucket + 1] as usize;
         let Ok(offset) = self.sources[bucket_start..bucket_end].binary_search(&source) else { return &[] };
@@ -134,9 +143,24 @@ impl PostingLists {
     /// whose factor is not positive is ignored.
     #[must_use]
     pub fn score_weighted_sources(&self, sources: &[(u64, f32)]) -> SparseScores {
-        // Finding all lists before reading any lets the processor fetch several at a time.
+        // Reading a list takes three dependent accesses to memory. Each is started for all sources before the next, so
+        // that the waits overlap.
         let weighted = sources.iter().filter(|(_, factor)| *factor > 0.0);
+        for (source, _) in weighted.clone() {
+            prefetch(&self.buckets[self.bucket(*source)]);
+        }
+        for (source, _) in weighted.clone() {
+            let bucket_start = self.buckets[self.bucket(*source)] as usize;
+            prefetch(&self.starts[bucket_start]);
+            if let Some(first_source) = self.sources.get(bucket_start) {
+                prefetch(first_source);
+            }
+        }
         let lists: Vec<_> = weighted.map(|(source, factor)| (self.postings_for(*source), *factor)).collect();
+        for (postings, _) in &lists {
+            prefetch(*postings);
+        }
+
         let posting_count = lists.iter().map(|(postings, _)| postings.len()).sum();
         let mut scores = SparseScores::new(posting_count, self.target_count);
         for (postings, factor) in lists {

@@ -10,7 +10,7 @@ pub(crate) use term_extraction::{ItemAttributeTypes, extract_terms};
 
 use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
-use docent_index::SparseScores;
+use docent_index::{SparseScores, prefetch};
 use docent_model::content::{SparseVector, popularity_factor};
 use docent_types::Result;
 use std::collections::{BTreeSet, HashMap};
@@ -21,6 +21,8 @@ use std::sync::Arc;
 const MAX_POSTINGS_OF_SMALL_CATALOG: usize = 1 << 22;
 /// The number of cold-start items that a query reads per term and shard, however many terms it has.
 const MIN_COLD_START_POSTINGS: usize = 16;
+/// The number of a profile's strongest terms by which cold-start items are retrieved in a large catalog.
+const MAX_COLD_START_TERMS: usize = 64;
 
 /// Proposes items with similar words, tags, categories and embeddings. It is the only channel that finds new items.
 pub struct ContentChannel;
@@ -36,17 +38,17 @@ impl Channel for ContentChannel {
         Ok(Box::new(ContentIndex {
             model: input.model.clone(),
             champions: HashMap::new(),
-            cold_start_postings: BTreeSet::new(),
+            cold_start_postings: HashMap::new(),
             max_postings,
             max_cold_start_postings: (max_postings as f64 * input.catalog_share) as usize,
+            catalog_share: input.catalog_share,
         }))
     }
 }
 
-/// A cold-start item in the list of one term. Postings are ordered by term and then by weight.
+/// A cold-start item in the list of one term. Postings are ordered by weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ColdStartPosting {
-    term: u32,
     /// The weight as a multiple of 2^-24, which makes it an integer that can be ordered.
     scaled_weight: i32,
     /// Orders equal weights in the same way on every replica.
@@ -57,14 +59,9 @@ struct ColdStartPosting {
 impl ColdStartPosting {
     const WEIGHT_SCALE: f32 = (1 << 24) as f32;
 
-    fn new(number: u32, entry: &ItemEntry, term: u32, weight: f32) -> ColdStartPosting {
+    fn new(number: u32, entry: &ItemEntry, weight: f32) -> ColdStartPosting {
         let scaled_weight = (weight * Self::WEIGHT_SCALE) as i32;
-        ColdStartPosting { term, scaled_weight, fingerprint: entry.fingerprint, number }
-    }
-
-    /// Returns a value that precedes all postings of `term`.
-    fn start_of(term: u32) -> ColdStartPosting {
-        ColdStartPosting { term, scaled_weight: i32::MIN, fingerprint: 0, number: 0 }
+        ColdStartPosting { scaled_weight, fingerprint: entry.fingerprint, number }
     }
 
     fn weight(&self) -> f32 {
@@ -77,26 +74,35 @@ struct ContentIndex {
     model: Arc<ModelParameters>,
     /// The trained champions of each term, as (number, weight) pairs in any order.
     champions: HashMap<u32, Vec<(u32, f32)>>,
-    cold_start_postings: BTreeSet<ColdStartPosting>,
+    /// The cold-start items of each term.
+    cold_start_postings: HashMap<u32, BTreeSet<ColdStartPosting>>,
     /// The number of champions that a query reads across all shards.
     max_postings: usize,
     /// The number of cold-start postings that a query reads on this shard.
     max_cold_start_postings: usize,
+    /// The shard's fraction of the catalog, from 0 to 1.
+    catalog_share: f64,
+}
+
+/// Sorts a profile's terms by descending strength.
+fn strongest_first(mut profile: SparseVector) -> SparseVector {
+    profile.sort_unstable_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then(a.0.cmp(&b.0)));
+    profile
 }
 
 impl ContentIndex {
     /// Scores the champions of the strongest terms of `profile`. The choice of terms uses the vocabulary's counts and
     /// not this shard's, so that every shard uses the same terms.
-    fn score_champions(&self, mut profile: SparseVector, item_count: usize) -> SparseScores {
-        profile.sort_unstable_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then(a.0.cmp(&b.0)));
+    fn score_champions(&self, profile: SparseVector, item_count: usize) -> SparseScores {
         let mut lists = Vec::new();
         let mut catalog_postings = 0;
-        for (term, factor) in profile {
+        for (term, factor) in strongest_first(profile) {
             if catalog_postings >= self.max_postings {
                 break;
             }
             catalog_postings += self.model.statistics.vocabulary.champion_count(term);
             if let Some(postings) = self.champions.get(&term) {
+                prefetch(&postings[..]);
                 lists.push((postings, factor));
             }
         }
@@ -108,14 +114,28 @@ impl ContentIndex {
         scores
     }
 
-    /// Scores the cold-start items that contribute most to each term of `profile`.
-    fn score_cold_start_items(&self, profile: &SparseVector, item_count: usize) -> SparseScores {
-        let per_term = (self.max_cold_start_postings / profile.len().max(1)).max(MIN_COLD_START_POSTINGS);
+    /// Scores the cold-start items that contribute most to each of the strongest terms of `profile`.
+    fn score_cold_start_items(
+        &self,
+        profile: &SparseVector,
+        request: &CandidateRequest<'_>,
+        item_count: usize,
+    ) -> SparseScores {
+        let is_pruned = self.model.search_limits.is_pruned;
+        let mut profile = strongest_first(profile.clone());
+        if is_pruned {
+            profile.truncate(MAX_COLD_START_TERMS);
+        }
+        let mut per_term = self.max_cold_start_postings / profile.len().max(1);
+        // Without a filter, a term's postings beyond twice the length of the list hardly ever enter it.
+        if is_pruned && request.exclusions.allowed_items.is_none() {
+            per_term = per_term.min(2 * self.cold_start_depth(request));
+        }
+        let per_term = per_term.max(MIN_COLD_START_POSTINGS);
         let mut products = Vec::new();
-        for &(term, factor) in profile {
-            let range = ColdStartPosting::start_of(term)..ColdStartPosting::start_of(term.saturating_add(1));
-            let postings =
-                self.cold_start_postings.range(range).map(|posting| (posting.number, factor * posting.weight()));
+        for (term, factor) in profile {
+            let Some(postings) = self.cold_start_postings.get(&term) else { continue };
+            let postings = postings.iter().map(|posting| (posting.number, factor * posting.weight()));
             // The terms of an embedding are signed, so the most negative weights can be the best ones.
             if factor > 0.0 {
                 products.extend(postings.rev().take(per_term));
@@ -126,6 +146,13 @@ impl ContentIndex {
         let mut scores = SparseScores::new(products.len(), item_count);
         scores.add_all(&products, 1.0);
         scores
+    }
+
+    /// Returns the length of this shard's list of cold-start candidates. A response may consist of them alone, so the
+    /// list has twice the shard's share of it. A filter may select the items of any one shard.
+    fn cold_start_depth(&self, request: &CandidateRequest<'_>) -> usize {
+        let share = if request.exclusions.allowed_items.is_some() { 1.0 } else { (2.0 * self.catalog_share).min(1.0) };
+        request.depth.max((request.limit as f64 * share).ceil() as usize)
     }
 
     /// Iterates over the terms of which a trained item is a champion, with their weights.
@@ -154,7 +181,7 @@ impl ChannelIndex for ContentIndex {
             }
         } else {
             for &(term, weight) in &entry.terms {
-                self.cold_start_postings.insert(ColdStartPosting::new(number, entry, term, weight));
+                self.cold_start_postings.entry(term).or_default().insert(ColdStartPosting::new(number, entry, weight));
             }
         }
     }
@@ -168,7 +195,9 @@ impl ChannelIndex for ContentIndex {
             }
         } else {
             for &(term, weight) in &entry.terms {
-                self.cold_start_postings.remove(&ColdStartPosting::new(number, entry, term, weight));
+                if let Some(postings) = self.cold_start_postings.get_mut(&term) {
+                    postings.remove(&ColdStartPosting::new(number, entry, weight));
+                }
             }
         }
     }
@@ -204,11 +233,15 @@ impl ChannelSearch for ContentSearch<'_> {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
         let trained = self.index.score_champions(self.combined_profile(), self.items.len());
         // Cold-start items get a list of their own, because few other channels can find them.
-        let cold_start = self.index.score_cold_start_items(&self.query.profile, self.items.len());
+        let cold_start = self.index.score_cold_start_items(&self.query.profile, request, self.items.len());
         Ok(vec![
             request.top_candidates(request.depth, &trained),
-            request.top_candidates(request.limit.max(request.depth), &cold_start),
+            request.top_candidates(self.index.cold_start_depth(request), &cold_start),
         ])
+    }
+
+    fn prefetch(&self, number: u32) {
+        prefetch(&self.items.entry(number).terms[..]);
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {

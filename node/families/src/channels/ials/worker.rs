@@ -285,6 +285,7 @@ impl WorkerTrainer for IalsWorker {
 
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError> {
         let rows = self.rows(MatrixSide::Items, self.run.settings.epochs.into())?;
+        self.release_users();
         means::publish(&self.session, writer, rows, self.run.settings.dim).await
     }
 }
@@ -296,6 +297,13 @@ impl IalsWorker {
         earlier: Option<Arc<dyn EarlierParts>>,
     ) -> Self {
         Self { session, run, earlier, state: Mutex::default() }
+    }
+
+    /// Frees the user rows and the panel, which no phase reads once the items are published.
+    fn release_users(&self) {
+        let mut state = self.state.lock();
+        state.users = None;
+        state.panel_buffer = Vec::new();
     }
 
     pub(super) fn dim(&self) -> usize {

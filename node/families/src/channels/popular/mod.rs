@@ -95,6 +95,9 @@ impl PopularSearch<'_> {
     /// Returns the first `count` allowed items of `ranked`.
     fn first_allowed(&self, request: &CandidateRequest<'_>, ranked: &[(u32, f32)], count: usize) -> CandidateList {
         let max_tested = if request.exclusions.allowed_items.is_some() { MAX_FILTERED_ITEMS } else { usize::MAX };
+        for (number, _) in ranked.iter().take(count) {
+            self.items.prefetch(*number);
+        }
         let allowed = ranked.iter().take(max_tested).filter(|(number, _)| request.is_allowed(*number));
         let mut list = CandidateList::new(count);
         for (number, score) in allowed.take(count) {

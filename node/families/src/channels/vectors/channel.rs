@@ -87,8 +87,7 @@ impl Channel for VectorChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        let row_indexes = input.items.iter().map(|(_, entry)| input.vectors.trained_row_index(&entry.id)).collect();
-        Ok(Box::new(VectorIndex { vectors: input.vectors.clone(), row_indexes }))
+        Ok(Box::new(VectorIndex { vectors: input.vectors.clone() }))
     }
 }
 
@@ -124,8 +123,6 @@ impl ChannelTrainer for VectorChannel {
 #[derive(Debug)]
 struct VectorIndex {
     vectors: Arc<ItemVectors>,
-    /// The [`ItemVectors::trained_row_index`] of each trained item, by item number.
-    row_indexes: Vec<Option<u32>>,
 }
 
 impl ChannelIndex for VectorIndex {
@@ -144,14 +141,12 @@ struct VectorSearch<'a> {
 impl VectorSearch<'_> {
     /// Returns the `count` nearest items, best first.
     fn nearest(&self, request: &CandidateRequest<'_>, count: usize) -> Result<Vec<Candidate>> {
-        let hits = self.index.vectors.nearest(&self.query.vector, request.exclusions, count, request.is_exhaustive)?;
-        let mut candidates = Vec::with_capacity(hits.len());
-        for hit in hits {
-            if let Some(number) = self.items.number(&hit.id) {
-                candidates.push(Candidate::new(self.items, number, hit.score));
-            }
+        let vectors = &self.index.vectors;
+        let hits = vectors.nearest(self.items, &self.query.vector, request.exclusions, count, request.is_exhaustive)?;
+        for (number, _) in &hits {
+            self.items.prefetch(*number);
         }
-        Ok(candidates)
+        Ok(hits.into_iter().map(|(number, score)| Candidate::new(self.items, number, score)).collect())
     }
 }
 
@@ -179,13 +174,12 @@ impl ChannelSearch for VectorSearch<'_> {
         Ok(vec![list])
     }
 
+    fn prefetch(&self, number: u32) {
+        self.index.vectors.prefetch_row(self.items.entry(number));
+    }
+
     fn score(&self, number: u32, scores: &mut ChannelScores) {
-        let VectorIndex { vectors, row_indexes } = self.index;
-        let row = match row_indexes.get(number as usize) {
-            Some(Some(row_index)) => Some(vectors.trained_row(*row_index)),
-            _ => vectors.row(&self.items.entry(number).id),
-        };
-        let Some(row) = row else { return };
+        let Some(row) = self.index.vectors.entry_row(self.items.entry(number)) else { return };
         let inverse_row_norm = inverse_norm(&row);
         scores.inner_product = dot(&self.query.vector, &row);
         scores.cosine = scores.inner_product * self.inverse_user_norm * inverse_row_norm;

@@ -8,8 +8,9 @@
 
 use super::VectorParameters;
 use super::retriever::{ColdStartVectors, VectorRetriever};
-use crate::part::VectorPart;
-use docent_index::{Exclusions, ItemIndex, ItemSubset, ScoredItem, SearchEngineKind};
+use crate::composite::{IndexedItems, ItemEntry};
+use crate::part::{PartFormatError, VectorPart};
+use docent_index::{Exclusions, ItemIndex, ItemSubset, SearchEngineKind};
 use docent_model::arithmetic::dot;
 use docent_model::blend::top_n;
 use docent_placement::hash::fingerprint;
@@ -17,6 +18,7 @@ use docent_serving::algorithm::{Retriever, ShardItems, index_build_error};
 use docent_train::VIRTUAL_WORKERS;
 use docent_types::item::Item;
 use docent_types::{Error, Result, Slot};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// A filter that allows less than one item in this many is searched in all vectors. It may exclude most of the head,
@@ -29,6 +31,8 @@ pub struct ItemVectors {
     all: VectorRetriever,
     /// The trained vectors with the largest norms, or `None` if every search reads all vectors.
     head: Option<ItemIndex>,
+    /// The item number of each row of the head.
+    head_numbers: Vec<u32>,
 }
 
 impl ItemVectors {
@@ -39,6 +43,7 @@ impl ItemVectors {
         cold_start: Arc<dyn ColdStartVectors>,
         parts: &[VectorPart],
         items: &ShardItems<'_>,
+        trained_items: &IndexedItems,
         head_size: usize,
     ) -> Result<ItemVectors> {
         let head_per_part = head_size.div_ceil(usize::from(VIRTUAL_WORKERS));
@@ -48,33 +53,46 @@ impl ItemVectors {
 
         let engine = if is_automatic { SearchEngineKind::Exact } else { items.engine };
         let all = VectorRetriever::with_cold_start(parameters, cold_start, parts, &ShardItems { engine, ..*items })?;
-        let vectors = ItemVectors { all, head };
-        if let Some(head) = &vectors.head {
-            for (id, _) in head.iter().filter(|(id, _)| !vectors.all.is_visible(id)).collect::<Vec<_>>() {
-                head.hide(&id);
+        let mut head_numbers = Vec::new();
+        if let Some(head) = &head {
+            // Nothing is hidden yet, so this visits every row in order.
+            for id in head.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+                let number = trained_items.number(&id);
+                head_numbers.push(number.ok_or(PartFormatError::Corrupt("a vector belongs to no item"))?);
+                if !all.is_visible(&id) {
+                    head.hide(&id);
+                }
             }
         }
-        Ok(vectors)
+        Ok(ItemVectors { all, head, head_numbers })
     }
 
-    /// Returns the top `count` items by inner product with `vector`, or nothing if the vector is empty or zero.
+    /// Returns the numbers and scores of the top `count` items by inner product with `vector`, best first. Returns
+    /// nothing if the vector is empty or zero.
     pub(crate) fn nearest(
         &self,
+        items: &IndexedItems,
         vector: &[f32],
         exclusions: Exclusions<'_>,
         count: usize,
         is_exhaustive: bool,
-    ) -> Result<Vec<ScoredItem>> {
+    ) -> Result<Vec<(u32, f32)>> {
         if vector.iter().all(|value| *value == 0.0) {
             return Ok(Vec::new());
         }
         let has_selective_filter = exclusions.allowed_items.is_some_and(|allowed| self.is_selective(allowed));
-        match &self.head {
-            Some(head) if !is_exhaustive && !has_selective_filter => {
-                head.search(vector, count, exclusions).map_err(|error| Error::invalid("vector", error.to_string()))
-            }
-            _ => self.all.nearest(&[vector], &[exclusions], count).swap_remove(0),
+        if let Some(head) = self.head.as_ref().filter(|_| !is_exhaustive && !has_selective_filter) {
+            let hits = head.search_segment(vector, count, exclusions);
+            let hits = hits.map_err(|error| Error::invalid("vector", error.to_string()))?;
+            return Ok(hits.iter().map(|hit| (self.head_numbers[hit.row_index as usize], hit.score)).collect());
         }
+        let hits = self.all.nearest(&[vector], &[exclusions], count).swap_remove(0)?;
+        Ok(hits.iter().filter_map(|hit| Some((items.number(&hit.id)?, hit.score))).collect())
+    }
+
+    /// Returns the number of vectors that a search without a filter reads at most.
+    pub(crate) fn scanned_count(&self) -> usize {
+        self.head.as_ref().map_or_else(|| self.all.len(), ItemIndex::segment_len)
     }
 
     fn is_selective(&self, allowed: &ItemSubset) -> bool {
@@ -86,15 +104,24 @@ impl ItemVectors {
         self.all.row(id)
     }
 
-    /// Returns the position at which [`Self::trained_row`] finds a trained item's vector, or `None` if it can only be
-    /// found by id.
-    pub(crate) fn trained_row_index(&self, id: &str) -> Option<u32> {
+    /// Returns the [`ItemEntry::vector_position`] of an item that has not changed since the index was built.
+    pub(crate) fn position(&self, id: &str) -> Option<u32> {
         self.all.index().segment_row_index(id)
     }
 
-    /// Returns the same as [`Self::row`], without the cost of looking up an id.
-    pub(crate) fn trained_row(&self, row_index: u32) -> Vec<f32> {
-        self.all.index().segment_row(row_index)
+    /// Returns the same as [`Self::row`], usually without the cost of looking up an id.
+    pub(crate) fn entry_row(&self, entry: &ItemEntry) -> Option<Cow<'_, [f32]>> {
+        match entry.vector_position {
+            Some(position) => Some(self.all.index().segment_row(position)),
+            None => self.row(&entry.id).map(Cow::Owned),
+        }
+    }
+
+    /// Hints that an item's [`Self::entry_row`] will be read soon.
+    pub(crate) fn prefetch_row(&self, entry: &ItemEntry) {
+        if let Some(position) = entry.vector_position {
+            self.all.index().prefetch_segment_row(position);
+        }
     }
 
     /// Returns the number of visible items that have a vector.

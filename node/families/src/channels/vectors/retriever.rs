@@ -15,7 +15,7 @@ use docent_serving::algorithm::{
 };
 use docent_types::item::Item;
 use docent_types::{Error, ErrorKind, Result, SlotRange};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The number of changed items below which an index is never rebuilt.
@@ -69,7 +69,7 @@ impl VectorRetriever {
         (items.for_each_item)(&mut |state| {
             let id = state.item.item_id.as_str();
             let row = if let Some(row) = trained.remove(id) {
-                row
+                row.to_vec()
             } else if let Some(row) = cold_start.cold_start_vector(&state.item) {
                 untrained_items.insert(id.to_owned());
                 row
@@ -80,7 +80,7 @@ impl VectorRetriever {
             list.push((id.to_owned(), row));
         })?;
         // The remaining trained items have been deleted from the shard.
-        hidden.extend(trained);
+        hidden.extend(trained.into_iter().map(|(id, row)| (id.to_owned(), row.to_vec())));
 
         let index = ItemIndex::build(items.engine, items.settings, vectors.means.all.len(), visible)
             .map_err(index_build_error)?;
@@ -238,15 +238,15 @@ impl Retriever for VectorRetriever {
 }
 
 /// Returns the rows of the parts' items that lie in `slots`.
-fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<BTreeMap<String, Vec<f32>>> {
-    let mut rows: BTreeMap<String, Vec<f32>> = BTreeMap::new();
+fn trained_rows(parts: &[part::VectorPart], slots: SlotRange) -> Result<HashMap<&str, &[f32]>> {
+    let mut rows = HashMap::with_capacity(parts.iter().map(|part| part.items.len()).sum());
     for part in parts {
         for (index, item) in part.items.iter().enumerate() {
             let vector = part
                 .vector(index)
                 .ok_or_else(|| Error::new(ErrorKind::Corrupt, "a model part has a row without values"))?;
             if (slots.first..slots.end).contains(&item.slot) {
-                rows.insert(item.id.to_string(), vector.to_vec());
+                rows.insert(&*item.id, vector);
             }
         }
     }

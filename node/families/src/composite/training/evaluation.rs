@@ -1,7 +1,7 @@
 //! Ranks with a composite model for the offline evaluation, without a request context.
 
 use super::owner_index::ReplayQuery;
-use super::owners::{RemoteOwners, ScoredCandidates, candidate_numbers};
+use super::owners::{RemoteOwners, ScoredCandidates};
 use super::timeline::{TimelineView, into_batches};
 use crate::composite::ModelParameters;
 use crate::ranker::ModelRanker;
@@ -62,10 +62,7 @@ impl EvaluationRanker for CompositeRanker {
         let mut lists = Vec::with_capacity(users.len());
         for batch in into_batches(&evaluation.users.side, users, |row| *row) {
             let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
-            let proposed = owners.propose(queries.clone(), limit, false).await?;
-            let to_score =
-                queries.iter().zip(&proposed).map(|(query, lists)| (query.query.clone(), candidate_numbers(lists)));
-            let candidates = owners.compute_features(to_score.collect()).await?;
+            let candidates = owners.retrieve(queries.clone(), limit).await?;
 
             let ranker = self.clone();
             let evaluation = evaluation.clone();

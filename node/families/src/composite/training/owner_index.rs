@@ -6,7 +6,7 @@
 
 use super::statistics::visit_trained_items;
 use crate::channels::CandidateList;
-use crate::composite::index::CompositeIndex;
+use crate::composite::index::{CompositeIndex, IndexSearch, LockedIndex, add_candidates};
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
 use crate::part::CompositePart;
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use docent_types::item::ItemState;
 use docent_types::{Error, ErrorKind, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The approximate size of the parts that are indexed together. Parts and their index are both in memory until the
@@ -46,6 +47,9 @@ pub(super) enum OwnerCall {
     /// Asks for the features of items, whose numbers must be ascending. The response has an [`OwnedFeatures`] for
     /// each query.
     ComputeFeatures(Vec<(Arc<CompositeQuery>, Vec<u32>)>),
+    /// Combines the two calls above, for an owner that has all items. The response has an [`OwnedFeatures`] for each
+    /// query.
+    Retrieve { queries: Vec<ReplayQuery>, limit: usize },
 }
 
 impl AlgorithmMessage for OwnerCall {
@@ -89,6 +93,9 @@ struct IndexSegment {
     index: CompositeIndex,
     /// The number in the whole model of each of the index's items, in ascending order.
     model_numbers: Vec<u32>,
+    /// For each of the segment's virtual workers, the numbers of its items in the whole model and the number of its
+    /// first item in the index.
+    number_ranges: Vec<(Range<u32>, u32)>,
 }
 
 /// What an owner needs to index its items.
@@ -125,33 +132,68 @@ impl OwnerIndex {
 
     /// Returns the encoded response to a call.
     pub(super) fn respond(&self, call: OwnerCall, threads: usize) -> Result<Vec<u8>, TrainError> {
+        let segments: Vec<_> = self.segments.iter().map(|segment| (segment, segment.index.lock())).collect();
         match call {
-            OwnerCall::LookUp(ids) => {
-                let found: Vec<FoundItem> = ids.into_iter().filter_map(|id| self.look_up(id)).collect();
-                Ok(wire::encode(&found))
-            }
+            OwnerCall::LookUp(ids) => Ok(wire::encode(&self.look_up(&ids))),
             OwnerCall::Propose { queries, limit, is_exhaustive } => {
-                let lists = parallel::map(threads, queries, |query| self.propose(&query, limit, is_exhaustive));
+                let lists = parallel::map(threads, queries, |query| {
+                    OwnerSearch::new(&segments, &query.query).propose(&query.seen, limit, is_exhaustive)
+                });
                 Ok(wire::encode(&lists.into_iter().collect::<Result<Vec<_>, _>>()?))
             }
             OwnerCall::ComputeFeatures(queries) => {
-                Ok(wire::encode(&parallel::map(threads, queries, |(query, numbers)| self.features(&query, &numbers))))
+                let features = parallel::map(threads, queries, |(query, numbers)| {
+                    OwnerSearch::new(&segments, &query).features(&numbers)
+                });
+                Ok(wire::encode(&features))
+            }
+            OwnerCall::Retrieve { queries, limit } => {
+                let retrieved = parallel::map(threads, queries, |query| {
+                    let search = OwnerSearch::new(&segments, &query.query);
+                    let lists = search.propose(&query.seen, limit, false)?;
+                    Ok(search.features(&candidate_numbers(&lists)))
+                });
+                Ok(wire::encode(&retrieved.into_iter().collect::<Result<Vec<_>, TrainError>>()?))
             }
         }
     }
 
-    fn look_up(&self, id: Arc<str>) -> Option<FoundItem> {
-        self.segments.iter().find_map(|segment| {
-            let (number, payload) = segment.index.look_up(&id)?;
-            Some(FoundItem { id: id.clone(), number: segment.model_numbers[number as usize], payload })
-        })
+    fn look_up(&self, ids: &[Arc<str>]) -> Vec<FoundItem> {
+        let mut found = Vec::new();
+        for segment in &self.segments {
+            // Prefetching more items at a time would evict the first before they are read.
+            for ids in ids.chunks(64) {
+                let borrowed: Vec<&str> = ids.iter().map(|id| &**id).collect();
+                for (id, item) in ids.iter().zip(segment.index.lock().look_up(&borrowed)) {
+                    if let Some((number, payload)) = item {
+                        found.push(FoundItem {
+                            id: id.clone(),
+                            number: segment.model_numbers[number as usize],
+                            payload,
+                        });
+                    }
+                }
+            }
+        }
+        found
+    }
+}
+
+/// One query in all segments of an owner's index.
+struct OwnerSearch<'a> {
+    segments: Vec<(&'a IndexSegment, IndexSearch<'a>)>,
+}
+
+impl<'a> OwnerSearch<'a> {
+    fn new(segments: &'a [(&'a IndexSegment, LockedIndex<'a>)], query: &'a CompositeQuery) -> OwnerSearch<'a> {
+        OwnerSearch { segments: segments.iter().map(|(segment, index)| (*segment, index.search(query))).collect() }
     }
 
-    fn propose(&self, query: &ReplayQuery, limit: usize, is_exhaustive: bool) -> Result<ChannelLists, TrainError> {
-        let exclusions = Exclusions { fingerprints: &query.seen, ..Exclusions::default() };
+    fn propose(&self, seen: &[u64], limit: usize, is_exhaustive: bool) -> Result<ChannelLists, TrainError> {
+        let exclusions = Exclusions { fingerprints: seen, ..Exclusions::default() };
         let mut merged = ChannelLists::new();
-        for segment in &self.segments {
-            let mut lists = segment.index.propose(&query.query, exclusions, limit, is_exhaustive)?;
+        for (segment, search) in &self.segments {
+            let mut lists = search.propose(exclusions, limit, is_exhaustive)?;
             for list in lists.iter_mut().flatten() {
                 list.renumber(&segment.model_numbers);
             }
@@ -160,19 +202,30 @@ impl OwnerIndex {
         Ok(merged)
     }
 
-    fn features(&self, query: &CompositeQuery, model_numbers: &[u32]) -> OwnedFeatures {
+    fn features(&self, model_numbers: &[u32]) -> OwnedFeatures {
         let mut owned_numbers = Vec::new();
         let mut features: Vec<FeatureVector> = Vec::new();
-        for segment in &self.segments {
-            let indexes = model_numbers.iter().filter_map(|number| segment.model_numbers.binary_search(number).ok());
-            let numbers: Vec<u32> = indexes.map(|index| index as u32).collect();
-            if !numbers.is_empty() {
-                owned_numbers.extend(numbers.iter().map(|number| segment.model_numbers[*number as usize]));
-                features.extend(segment.index.compute_features(query, &numbers));
+        for (segment, search) in &self.segments {
+            let mut numbers = Vec::new();
+            for model_number in model_numbers {
+                if let Some(number) = segment.number_in_index(*model_number) {
+                    numbers.push(number);
+                    owned_numbers.push(*model_number);
+                }
             }
+            features.extend(search.features(&numbers));
         }
         OwnedFeatures { numbers: owned_numbers, features: wire::pack_floats(features.as_flattened()) }
     }
+}
+
+/// Returns the ascending numbers of the candidates of all channels.
+pub(super) fn candidate_numbers(lists: &ChannelLists) -> Vec<u32> {
+    let mut numbers = Vec::new();
+    for channel_lists in lists {
+        add_candidates(&mut numbers, channel_lists);
+    }
+    numbers
 }
 
 impl IndexSegment {
@@ -200,9 +253,23 @@ impl IndexSegment {
             settings: &IndexSettings::default(),
             for_each_item,
         };
-        let numbers = parts.keys().flat_map(|virtual_worker| input.numbering.range_for_virtual_worker(*virtual_worker));
-        let model_numbers = numbers.map(|number| number as u32).collect();
+        let mut model_numbers = Vec::new();
+        let mut number_ranges = Vec::new();
+        for virtual_worker in parts.keys() {
+            let range = input.numbering.range_for_virtual_worker(*virtual_worker);
+            let range = range.start as u32..range.end as u32;
+            number_ranges.push((range.clone(), model_numbers.len() as u32));
+            model_numbers.extend(range);
+        }
         let index = CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard);
-        Ok(IndexSegment { index: index.map_err(|error| TrainError::Input(error.message))?, model_numbers })
+        let index = index.map_err(|error| TrainError::Input(error.message))?;
+        Ok(IndexSegment { index, model_numbers, number_ranges })
+    }
+
+    /// Converts an item's number in the whole model, or returns `None` if the item is in another segment.
+    fn number_in_index(&self, model_number: u32) -> Option<u32> {
+        let position = self.number_ranges.partition_point(|(range, _)| range.end <= model_number);
+        let (range, first_number) = self.number_ranges.get(position)?;
+        Some(first_number + model_number.checked_sub(range.start)?)
     }
 }

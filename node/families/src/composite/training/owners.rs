@@ -1,8 +1,9 @@
 //! A user worker's client of the item owners. It sends each call to all of them and merges their responses.
 
-use super::owner_index::{ChannelLists, FoundItem, OwnedFeatures, OwnerCall, ReplayQuery, merge_lists};
+use super::owner_index::{
+    ChannelLists, FoundItem, OwnedFeatures, OwnerCall, ReplayQuery, candidate_numbers, merge_lists,
+};
 use crate::composite::CompositeQuery;
-use crate::composite::index::add_candidates;
 use crate::part::decode_exact;
 use docent_model::ranker::FeatureVector;
 use docent_train::worker::TrainingSession;
@@ -63,13 +64,36 @@ impl RemoteOwners<'_> {
         Ok(merged)
     }
 
+    /// Returns each query's candidates for a response of `limit` items, with their features.
+    pub(super) async fn retrieve(
+        self,
+        queries: Vec<ReplayQuery>,
+        limit: usize,
+    ) -> Result<Vec<ScoredCandidates>, TrainError> {
+        // Several owners must wait until their lists are merged, and then search again to score the survivors.
+        if self.0.request.assignment.item_nodes().len() == 1 {
+            return self.call_for_features(queries.len(), OwnerCall::Retrieve { queries, limit }).await;
+        }
+        let proposed = self.propose(queries.clone(), limit, false).await?;
+        let to_score = queries.into_iter().zip(&proposed).map(|(query, lists)| (query.query, candidate_numbers(lists)));
+        self.compute_features(to_score.collect()).await
+    }
+
     /// Computes the features of each query's items, whose numbers must be ascending.
     pub(super) async fn compute_features(
         self,
         queries: Vec<(Arc<CompositeQuery>, Vec<u32>)>,
     ) -> Result<Vec<ScoredCandidates>, TrainError> {
-        let mut by_query: Vec<Vec<OwnedFeatures>> = queries.iter().map(|_| Vec::new()).collect();
-        for response in self.call(OwnerCall::ComputeFeatures(queries)).await? {
+        self.call_for_features(queries.len(), OwnerCall::ComputeFeatures(queries)).await
+    }
+
+    /// Makes a call to which each owner responds with the features of its items for each of `query_count` queries.
+    async fn call_for_features(self, query_count: usize, call: OwnerCall) -> Result<Vec<ScoredCandidates>, TrainError> {
+        if query_count == 0 {
+            return Ok(Vec::new());
+        }
+        let mut by_query: Vec<Vec<OwnedFeatures>> = (0..query_count).map(|_| Vec::new()).collect();
+        for response in self.call(call).await? {
             for (by_owner, owned) in by_query.iter_mut().zip(response) {
                 by_owner.push(owned);
             }
@@ -90,13 +114,4 @@ fn merge_features(by_owner: &[OwnedFeatures]) -> ScoredCandidates {
         numbers: numbered.iter().map(|(number, _)| *number).collect(),
         features: numbered.iter().map(|(_, features)| **features).collect(),
     }
-}
-
-/// Returns the ascending numbers of the candidates of all channels.
-pub(super) fn candidate_numbers(lists: &ChannelLists) -> Vec<u32> {
-    let mut numbers = Vec::new();
-    for channel_lists in lists {
-        add_candidates(&mut numbers, channel_lists);
-    }
-    numbers
 }

@@ -7,7 +7,7 @@
 //! A blend is fitted on one example per user, whose ground truth is the whole holdout.
 
 use super::owner_index::{ChannelLists, ReplayQuery};
-use super::owners::{KnownItems, RemoteOwners, ScoredCandidates, candidate_numbers};
+use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
 use super::timeline::{TimelineView, into_batches};
 use crate::channels::CandidateList;
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
@@ -24,15 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The approximate number of replay points per virtual worker. The total is about 8,192 for any size of dataset.
-pub(super) const REPLAY_POINTS_PER_VIRTUAL_WORKER: usize = 128;
+/// The approximate number of replay points per virtual worker. The total is about 6,144 for any size of dataset.
+pub(super) const REPLAY_POINTS_PER_VIRTUAL_WORKER: usize = 96;
 /// The maximum number of replay points per user. More would be nearly identical.
 const MAX_REPLAY_POINTS_PER_USER: usize = 6;
 /// The history lengths at which a cold-start user is replayed.
 const COLD_START_REPLAY_POINTS: [usize; 5] = [1, 2, 3, 5, 10];
 /// The maximum number of users per virtual worker whose stored recommendations are read, 131,072 in total.
 const MAX_LOGGED_USERS: usize = 2_048;
-/// The number of users per batch for whom the vector channel's recall is measured, about 256 in total.
+/// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
 const VECTOR_RECALL_USERS_PER_BATCH: usize = 2;
 
 /// Replays the users of one worker.
@@ -123,6 +123,12 @@ impl Replayer {
         if self.horizon.is_some() {
             replay_points =
                 (REPLAY_POINTS_PER_VIRTUAL_WORKER / evaluated.len().max(1)).clamp(1, MAX_REPLAY_POINTS_PER_USER);
+            // A user whose likes have contexts is replayed twice at each point, so half as many users are enough.
+            if evaluated.iter().any(|row| self.model.statistics.has_clock || self.user(*row).has_contexts()) {
+                evaluated.sort_by_key(|row| self.evaluation.users.side.user_hashes[*row]);
+                evaluated.truncate(REPLAY_POINTS_PER_VIRTUAL_WORKER / 2);
+                evaluated.sort_unstable();
+            }
             evaluated.extend(rows.clone().filter(|row| self.user(*row).timeline.trained.is_empty()));
             clicked_by_row = self.read_clicked_recommendations(virtual_worker, rows)?;
         }
@@ -162,7 +168,7 @@ impl Replayer {
         Ok(clicked_by_row)
     }
 
-    /// Replays some users with three calls to the owners: for their items, for candidates, and for features.
+    /// Replays some users, asking the owners first for the users' items and then for candidates with their features.
     async fn replay_batch(
         self: &Arc<Self>,
         session: &TrainingSession,
@@ -174,22 +180,19 @@ impl Replayer {
         let replayer = self.clone();
         let points = session.compute(move || replayer.plan_batch(&known, &users)).await??;
 
-        let retrieved: Vec<&ReplayPoint> = points.iter().filter(|point| point.shown.is_none()).collect();
-        let proposed = owners.propose(retrieved.iter().map(|point| point.query.clone()).collect(), 0, false).await?;
         if self.model.search_limits.is_pruned {
-            self.measure_vector_recall(owners, &retrieved, &proposed, &mut replayed).await?;
+            self.measure_vector_recall(owners, &points, &mut replayed).await?;
         }
 
-        let mut proposed = proposed.iter();
-        let mut to_score = Vec::with_capacity(points.len());
-        for point in &points {
-            let numbers = match &point.shown {
-                Some(shown) => shown.keys().copied().collect(),
-                None => proposed.next().map(candidate_numbers).unwrap_or_default(),
-            };
-            to_score.push((point.query.query.clone(), numbers));
+        // The candidates of a stored recommendation are the items that it showed, so they are not retrieved.
+        let (logged, mut points): (Vec<_>, Vec<_>) = points.into_iter().partition(|point| point.shown.is_some());
+        let mut candidates = owners.retrieve(points.iter().map(|point| point.query.clone()).collect(), 0).await?;
+        let mut to_score = Vec::with_capacity(logged.len());
+        for point in &logged {
+            to_score.push((point.query.query.clone(), point.shown.iter().flat_map(BTreeMap::keys).copied().collect()));
         }
-        let candidates = owners.compute_features(to_score).await?;
+        candidates.extend(owners.compute_features(to_score).await?);
+        points.extend(logged);
 
         let replayer = self.clone();
         let work = move || {
@@ -333,15 +336,15 @@ impl Replayer {
     async fn measure_vector_recall(
         &self,
         owners: RemoteOwners<'_>,
-        points: &[&ReplayPoint],
-        proposed: &[ChannelLists],
+        points: &[ReplayPoint],
         replayed: &mut [ReplayedUser],
     ) -> Result<(), TrainError> {
-        let first_points = points.iter().zip(proposed).filter(|(point, _)| point.whole_holdout.is_some());
+        let first_points = points.iter().filter(|point| point.whole_holdout.is_some());
         let measured: Vec<_> = first_points.take(VECTOR_RECALL_USERS_PER_BATCH).collect();
-        let exhaustive =
-            owners.propose(measured.iter().map(|(point, _)| point.query.clone()).collect(), 0, true).await?;
-        for ((point, approximate), exact) in measured.into_iter().zip(exhaustive) {
+        let queries: Vec<_> = measured.iter().map(|point| point.query.clone()).collect();
+        let ordinary = owners.propose(queries.clone(), 0, false).await?;
+        let exhaustive = owners.propose(queries, 0, true).await?;
+        for ((point, approximate), exact) in measured.into_iter().zip(&ordinary).zip(exhaustive) {
             let exact = self.vector_candidates(&exact);
             let found_count = self.vector_candidates(approximate).intersection(&exact).count();
             replayed[point.user].vector_recall = (!exact.is_empty()).then(|| found_count as f64 / exact.len() as f64);

@@ -47,8 +47,13 @@ mod tests {
 
     /// Returns positives with these pairs of a time and a log index.
     fn positives(entries: &[(i64, u64)]) -> Vec<Positive> {
-        let to_positive =
-            |(item, &(last_ts_ms, first_log_index))| Positive { item, confidence: 1.0, last_ts_ms, first_log_index };
+        let to_positive = |(item, &(last_ts_ms, first_log_index))| Positive {
+            item,
+            confidence: 1.0,
+            last_ts_ms,
+            first_log_index,
+            details: Default::default(),
+        };
         (0..).zip(entries).map(to_positive).collect()
     }
 

@@ -73,7 +73,12 @@ impl LogCompactor {
         // A snapshot that is taken between the two loads can make the second value the larger one.
         let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
         let new_bytes = applied_bytes.saturating_sub(self.bytes_at_snapshot.load(Ordering::Relaxed));
-        new_entries > 0 && (new_entries >= self.options.snapshot_entries || new_bytes >= self.options.snapshot_bytes)
+        // The snapshot store's lock can be held during disk I/O, so it is taken only if the snapshot's size matters.
+        if !is_log_long_enough(&self.options, new_entries, new_bytes, 0) {
+            return false;
+        }
+        let last_snapshot_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.size_bytes);
+        new_entries > 0 && is_log_long_enough(&self.options, new_entries, new_bytes, last_snapshot_bytes)
     }
 
     /// Builds a snapshot of the applied state and waits until openraft has registered it. Returns the snapshot's last
@@ -169,6 +174,16 @@ impl LogCompactor {
     }
 }
 
+/// Returns true if enough entries or payload bytes have been applied since the last snapshot to build another.
+///
+/// A snapshot rewrites the whole state, so at a fixed interval the cost of each write would grow with the state. Both
+/// thresholds are therefore multiplied until the log may reach half the size of the last snapshot (Ongaro, "Consensus:
+/// Bridging Theory and Practice", 2014, section 5.1.2).
+fn is_log_long_enough(options: &RaftOptions, new_entries: u64, new_bytes: u64, last_snapshot_bytes: u64) -> bool {
+    let multiplier = (last_snapshot_bytes / 2 / options.snapshot_bytes).max(1);
+    new_entries / multiplier >= options.snapshot_entries || new_bytes / multiplier >= options.snapshot_bytes
+}
+
 /// Returns the number of entries up to and including `index`. Indexes start at 0.
 fn entry_count_through(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
@@ -197,6 +212,38 @@ fn last_purgeable_index(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_snapshot_bytes_written_for_each_entry_do_not_grow_with_the_state() {
+        let options = RaftOptions::default();
+        for entry_bytes in [100, 50_000] {
+            let mut state_bytes = 0;
+            let mut last_snapshot_bytes = 0;
+            let mut written_bytes = 0;
+            let mut new_entries = 0;
+            let entry_count = (100 << 30) / entry_bytes / 1_000 * 1_000;
+            for _ in 0..entry_count / 1_000 {
+                state_bytes += 1_000 * entry_bytes;
+                new_entries += 1_000;
+                if is_log_long_enough(&options, new_entries, new_entries * entry_bytes, last_snapshot_bytes) {
+                    last_snapshot_bytes = state_bytes;
+                    written_bytes += state_bytes;
+                    new_entries = 0;
+                }
+            }
+            let max_bytes_per_entry = 4 * entry_bytes.max(options.snapshot_bytes / options.snapshot_entries);
+            assert!(written_bytes / entry_count <= max_bytes_per_entry, "{written_bytes} for {entry_count} entries");
+        }
+    }
+
+    #[test]
+    fn a_small_state_is_snapshotted_at_the_configured_thresholds() {
+        let options = RaftOptions::default();
+        let is_due = |entries, bytes| is_log_long_enough(&options, entries, bytes, 100 << 20);
+        assert!(!is_due(options.snapshot_entries - 1, options.snapshot_bytes - 1));
+        assert!(is_due(options.snapshot_entries, 0));
+        assert!(is_due(1, options.snapshot_bytes));
+    }
 
     #[test]
     fn a_purge_keeps_the_margin_and_never_passes_the_snapshot() {

@@ -28,7 +28,8 @@ pub struct RaftOptions {
     pub snapshot_timeout_ms: u64,
     /// A snapshot is built once this many entries have been applied since the last one.
     pub snapshot_entries: u64,
-    /// A snapshot is also built once this many payload bytes have been applied since the last one.
+    /// A snapshot is also built once this many payload bytes have been applied since the last one. If the last
+    /// snapshot has at least four times this size, both thresholds are multiplied so that this one is up to half of it.
     pub snapshot_bytes: u64,
     /// The number of entries retained before the last snapshot, so that a slightly lagging follower needs no snapshot.
     pub purge_margin_entries: u64,

@@ -26,6 +26,9 @@ use tokio::sync::watch;
 const CPU_BUDGET_DIVISOR: u32 = 50;
 /// The CPU time that counting may use in a burst beyond that share, so that quick counts do not have to wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
+/// Writes to a shard count as stopped once none has arrived for this many times the duration of its last count. Polls
+/// can be milliseconds apart, so two of them without a write in between do not show that an import has ended.
+const IDLE_COUNT_DURATIONS: u32 = 4;
 /// The approximate size of one response. The caller requests the remaining chunks separately.
 const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 
@@ -37,8 +40,12 @@ pub struct ShardPopularity(Mutex<LatestCounts>);
 struct LatestCounts {
     /// The log index and schema revision of the latest count; `None` before the first.
     counted_at: Option<(u64, u64)>,
+    /// How long the latest count took.
+    count_duration: Duration,
     /// The log index at the latest request, whether or not it led to a count.
     last_polled_index: u64,
+    /// The monotonic time of the first request that saw `last_polled_index`.
+    unchanged_since: Duration,
     /// One chunk for each virtual worker whose items have events, sorted by virtual worker.
     chunks: Arc<Vec<PopularityCountsChunk>>,
 }
@@ -48,18 +55,28 @@ impl ShardPopularity {
         self.0.lock().clone()
     }
 
-    fn set(&self, counts: LatestCounts) {
-        *self.0.lock() = counts;
+    /// Replaces the counts with those of the given log index and schema revision.
+    fn set(&self, counted_at: (u64, u64), chunks: Vec<PopularityCountsChunk>, count_duration: Duration) {
+        let mut latest = self.0.lock();
+        latest.counted_at = Some(counted_at);
+        latest.chunks = Arc::new(chunks);
+        latest.count_duration = count_duration;
     }
 
-    /// Records a request, and returns true if the shard should be counted again.
+    /// Records a request that saw `log_index` at the monotonic time `polled_at`, and returns true if the shard should
+    /// be counted again.
     ///
     /// The first count, and a count after writes have stopped, run regardless of the CPU budget, so that an idle
     /// shard always converges to exact counts.
-    fn is_due(&self, log_index: u64, schema_revision: u64, has_budget: bool) -> bool {
+    fn is_due(&self, log_index: u64, polled_at: Duration, schema_revision: u64, has_budget: bool) -> bool {
         let mut latest = self.0.lock();
-        let is_idle = latest.last_polled_index == log_index;
-        latest.last_polled_index = log_index;
+        let is_unchanged = latest.last_polled_index == log_index;
+        if !is_unchanged {
+            latest.last_polled_index = log_index;
+            latest.unchanged_since = polled_at;
+        }
+        let idle_time = polled_at.saturating_sub(latest.unchanged_since);
+        let is_idle = is_unchanged && idle_time >= latest.count_duration * IDLE_COUNT_DURATIONS;
         let is_outdated = latest.counted_at != Some((log_index, schema_revision));
         is_outdated && (latest.counted_at.is_none() || is_idle || has_budget)
     }
@@ -107,13 +124,14 @@ impl PopularityCounter {
         let ((log_index, view), _) = replica
             .read_at_leader(deadline, |_| Ok((replica.state.changes().last_change_index(), replica.view()?)))
             .await?;
+        let polled_at = self.clock.monotonic();
         let lock = async { Ok(self.budget_used_until.clone().lock_owned().await) };
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
         let started_at = self.clock.monotonic();
         let schema = self.cluster_metadata.borrow().schema.clone();
         let has_budget = *budget_used_until < started_at + CPU_BURST_ALLOWANCE;
-        if popularity.is_due(log_index, schema.revision, has_budget) {
+        if popularity.is_due(log_index, polled_at, schema.revision, has_budget) {
             let counter = self.clone();
             let popularity = popularity.clone();
             let slots = replica.slots;
@@ -125,11 +143,7 @@ impl PopularityCounter {
                         let chunks = counter.count_shard(&*view, slots, &schema, day_number(counter.clock.now_ms()))?;
                         let elapsed = counter.clock.monotonic().saturating_sub(started_at);
                         *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
-                        popularity.set(LatestCounts {
-                            counted_at: Some((log_index, schema.revision)),
-                            last_polled_index: log_index,
-                            chunks: Arc::new(chunks),
-                        });
+                        popularity.set((log_index, schema.revision), chunks, elapsed);
                         Ok(())
                     })
                     .await;
@@ -239,4 +253,25 @@ fn changed_chunks(chunks: &[PopularityCountsChunk], known_digests: &[(u16, u64)]
         }
     }
     changed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_budget_a_shard_is_recounted_only_after_its_writes_have_stopped() {
+        let popularity = ShardPopularity::default();
+        let is_due = |log_index, now_ms| popularity.is_due(log_index, Duration::from_millis(now_ms), 1, false);
+        assert!(is_due(5, 0), "the first count needs no budget");
+        popularity.set((5, 1), Vec::new(), Duration::from_secs(1));
+
+        assert!(!is_due(6, 10_000));
+        assert!(!is_due(6, 10_005), "two polls between the same two writes should not look like an idle shard");
+        assert!(!is_due(7, 12_000));
+        assert!(!is_due(7, 14_000));
+        assert!(is_due(7, 16_000));
+        popularity.set((7, 1), Vec::new(), Duration::from_secs(1));
+        assert!(!is_due(7, 60_000), "the counts are current");
+    }
 }

@@ -15,7 +15,8 @@ pub struct StoreOptions {
     /// The limit on the database's own journal, at least 64 MiB. A start replays it, which takes about 2 s of CPU for
     /// 128 MiB.
     pub journal_bytes_max: u64,
-    /// The number of threads that flush and compact. With exactly two, one spins while the other compacts.
+    /// The number of threads that flush and compact. The first only flushes, and it spins while all others are
+    /// compacting, so there should be more than the compactions that run at once, which can be four.
     pub worker_threads: usize,
     /// The maximum number of file descriptors that are kept open.
     pub files_max: usize,
@@ -27,7 +28,7 @@ impl Default for StoreOptions {
             cache_bytes: 64 << 20,
             memtable_bytes: 32 << 20,
             journal_bytes_max: 64 << 20,
-            worker_threads: 3,
+            worker_threads: 6,
             files_max: 256,
         }
     }

@@ -6,6 +6,8 @@ use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, Storag
 use crate::corruption::{self, CorruptionKind};
 use crate::options::StoreOptions;
 use bytes::Bytes;
+use fjall::compaction::Leveled;
+use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
 use parking_lot::Mutex;
@@ -30,6 +32,26 @@ impl FjallTables {
     }
 }
 
+/// The number of flushed memtables that are merged into level 1 together. Keys are hashed, so each merge rewrites all
+/// of that level. fjall's default of 4 rewrites it twice as often, and a larger number would slow down every read.
+const LEVEL_0_FILES: u8 = 8;
+/// The size of the files below level 0. Level 1 holds [`LEVEL_0_FILES`] of them, and each further level ten times more.
+const FILE_BYTES: u64 = 32 << 20;
+
+/// Returns the options with which the tables of shards are created. fjall persists them and ignores later changes.
+fn shard_table_options() -> KeyspaceCreateOptions {
+    let compaction = Leveled::default().with_l0_threshold(LEVEL_0_FILES).with_table_target_size(FILE_BYTES);
+    // Below level 0, filters and indexes are read through the block cache. Unpartitioned, each is one block of up to a
+    // megabyte, which a point read would have to load whole once they outgrow the cache, at about 30 million events.
+    let below_level_0 = PartitioningPolicy::new([false, true]);
+    KeyspaceCreateOptions::default()
+        // `rotate_memtable_if_full` enforces the current setting instead.
+        .max_memtable_size(u64::MAX)
+        .compaction_strategy(Arc::new(compaction))
+        .filter_block_partitioning_policy(below_level_0.clone())
+        .index_block_partitioning_policy(below_level_0)
+}
+
 /// An open fjall database.
 pub(crate) struct FjallEngine {
     dir: PathBuf,
@@ -50,11 +72,8 @@ impl FjallEngine {
             .max_cached_files(Some(options.files_max))
             .open()?;
         let meta = database.keyspace("meta", || KeyspaceCreateOptions::default().max_memtable_size(1 << 20))?;
-        // fjall persists a keyspace's memtable size and ignores later changes to it. The size is therefore unlimited
-        // here, and `rotate_memtable_if_full` enforces the current setting.
-        let unlimited_memtable = || KeyspaceCreateOptions::default().max_memtable_size(u64::MAX);
-        let users = database.keyspace("users", unlimited_memtable)?;
-        let items = database.keyspace("items", unlimited_memtable)?;
+        let users = database.keyspace("users", shard_table_options)?;
+        let items = database.keyspace("items", shard_table_options)?;
         Ok(FjallEngine {
             dir: dir.to_owned(),
             database,

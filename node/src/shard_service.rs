@@ -30,6 +30,8 @@ use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
+use docent_shard::event_view::{AppendView, CommandView};
+use docent_shard::record::try_decode;
 use docent_shard::split::SplitPhase;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
@@ -111,17 +113,7 @@ impl ShardService {
     async fn handle_request(&self, request: ShardRequest, body: &[u8], deadline: Deadline) -> Result<ShardResponse> {
         match request {
             ShardRequest::WriteUsers { shard, command } => {
-                let (replica, users) = self.replicas.user_replica(shard)?;
-                users.snapshots.wait_if_merges_paused(&command).await;
-                if !matches!(command, UserCommand::Split(_)) {
-                    replica.wait_until_writable(deadline).await?;
-                }
-                let (position, bytes) = replica.propose(ShardRequest::user_command(body)?, deadline).await?;
-                match codec::decode("a write's outcome", &bytes)? {
-                    UserOutcome::Restoring => Err(restoring_error(shard)),
-                    UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
-                    outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
-                }
+                self.write_users(shard, command.into(), body, deadline).await
             }
             ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
             ShardRequest::GetUser { shard, tenant, user_id } => self.get_user(shard, tenant, user_id, deadline).await,
@@ -287,6 +279,31 @@ impl ShardService {
         let (replica, items) = self.replicas.item_replica(shard)?;
         ensure_not_restoring(&replica)?;
         Ok((replica, items))
+    }
+
+    /// Proposes `command` by copying it out of `body`, the encoded request that it was read from.
+    async fn write_users(
+        &self,
+        shard: ShardId,
+        command: CommandView<'_>,
+        body: &[u8],
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
+        let (replica, users) = self.replicas.user_replica(shard)?;
+        if let CommandView::Owned(command) = &command {
+            users.snapshots.wait_if_merges_paused(command).await;
+        }
+        if !matches!(command, CommandView::Owned(UserCommand::Split(_))) {
+            replica.wait_until_writable(deadline).await?;
+        }
+        // The memory is freed while it is still in the processor's cache, and is not held during replication.
+        drop(command);
+        let (position, bytes) = replica.propose(ShardRequest::user_command(body)?, deadline).await?;
+        match codec::decode("a write's outcome", &bytes)? {
+            UserOutcome::Restoring => Err(restoring_error(shard)),
+            UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
+            outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
+        }
     }
 
     async fn write_items(&self, shard: ShardId, command: ItemCommand, deadline: Deadline) -> Result<ShardResponse> {
@@ -686,15 +703,53 @@ fn map_shards<T>(
     shards.into_iter().map(|(shard, ids)| (shard, read(shard, &ids))).collect()
 }
 
+/// The first variant of [`ShardRequest`], if its command appends events. Variants and fields are encoded by position.
+#[derive(serde::Deserialize)]
+enum AppendRequest<'a> {
+    WriteUsers {
+        shard: ShardId,
+        #[serde(borrow)]
+        command: AppendView<'a>,
+    },
+}
+
 impl RpcHandler for ShardService {
     fn call(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
         let service = self.clone();
         async move {
+            // Events are checked in place, which costs a fraction of decoding them.
+            if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
+                let response = service.write_users(shard, CommandView::Append(command), &body, deadline).await?;
+                return Ok(codec::encode(&response));
+            }
             let request = codec::decode("a request to a shard", &body)?;
             let is_long = matches!(&request, ShardRequest::ReadItems(read) if is_long_read(read));
             let response = service.handle_request(request, &body, deadline).await?;
             Ok(block_in_place_if(is_long, || codec::encode(&response)))
         }
         .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::Keyspace;
+
+    fn shard_of_append(body: &[u8]) -> Option<ShardId> {
+        let AppendRequest::WriteUsers { shard, .. } = try_decode(body)?;
+        Some(shard)
+    }
+
+    #[test]
+    fn only_an_append_is_read_in_place() {
+        let shard = ShardId { keyspace: Keyspace::Users, index: 300 };
+        let append = UserCommand::Append { tenant: TenantId::default(), events: Vec::new(), received_ms: 7 };
+        let body = codec::encode(&ShardRequest::WriteUsers { shard, command: append });
+        assert_eq!(shard_of_append(&body), Some(shard));
+        assert_eq!(shard_of_append(&body[..body.len() - 1]), None);
+        let digest = codec::encode(&ShardRequest::WriteUsers { shard, command: UserCommand::Digest });
+        assert_eq!(shard_of_append(&digest), None);
+        assert_eq!(shard_of_append(&codec::encode(&ShardRequest::ReplicaLog { shard })), None);
     }
 }

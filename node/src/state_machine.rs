@@ -5,6 +5,7 @@ use crate::local_replica::{ReplicaState, UserReplicaState};
 use crate::split::replica_state::ReplicaSplitState;
 use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
+use docent_shard::event_view::CommandView;
 use docent_shard::view::{StateView, Transaction};
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
@@ -109,9 +110,12 @@ fn apply_user_command(
     log_index: u64,
     payload: &[u8],
 ) -> StateMachineResult<AppliedCommand> {
-    let command: UserCommand = codec::decode("a command of a user shard", payload).map_err(machine_error)?;
-    let is_digest = command == UserCommand::Digest;
-    let restored_records = if let UserCommand::RestoreDone(end) = &command { end.record_count } else { 0 };
+    let command = CommandView::decode(payload).map_err(machine_error)?;
+    let is_digest = command == CommandView::Owned(UserCommand::Digest);
+    let restored_records = match &command {
+        CommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
+        _ => 0,
+    };
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     ingest_count::record(tx, &outcome).map_err(machine_error)?;
     if effects.is_restored {

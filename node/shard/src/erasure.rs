@@ -13,7 +13,6 @@ use crate::view::{StateView, Transaction};
 use docent_placement::SlotHasher;
 use docent_types::command::UserOutcome;
 use docent_types::error::Result;
-use docent_types::event::Event;
 use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
 use docent_types::user::Consent;
@@ -62,11 +61,10 @@ impl UserErasures {
         self.marks.iter().map(|(_, mark)| mark.erased_ms).max()
     }
 
-    /// Returns true if the event was erased, or is no newer than an erasure.
-    pub(crate) fn covers(&self, tenant: &TenantId, event: &Event) -> bool {
+    /// Returns true if the event with this id and time was erased, or is no newer than an erasure.
+    pub(crate) fn covers(&self, tenant: &TenantId, event_id: &str, timestamp_ms: i64) -> bool {
         self.marks.iter().any(|(hasher, mark)| {
-            event.timestamp_ms <= mark.erased_ms
-                || mark.event_id_hashes.contains(&hasher.event_hash(tenant, event.event_id.as_str()))
+            timestamp_ms <= mark.erased_ms || mark.event_id_hashes.contains(&hasher.event_hash(tenant, event_id))
         })
     }
 

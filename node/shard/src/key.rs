@@ -254,7 +254,12 @@ pub fn item(slot: Slot, tenant: &TenantId, kind: RecordKind, item_id: &ItemId) -
 
 /// Returns the key of an event, given the prefix of its user's events. The event id comes last and needs no terminator.
 pub fn event(user_prefix: &[u8], event_id: &EventId) -> Vec<u8> {
-    [user_prefix, event_id.as_str().as_bytes()].concat()
+    event_from_text(user_prefix, event_id.as_str())
+}
+
+/// Like [`event`], for the text of a valid event id.
+pub(crate) fn event_from_text(user_prefix: &[u8], event_id: &str) -> Vec<u8> {
+    [user_prefix, event_id.as_bytes()].concat()
 }
 
 /// Appends an escaped and terminated id. The empty id gives a key before those of all real ids.

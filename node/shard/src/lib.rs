@@ -11,6 +11,7 @@
 //! | [`key`] | the layout of keys, which never changes |
 //! | [`record`] | the layout of values, which is versioned |
 //! | [`user`] | [`UserShard`]: writes of profiles, consent, blocks and deduplicated events |
+//! | [`event_view`] | events that are read in place from an encoded command |
 //! | [`history`] | reads of users, histories and pages of events |
 //! | [`listing`] | reads of pages of items and users |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
@@ -39,6 +40,7 @@ pub mod context_features;
 pub mod digest;
 pub mod erasure;
 mod event_details;
+pub mod event_view;
 mod feedback;
 mod forwarded_writes;
 pub mod history;

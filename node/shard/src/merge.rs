@@ -259,7 +259,7 @@ impl UserShard {
         let erasures = self.erasures(tx, tenant, &link.account)?;
         let event_prefix = self.key(tenant, RecordKind::Event, &link.account);
         for (offset, event) in (0u32..).zip(events) {
-            if !merged_visitor.keeps_events || erasures.covers(tenant, event) {
+            if !merged_visitor.keeps_events || erasures.covers(tenant, event.event_id.as_str(), event.timestamp_ms) {
                 merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }

@@ -3,8 +3,9 @@
 //! Event records borrow from the stored bytes, because a scan decodes hundreds of thousands of them and retains little
 //! of each.
 
+use crate::event_view::EventView;
 use bytes::Bytes;
-use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
+use docent_types::codec::{FORMAT_VERSION, encoded_len, unsupported_format_error};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::item::Item;
@@ -103,17 +104,18 @@ pub struct EventRecord<'a> {
 
 impl<'a> EventRecord<'a> {
     /// Creates the record of `event` at the given position in the log.
-    pub fn from_event(event: &'a Event, sequence: EventSequence) -> EventRecord<'a> {
+    pub fn from_event(event: impl Into<EventView<'a>>, sequence: EventSequence) -> EventRecord<'a> {
+        let event = event.into();
         EventRecord {
             sequence,
             timestamp_ms: event.timestamp_ms,
-            item_id: event.item_id.as_str(),
-            event_type: &event.event_type,
+            item_id: event.item_id,
+            event_type: event.event_type,
             value: event.value,
-            session_id: event.session_id.as_deref(),
-            recommendation_id: event.recommendation_id.as_deref(),
+            session_id: event.session_id,
+            recommendation_id: event.recommendation_id,
             position: event.position,
-            context: event.context.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect(),
+            context: event.context,
             import: event.import,
         }
     }
@@ -155,10 +157,17 @@ pub struct DeletedRecord {
 
 /// Encodes a record in the current format.
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
-    let mut bytes = Vec::with_capacity(64);
-    bytes.push(FORMAT_VERSION);
-    let bytes = postcard::to_extend(record, bytes);
-    Bytes::from(bytes.expect("encoding into a Vec cannot fail"))
+    // A vector without spare capacity becomes `Bytes` without a second allocation.
+    let mut bytes = vec![FORMAT_VERSION; encoded_len(record)];
+    postcard::to_slice(record, &mut bytes[1..]).expect("the buffer has the record's encoded length");
+    Bytes::from(bytes)
+}
+
+/// Decodes a value that borrows from `bytes`, or returns `None` unless they are exactly a `T` in the current format.
+pub fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
+    let body = bytes.strip_prefix(&[FORMAT_VERSION])?;
+    let (value, rest) = postcard::take_from_bytes(body).ok()?;
+    rest.is_empty().then_some(value)
 }
 
 /// Decodes a record. `description` names it in error messages.

@@ -1,6 +1,7 @@
 //! The state machine of a user shard: profiles, consent, blocks, and events deduplicated by id.
 
 use crate::erasure::{self, ErasureHasher, UserErasures};
+use crate::event_view::{AppendView, CommandView};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
@@ -8,7 +9,7 @@ use crate::{ApplyEffects, idempotency, restore, split};
 use docent_placement::SlotHasher;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
-use docent_types::event::{Event, EventOutcome, validate_attributes};
+use docent_types::event::{EventOutcome, validate_attributes};
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
 use docent_types::user::{User, UserChange, UserProfile, validate_blocks};
 use docent_types::{ItemId, Keyspace, Slot, TenantId, UserId};
@@ -29,6 +30,7 @@ pub struct UserShard {
 
 /// Per-user state during an append.
 struct UserAppendState {
+    user_id: UserId,
     /// The prefix of the user's events.
     event_prefix: Vec<u8>,
     user: UserRecord,
@@ -65,13 +67,14 @@ impl UserShard {
     /// # Errors
     /// Fails only if the store cannot be read or is corrupt; the replica must then stop. A rejected command is reported
     /// in the outcome.
-    pub fn apply(
+    pub fn apply<'a>(
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        command: UserCommand,
+        command: impl Into<CommandView<'a>>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        if matches!(command, UserCommand::Split(_)) {
+        let command = command.into();
+        if let CommandView::Owned(command @ UserCommand::Split(_)) = command {
             return self.execute(tx, log_index, command);
         }
         let split_record = split::read_split_record(tx, Keyspace::Users)?.unwrap_or_default();
@@ -81,13 +84,20 @@ impl UserShard {
         let ring_position = split_record.ring_position(log_index);
 
         let lineage = restore::read_lineage(tx, Keyspace::Users)?;
-        let is_restore = matches!(command, UserCommand::Digest | UserCommand::Restore(_) | UserCommand::RestoreDone(_));
+        let is_restore = matches!(
+            command,
+            CommandView::Owned(UserCommand::Digest | UserCommand::Restore(_) | UserCommand::RestoreDone(_))
+        );
         if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_restore {
             return Ok((UserOutcome::Restoring, ApplyEffects::default()));
         }
         // Offset the index so that new events are ordered after those from a backup or from a split's parent.
         let sequence_base = lineage.map_or(0, |lineage| lineage.sequence_base);
         let log_index = sequence_base.saturating_add(split_record.sequence_base() + log_index);
+        let command = match command {
+            CommandView::Append(append) => return self.append(tx, log_index, append, AppendPolicy::KeepExisting),
+            CommandView::Owned(command) => command,
+        };
         let UserCommand::Idempotent { idempotency_key, command } = command else {
             return self.execute(tx, log_index, command);
         };
@@ -112,13 +122,13 @@ impl UserShard {
         }
         match command {
             UserCommand::Append { tenant, events, received_ms: _ } => {
-                self.append(tx, log_index, tenant, &events, AppendPolicy::KeepExisting)
+                self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::KeepExisting)
             }
             UserCommand::ReplaceEvents { tenant, events } => {
-                self.append(tx, log_index, tenant, &events, AppendPolicy::ReplaceChanged)
+                self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::ReplaceChanged)
             }
             UserCommand::ImportEvents { tenant, events } => {
-                self.append(tx, log_index, tenant, &events, AppendPolicy::FromExport)
+                self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::FromExport)
             }
             UserCommand::ImportUsers { tenant, users, restore_deleted } => {
                 self.import_users(tx, tenant, users, restore_deleted)
@@ -191,28 +201,27 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        tenant: TenantId,
-        events: &[Event],
+        AppendView { tenant, events }: AppendView<'_>,
         policy: AppendPolicy,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let mut user_states: BTreeMap<UserId, UserAppendState> = BTreeMap::new();
+        let mut user_states: BTreeMap<&str, Box<UserAppendState>> = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(events.len());
         for (offset, event) in (0u32..).zip(events) {
-            let state = match user_states.entry(event.user_id.clone()) {
+            let state = match user_states.entry(event.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
-                    let state = self.load_append_state(tx, &tenant, entry.key())?;
-                    entry.insert(state)
+                    let state = self.load_append_state(tx, &tenant, UserId::new(event.user_id)?)?;
+                    entry.insert(Box::new(state))
                 }
             };
-            if state.erasures.covers(&tenant, event) {
+            if state.erasures.covers(&tenant, event.event_id, event.timestamp_ms) {
                 outcomes.push(EventOutcome::Erased);
                 continue;
             }
             if let Some(target) = &state.user.merge_target {
                 if target.is_committed {
-                    outcomes.push(EventOutcome::Alias(target.link(&event.user_id)));
-                    self.record_moved_event(&tenant, &mut state.user, event.event_id.as_str());
+                    outcomes.push(EventOutcome::Alias(target.link(&state.user_id)));
+                    self.record_moved_event(&tenant, &mut state.user, event.event_id);
                     state.has_forwarded = true;
                 } else {
                     outcomes.push(EventOutcome::MergePending);
@@ -227,11 +236,13 @@ impl UserShard {
             } else {
                 state.user.consent.collect
             };
-            let event_key = key::event(&state.event_prefix, &event.event_id);
+            let event_id = event.event_id;
+            let event_key = key::event_from_text(&state.event_prefix, event_id);
+            let record = EventRecord::from_event(event, EventSequence { log_index, offset });
             if !may_collect {
                 // An event that was stored before the opt-out is still there, so a retry of it is a duplicate.
                 let outcome = if tx.contains(&event_key)? {
-                    handle_duplicate(tx, event_key, event, policy, may_collect)?
+                    handle_duplicate(tx, event_key, record, policy, may_collect)?
                 } else {
                     EventOutcome::NotCollected
                 };
@@ -239,14 +250,12 @@ impl UserShard {
                 continue;
             }
 
-            let sequence = EventSequence { log_index, offset };
-            let is_new =
-                tx.put_if_absent(event_key, state.is_in_base, || encode(&EventRecord::from_event(event, sequence)))?;
+            let is_new = tx.put_if_absent(event_key, state.is_in_base, || encode(&record))?;
             let outcome = if is_new {
                 EventOutcome::Accepted
             } else {
-                let event_key = key::event(&state.event_prefix, &event.event_id);
-                handle_duplicate(tx, event_key, event, policy, may_collect)?
+                let event_key = key::event_from_text(&state.event_prefix, event_id);
+                handle_duplicate(tx, event_key, record, policy, may_collect)?
             };
             if outcome == EventOutcome::Accepted {
                 state.is_changed = true;
@@ -257,10 +266,11 @@ impl UserShard {
             outcomes.push(outcome);
         }
 
-        for (user_id, state) in user_states.iter().filter(|(_, state)| state.has_forwarded) {
-            tx.put(self.key(&tenant, RecordKind::User, user_id), encode(&state.user));
+        for state in user_states.values().filter(|state| state.has_forwarded) {
+            tx.put(self.key(&tenant, RecordKind::User, &state.user_id), encode(&state.user));
         }
-        let users_changed = user_states.into_iter().filter(|(_, state)| state.is_changed).map(|(id, _)| id).collect();
+        let changed_states = user_states.into_values().filter(|state| state.is_changed);
+        let users_changed = changed_states.map(|state| state.user_id).collect();
         Ok((UserOutcome::Events(outcomes), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
@@ -268,22 +278,23 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         tenant: &TenantId,
-        user_id: &UserId,
+        user_id: UserId,
     ) -> Result<UserAppendState> {
-        let slot = self.slot(tenant, user_id);
-        let user_key = key::user(slot, tenant, RecordKind::User, user_id);
-        let event_prefix = key::user(slot, tenant, RecordKind::Event, user_id);
+        let slot = self.slot(tenant, &user_id);
+        let user_key = key::user(slot, tenant, RecordKind::User, &user_id);
+        let event_prefix = key::user(slot, tenant, RecordKind::Event, &user_id);
         // If the committed state has no user record, it has no events either, and the duplicate check can skip it.
         let (record, is_in_base) = tx.get_with_base_presence(&user_key)?;
         let user = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
         let erasures = match &user {
             Some(user) if !user.was_erased => UserErasures::default(),
-            _ => self.erasures(tx, tenant, user_id)?,
+            _ => self.erasures(tx, tenant, &user_id)?,
         };
         // The record is created with the first accepted event, so that a rejected event does not create a user.
         let missing_record_key = user.is_none().then_some(user_key);
         let user = user.unwrap_or_else(|| erasures.initial_record());
         Ok(UserAppendState {
+            user_id,
             event_prefix,
             user,
             erasures,
@@ -536,15 +547,15 @@ impl UserShard {
 }
 
 /// Returns true if `event` repeats the stored event with a different value.
-fn has_different_value(old: &EventRecord<'_>, event: &Event) -> bool {
-    old.value != event.value && old.item_id == event.item_id.as_str() && *old.event_type == *event.event_type
+fn has_different_value(old: &EventRecord<'_>, event: &EventRecord<'_>) -> bool {
+    old.value != event.value && old.item_id == event.item_id && old.event_type == event.event_type
 }
 
 /// Handles an event that already exists at `key`. A corrected event is not new, so it keeps its position in the log.
 fn handle_duplicate(
     tx: &mut Transaction<'_>,
     key: Vec<u8>,
-    event: &Event,
+    event: EventRecord<'_>,
     policy: AppendPolicy,
     may_collect: bool,
 ) -> Result<EventOutcome> {
@@ -553,7 +564,7 @@ fn handle_duplicate(
         return Ok(EventOutcome::Duplicate);
     }
     let stored: EventRecord<'_> = decode("event", &stored_bytes)?;
-    if !has_different_value(&stored, event) {
+    if !has_different_value(&stored, &event) {
         return Ok(EventOutcome::Duplicate);
     }
     if policy != AppendPolicy::ReplaceChanged {
@@ -564,7 +575,7 @@ fn handle_duplicate(
     }
 
     // The event keeps its original import id, so that undoing the correcting import does not delete it.
-    let corrected = EventRecord { import: stored.import, ..EventRecord::from_event(event, stored.sequence) };
+    let corrected = EventRecord { import: stored.import, sequence: stored.sequence, ..event };
     tx.put(key, encode(&corrected));
     Ok(EventOutcome::Accepted)
 }

@@ -1,0 +1,201 @@
+//! Events that borrow their text from an encoded command.
+//!
+//! Decoding an owned [`Event`] takes about 13 allocations. An import would pay for them on the leader and again
+//! on each replica, so [`UserCommand::Append`], the command of nearly all events, is read in place instead.
+
+use crate::record::try_decode;
+use docent_types::command::UserCommand;
+use docent_types::event::Event;
+use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES};
+use docent_types::{Result, TenantId, codec};
+use serde::Deserialize;
+
+/// A command of a user shard, as [`crate::UserShard::apply`] takes it.
+#[derive(Debug, PartialEq)]
+pub enum CommandView<'a> {
+    /// An append that was read in place. It has the same effect as the owned command.
+    Append(AppendView<'a>),
+    Owned(UserCommand),
+}
+
+impl<'a> CommandView<'a> {
+    /// Decodes an encoded [`UserCommand`], in place if it is an append.
+    ///
+    /// # Errors
+    /// The same as [`codec::decode`].
+    pub fn decode(bytes: &'a [u8]) -> Result<CommandView<'a>> {
+        match try_decode(bytes) {
+            Some(append) => Ok(CommandView::Append(append)),
+            None => codec::decode("a command of a user shard", bytes).map(CommandView::Owned),
+        }
+    }
+}
+
+impl From<UserCommand> for CommandView<'_> {
+    fn from(command: UserCommand) -> Self {
+        CommandView::Owned(command)
+    }
+}
+
+/// A borrowed [`Event`], with the same fields and the same encoding.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub struct EventView<'a> {
+    pub(crate) event_id: &'a str,
+    pub(crate) user_id: &'a str,
+    pub(crate) item_id: &'a str,
+    pub(crate) event_type: &'a str,
+    pub(crate) value: Option<f32>,
+    pub(crate) timestamp_ms: i64,
+    #[serde(borrow)]
+    pub(crate) session_id: Option<&'a str>,
+    #[serde(borrow)]
+    pub(crate) recommendation_id: Option<&'a str>,
+    pub(crate) position: Option<u32>,
+    /// Sorted by key.
+    #[serde(borrow)]
+    pub(crate) context: Vec<(&'a str, &'a str)>,
+    pub(crate) import: Option<u32>,
+}
+
+impl<'a> From<&'a Event> for EventView<'a> {
+    fn from(event: &'a Event) -> EventView<'a> {
+        EventView {
+            event_id: event.event_id.as_str(),
+            user_id: event.user_id.as_str(),
+            item_id: event.item_id.as_str(),
+            event_type: &event.event_type,
+            value: event.value,
+            timestamp_ms: event.timestamp_ms,
+            session_id: event.session_id.as_deref(),
+            recommendation_id: event.recommendation_id.as_deref(),
+            position: event.position,
+            context: event.context.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect(),
+            import: event.import,
+        }
+    }
+}
+
+impl EventView<'_> {
+    /// Returns true if an [`Event`] could have been encoded like this: its ids have valid lengths, and its context is a
+    /// sorted map.
+    fn is_well_formed(&self) -> bool {
+        (1..=MAX_EVENT_ID_BYTES).contains(&self.event_id.len())
+            && (1..=MAX_ID_BYTES).contains(&self.user_id.len())
+            && (1..=MAX_ID_BYTES).contains(&self.item_id.len())
+            && self.context.is_sorted_by(|(key, _), (next_key, _)| key < next_key)
+    }
+}
+
+/// A borrowed [`UserCommand::Append`].
+///
+/// Deserializing one fails for any other command, and for an append that is not well formed. The caller then decodes
+/// an owned [`UserCommand`], which reports what is wrong.
+#[derive(Debug, PartialEq, Deserialize)]
+#[serde(try_from = "EncodedCommand<'a>", bound(deserialize = "'de: 'a"))]
+pub struct AppendView<'a> {
+    pub(crate) tenant: TenantId,
+    pub(crate) events: Vec<EventView<'a>>,
+}
+
+impl<'a> AppendView<'a> {
+    pub(crate) fn new(tenant: TenantId, events: &'a [Event]) -> AppendView<'a> {
+        AppendView { tenant, events: events.iter().map(EventView::from).collect() }
+    }
+}
+
+/// The first variant of [`UserCommand`]. Variants and fields are encoded by position.
+#[derive(Deserialize)]
+enum EncodedCommand<'a> {
+    Append {
+        tenant: TenantId,
+        #[serde(borrow)]
+        events: Vec<EventView<'a>>,
+        _received_ms: i64,
+    },
+}
+
+impl<'a> TryFrom<EncodedCommand<'a>> for AppendView<'a> {
+    type Error = &'static str;
+
+    fn try_from(command: EncodedCommand<'a>) -> Result<AppendView<'a>, &'static str> {
+        let EncodedCommand::Append { tenant, events, .. } = command;
+        if !events.iter().all(EventView::is_well_formed) {
+            return Err("an event has an invalid id or context");
+        }
+        Ok(AppendView { tenant, events })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::{EventId, ItemId, UserId};
+    use proptest::prelude::*;
+
+    prop_compose! {
+        fn any_event()(
+            ids in ["[a-z\0é]{1,32}", "[a-z\0é]{1,128}", "[a-z\0é]{1,128}"],
+            event_type in "[a-z]{1,9}",
+            value in any::<Option<i16>>(),
+            timestamp_ms in any::<i64>(),
+            session_id in proptest::option::of("[a-z]{1,9}"),
+            recommendation_id in proptest::option::of("[a-z]{1,9}"),
+            position in any::<Option<u32>>(),
+            context in proptest::collection::btree_map("[a-c]{1,2}", "[a-z]{0,5}", 0..4),
+            import in any::<Option<u32>>(),
+        ) -> Event {
+            Event {
+                event_id: EventId::new(&ids[0]).unwrap(),
+                user_id: UserId::new(&ids[1]).unwrap(),
+                item_id: ItemId::new(&ids[2]).unwrap(),
+                event_type: event_type.into(),
+                value: value.map(f32::from),
+                timestamp_ms,
+                session_id: session_id.map(Into::into),
+                recommendation_id: recommendation_id.map(Into::into),
+                position,
+                context,
+                import,
+            }
+        }
+    }
+
+    fn encode_append(events: Vec<Event>) -> Vec<u8> {
+        codec::encode(&UserCommand::Append { tenant: TenantId::default(), events, received_ms: 1 << 40 }).to_vec()
+    }
+
+    proptest! {
+        #[test]
+        fn every_append_is_read_in_place(events in proptest::collection::vec(any_event(), 0..4)) {
+            let bytes = encode_append(events.clone());
+            let expected = CommandView::Append(AppendView::new(TenantId::default(), &events));
+            prop_assert_eq!(CommandView::decode(&bytes).unwrap(), expected);
+        }
+
+        #[test]
+        fn whatever_is_read_in_place_is_the_same_append_when_decoded(
+            event in any_event(), position in any::<prop::sample::Index>(), byte in any::<u8>(),
+        ) {
+            let mut bytes = encode_append(vec![Event { value: None, ..event }]);
+            *position.get_mut(&mut bytes) = byte;
+            if let Some(view) = try_decode::<AppendView<'_>>(&bytes) {
+                let Ok(UserCommand::Append { tenant, events, .. }) = codec::decode("a command", &bytes) else {
+                    panic!("{view:?} is not an append");
+                };
+                // The comparison is of the text, because a changed byte may turn a value into NaN.
+                prop_assert_eq!(format!("{view:?}"), format!("{:?}", AppendView::new(tenant, &events)));
+            }
+        }
+
+        #[test]
+        fn other_commands_with_events_are_not_read_as_appends(event in any_event()) {
+            let tenant = TenantId::default();
+            let replace = UserCommand::ReplaceEvents { tenant: tenant.clone(), events: vec![event.clone()] };
+            let import = UserCommand::ImportEvents { tenant, events: vec![event] };
+            for command in [replace, import] {
+                let bytes = codec::encode(&command);
+                prop_assert_eq!(CommandView::decode(&bytes).unwrap(), CommandView::Owned(command));
+            }
+        }
+    }
+}

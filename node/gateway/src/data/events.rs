@@ -21,6 +21,7 @@ use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum time a response waits for the stubs of new items.
@@ -127,15 +128,25 @@ impl From<EventOutcome> for IngestOutcome {
 
 impl EventInput {
     /// Fills in the defaults and validates the event. `now_ms` is this node's clock.
-    fn into_event(self, ids: &IdGenerator, now_ms: i64) -> Result<Event> {
+    ///
+    /// Neighbours in a batch often have the same user, type or session. They share the text with the `previous` event
+    /// then, which saves an allocation and a cache miss in each later pass over the batch.
+    fn into_event(self, previous: Option<&Event>, ids: &IdGenerator, now_ms: i64) -> Result<Event> {
+        let event_id = EventId::new(self.event_id.unwrap_or_else(|| ids.next_id()))?;
+        let user_id = match previous {
+            Some(previous) if previous.user_id.as_str() == self.user_id => previous.user_id.clone(),
+            _ => UserId::new(self.user_id)?,
+        };
+        let event_type = self.event_type.as_deref().unwrap_or("view");
+        let previous_session_id = previous.and_then(|previous| previous.session_id.as_ref());
         let event = Event {
-            event_id: EventId::new(self.event_id.unwrap_or_else(|| ids.next_id()))?,
-            user_id: UserId::new(self.user_id)?,
+            event_id,
+            user_id,
             item_id: ItemId::new(self.item_id)?,
-            event_type: self.event_type.map_or_else(|| "view".into(), Into::into),
+            event_type: share_text(event_type, previous.map(|previous| &previous.event_type)),
             value: self.value,
             timestamp_ms: self.timestamp_ms.unwrap_or(now_ms),
-            session_id: self.session_id.map(Into::into),
+            session_id: self.session_id.map(|session_id| share_text(&session_id, previous_session_id)),
             recommendation_id: self.recommendation_id.map(Into::into),
             position: self.position,
             context: self.context,
@@ -143,6 +154,14 @@ impl EventInput {
         };
         event.validate(now_ms)?;
         Ok(event)
+    }
+}
+
+/// Returns `previous` if it is equal to `text`, and otherwise a new copy of `text`.
+fn share_text(text: &str, previous: Option<&Arc<str>>) -> Arc<str> {
+    match previous {
+        Some(previous) if **previous == *text => previous.clone(),
+        _ => text.into(),
     }
 }
 
@@ -259,7 +278,8 @@ impl Gateway {
         let mut results: Vec<Option<EventResult>> = vec![None; inputs.len()];
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());
         for (batch_index, input) in inputs.into_iter().enumerate() {
-            match input.into_event(&self.inner.id_generator, now_ms) {
+            let previous = valid_events.last().map(|(_, event)| event);
+            match input.into_event(previous, &self.inner.id_generator, now_ms) {
                 Ok(event) => valid_events.push((batch_index, event)),
                 Err(error) => results[batch_index] = Some(failed_result(batch_index, error)),
             }
@@ -295,8 +315,8 @@ impl Gateway {
         let Some(results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
             return Err(Error::new(ErrorKind::Internal, "an event of the batch has no result"));
         };
-        for result in &results {
-            metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);
+        for run in results.chunk_by(|a, b| a.outcome.name() == b.outcome.name()) {
+            metrics::counter!("docent_events_total", "outcome" => run[0].outcome.name()).increment(run.len() as u64);
         }
         if let Some((batch_index, user_id)) = freshness_sample
             && results[batch_index].outcome == IngestOutcome::Accepted
@@ -313,11 +333,12 @@ impl Gateway {
 
     /// Returns the items that are not in this node's cache of known items, keyed by the batch index of their events.
     fn find_new_items(&self, events: &IndexedEvents) -> BTreeMap<usize, ItemId> {
-        let unknown_ids = self.inner.known_items.filter_unknown(events.iter().map(|(_, event)| &event.item_id));
+        let is_known = self.inner.known_items.contains_each(events.iter().map(|(_, event)| &event.item_id));
         events
             .iter()
-            .filter(|(_, event)| unknown_ids.contains(&event.item_id))
-            .map(|(batch_index, event)| (*batch_index, event.item_id.clone()))
+            .zip(is_known)
+            .filter(|(_, is_known)| !is_known)
+            .map(|((batch_index, event), _)| (*batch_index, event.item_id.clone()))
             .collect()
     }
 
@@ -477,6 +498,7 @@ impl Gateway {
         let (batch_indexes, events): (Vec<usize>, Vec<Event>) = events.into_iter().unzip();
         let mut remaining_indexes = batch_indexes.as_slice();
         let mut result = AppendRoundResult::default();
+        result.finished.reserve(events.len());
         let mut proposals = batch::split_into_proposals(events).into_iter();
         while let Some(events) = proposals.next() {
             let (batch_indexes, rest) = remaining_indexes.split_at(events.len());

@@ -5,8 +5,8 @@
 
 use docent_types::ItemId;
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
-use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 /// Holds 64-bit hashes, which take 9 to 18 bytes each, instead of ids, which take about a hundred. With a million
@@ -38,14 +38,12 @@ impl KnownItems {
         KnownItems { max_ids, state: Mutex::default() }
     }
 
-    /// Returns those of `ids` that are not in the cache.
-    pub(crate) fn filter_unknown<'a>(&self, ids: impl Iterator<Item = &'a ItemId>) -> BTreeSet<ItemId> {
+    /// Returns whether each of `ids` is in the cache, in order.
+    pub(crate) fn contains_each<'a>(&self, ids: impl Iterator<Item = &'a ItemId>) -> Vec<bool> {
+        // With the ids hashed first, the lock is held briefly and the processor overlaps the lookups' cache misses.
+        let hashes: Vec<u64> = ids.map(hash_item_id).collect();
         let state = self.lock();
-        let is_known = |id: &ItemId| {
-            let hash = hash_item_id(id);
-            state.young.contains(&hash) || state.old.contains(&hash)
-        };
-        ids.filter(|id| !is_known(id)).cloned().collect()
+        hashes.iter().map(|hash| state.young.contains(hash) || state.old.contains(hash)).collect()
     }
 
     /// Records that these items need no stub.
@@ -77,7 +75,8 @@ mod tests {
         let known = KnownItems::new(10);
         let all = ids(0..100);
         known.insert(&all);
-        let unknown = known.filter_unknown(all.iter());
-        assert!((90..=95).contains(&unknown.len()) && !unknown.contains(&all[99]));
+        let is_known = known.contains_each(all.iter());
+        let unknown_count = is_known.iter().filter(|is_known| !**is_known).count();
+        assert!((90..=95).contains(&unknown_count) && is_known[99]);
     }
 }

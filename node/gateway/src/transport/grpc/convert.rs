@@ -14,7 +14,8 @@ use docent_proto::v1;
 use docent_types::health::HealthProblem;
 use docent_types::listing::PageRequest;
 use docent_types::metadata::ClusterMember;
-use docent_types::{Error, ItemId, UserId, codec};
+use docent_types::{Error, ItemId, LogPosition, UserId, codec};
+use std::collections::BTreeMap;
 use tonic::Status;
 
 pub(super) fn parse_user_id(text: String) -> Result<UserId, Status> {
@@ -57,12 +58,19 @@ pub(super) fn decode_event(event: v1::Event) -> EventInput {
     }
 }
 
-fn encode_event_result(result: EventResult) -> v1::EventResult {
-    v1::EventResult {
-        outcome: result.outcome.name().to_owned(),
-        log_position: result.log_position.map(format_log_position).unwrap_or_default(),
-        error: result.outcome.error().cloned().map(Into::into),
+fn encode_event_results(results: Vec<EventResult>) -> Vec<v1::EventResult> {
+    // The events of one proposal share their position, so a batch has only a few to format.
+    let mut position_texts: BTreeMap<LogPosition, String> = BTreeMap::new();
+    let mut encoded = Vec::with_capacity(results.len());
+    for EventResult { outcome, log_position } in results {
+        let log_position = match log_position {
+            Some(position) => position_texts.entry(position).or_insert_with(|| format_log_position(position)).clone(),
+            None => String::new(),
+        };
+        let error = outcome.error().cloned().map(Into::into);
+        encoded.push(v1::EventResult { outcome: outcome.name().to_owned(), log_position, error });
     }
+    encoded
 }
 
 pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEventsResponse {
@@ -71,10 +79,7 @@ pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEven
         events: warning.event_count,
         message: warning.message,
     });
-    v1::IngestEventsResponse {
-        results: response.results.into_iter().map(encode_event_result).collect(),
-        warnings: warnings.collect(),
-    }
+    v1::IngestEventsResponse { results: encode_event_results(response.results), warnings: warnings.collect() }
 }
 
 pub(super) fn encode_replica_log_status(replica: ReplicaLogStatus) -> v1::ReplicaLogStatus {

@@ -189,10 +189,9 @@ impl BatchSender<v1::Event> for ImportTarget<'_> {
                 return self.delete_events(node, batch).await;
             }
             let import = self.import_number().await;
-            let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
-            let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
             let send = |mut client: GrpcClient| {
-                let request = request.clone();
+                let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
+                let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
                 let is_export = self.is_export;
                 async move {
                     if is_export { client.import_events(request).await } else { client.ingest_events(request).await }

@@ -150,19 +150,36 @@ pub fn format_time(timestamp_ms: i64) -> String {
         .map_or_else(|_| timestamp_ms.to_string(), |time| format!("{time:.0}"))
 }
 
-/// Reports progress on stderr: as a bar on a terminal, and otherwise as a line every few seconds if it has changed.
+/// Reports progress on stderr: as a bar on a terminal, and otherwise as a line every few seconds if it has changed. If
+/// the total is known, both show the share that is done and the estimated time left.
 ///
 /// Lines start with the reporter's label, unless that is empty.
 pub struct ProgressReporter {
     bar: ProgressBar,
     label: String,
-    last_logged_at: Instant,
+    started_at: Instant,
+    next_log_at: Instant,
     last_logged_text: String,
     is_terminal: bool,
 }
 
 /// The interval between progress lines written to a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// The time until the first of those lines, for work whose total is known.
+const FIRST_ESTIMATE_DELAY: Duration = Duration::from_secs(1);
+
+/// Describes partly done work for a log, as in `25 %, 500 at 50/s, about 30 seconds left`. The estimate assumes that
+/// the average rate so far continues.
+fn describe_progress(position: u64, total: u64, elapsed: Duration, message: &str) -> String {
+    let position = position.min(total);
+    let text = format!("{} %, {message}", 100 * position / total.max(1));
+    let seconds_left = elapsed.as_secs_f64() * (total - position) as f64 / position as f64;
+    // The conversion fails while nothing is done, because the estimate is then not finite.
+    match Duration::try_from_secs_f64(seconds_left) {
+        Ok(time_left) if position < total => format!("{text}, about {} left", indicatif::HumanDuration(time_left)),
+        _ => text,
+    }
+}
 
 impl ProgressReporter {
     /// Creates a reporter for work of `total` units, such as bytes or events. A `total` of 0 means that it is unknown.
@@ -178,10 +195,12 @@ impl ProgressReporter {
             bar.set_style(style);
         }
         bar.set_prefix(label.to_owned());
+        let started_at = Instant::now();
         ProgressReporter {
             bar,
             label: label.to_owned(),
-            last_logged_at: Instant::now(),
+            started_at,
+            next_log_at: started_at + if total > 0 { FIRST_ESTIMATE_DELAY } else { LOG_INTERVAL },
             last_logged_text: String::new(),
             is_terminal,
         }
@@ -190,9 +209,9 @@ impl ProgressReporter {
     /// Sets the number of finished units and the message next to the bar.
     pub fn update(&mut self, position: u64, message: String) {
         self.bar.set_position(position);
-        if !self.is_terminal && self.last_logged_at.elapsed() >= LOG_INTERVAL {
+        if !self.is_terminal && Instant::now() >= self.next_log_at {
             let text = match self.bar.length() {
-                Some(total) => format!("{} %, {message}", 100 * position.min(total) / total.max(1)),
+                Some(total) => describe_progress(position, total, self.started_at.elapsed(), &message),
                 None => message.clone(),
             };
             if text != self.last_logged_text {
@@ -206,7 +225,7 @@ impl ProgressReporter {
     pub fn announce(&mut self, text: &str) {
         let separator = if self.label.is_empty() { "" } else { ": " };
         self.print_note(format!("   {}{separator}{text}", self.label));
-        self.last_logged_at = Instant::now();
+        self.next_log_at = Instant::now() + LOG_INTERVAL;
         text.clone_into(&mut self.last_logged_text);
     }
 
@@ -230,6 +249,14 @@ impl Drop for ProgressReporter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_progress_line_has_a_share_and_an_estimate_once_something_is_done() {
+        let describe = |position| describe_progress(position, 400, Duration::from_secs(10), "busy");
+        assert_eq!(describe(0), "0 %, busy");
+        assert_eq!(describe(100), "25 %, busy, about 30 seconds left");
+        assert_eq!(describe(401), "100 %, busy");
+    }
 
     #[test]
     fn a_table_wraps_long_text_but_not_ids_or_short_cells() {

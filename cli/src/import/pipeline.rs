@@ -21,6 +21,8 @@ const MAX_INITIAL_REJECTIONS: u64 = 1_000;
 /// The bounds of the exponential backoff between attempts, which applies unless the cluster specifies a delay.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The interval at which progress is refreshed while no batch completes.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Batching, concurrency and retry options of an import.
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +105,8 @@ where
     let name = source.name().to_owned();
     let warnings = source.warnings();
     report.add_plan_notes(source.plan_notes());
-    let mut progress = ProgressReporter::new(kind, source.total_size());
+    let mut progress = ProgressReporter::new(&report.next_step_label(kind), source.total_size());
+    let mut position = 0;
 
     // Reading blocks on files, so it has its own thread, which stops when the channel closes.
     let max_in_flight = options.max_concurrent_batches.max(1);
@@ -120,6 +123,7 @@ where
     let mut waiting: Option<RecordBatch<S::Record>> = None;
     let mut keys_in_flight = HashSet::new();
     loop {
+        progress.update(position, format_rate(&counts, started.elapsed()));
         if let Some(batch) = waiting.take_if(|batch| batch.ordering_keys.is_disjoint(&keys_in_flight)) {
             next_node += 1;
             keys_in_flight.extend(batch.ordering_keys.iter().copied());
@@ -143,9 +147,10 @@ where
                 for (warning, line_count) in &completed.warnings {
                     warnings.record_many(warning, *line_count);
                 }
-                progress.update(completed.position, format_rate(&counts, started.elapsed()));
+                position = position.max(completed.position);
                 check_not_all_rejected(&name, &counts)?;
             }
+            () = tokio::time::sleep(PROGRESS_INTERVAL), if !is_source_exhausted || !in_flight.is_empty() => {}
             else => break,
         }
     }
@@ -430,6 +435,16 @@ mod tests {
         assert!(batches.iter().all(|batch| batch.len() <= 51));
         let with_shared_key: Vec<u64> = batches.into_iter().flatten().filter(|number| number % 100 == 1).collect();
         assert_eq!(with_shared_key, [1, 101, 201]);
+    }
+
+    #[tokio::test]
+    async fn each_source_is_one_step_of_the_outermost_plan() {
+        let mut report = ImportReport::new(0, None, false).unwrap();
+        report.plan_steps(3);
+        report.plan_steps(1);
+        assert_eq!(report.next_step_label("items"), "step 1 of 3: items");
+        run("items", NumberSource::new(5, 10), &RecordingSender::default(), test_options(), &mut report).await.unwrap();
+        assert_eq!(report.next_step_label("events"), "step 2 of 3: events");
     }
 
     #[tokio::test]

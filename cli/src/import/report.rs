@@ -81,6 +81,8 @@ pub struct ImportReport {
     rejected_count: u64,
     plan_notes: Vec<String>,
     sources: Vec<SourceSummary>,
+    /// The number of sources that the import is expected to read.
+    planned_steps: Option<usize>,
     is_dry_run: bool,
     is_undo: bool,
     import_number: Option<u32>,
@@ -101,6 +103,7 @@ impl ImportReport {
             rejected_count: 0,
             plan_notes: Vec::new(),
             sources: Vec::new(),
+            planned_steps: None,
             is_dry_run,
             is_undo: false,
             import_number: None,
@@ -115,6 +118,18 @@ impl ImportReport {
     /// Sets the import number that the summary offers for `docent imports undo`.
     pub fn with_import_number(self, import: Option<u32>) -> ImportReport {
         ImportReport { import_number: import, ..self }
+    }
+
+    /// Sets the number of sources that the import will read. Only the first call counts, so that the parts of a larger
+    /// import do not replace its total with their own.
+    pub fn plan_steps(&mut self, source_count: usize) {
+        self.planned_steps.get_or_insert(source_count);
+    }
+
+    /// Names the step that imports the next source, as in `step 2 of 3: events`.
+    pub fn next_step_label(&self, kind: &str) -> String {
+        let step = self.sources.len() + 1;
+        format!("step {step} of {}: {kind}", self.planned_steps.unwrap_or(0).max(step))
     }
 
     /// Records a rejected line, and returns the text to print unless too many have been printed already.

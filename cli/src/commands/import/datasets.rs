@@ -31,19 +31,21 @@ struct FileGroupArgs {
 struct ImportStep {
     /// The paths of the files, for messages.
     file_names: String,
+    file_count: usize,
     command: FileCommand,
 }
 
 impl ImportStep {
     fn parse(group: DatasetFileGroup) -> Result<ImportStep> {
         let file_names: Vec<String> = group.paths.iter().map(|path| path.display().to_string()).collect();
+        let file_count = file_names.len();
         let file_names = file_names.join(", ");
 
         let mut command_line: Vec<OsString> = group.import_args.iter().map(OsString::from).collect();
         command_line.push("--".into());
         command_line.extend(group.paths.into_iter().map(OsString::from));
         match FileGroupArgs::try_parse_from(command_line) {
-            Ok(FileGroupArgs { command }) => Ok(ImportStep { file_names, command }),
+            Ok(FileGroupArgs { command }) => Ok(ImportStep { file_names, file_count, command }),
             Err(error) => {
                 let reason = error.to_string();
                 let message = format!("{file_names} cannot be read with {:?}: {}", group.import_args, reason.trim());
@@ -92,7 +94,9 @@ pub(super) async fn import_known_dataset(
 
     // Parse all steps first, so that a mistake in the definition cannot leave a partial import.
     let steps: Vec<ImportStep> = file_groups.into_iter().map(ImportStep::parse).collect::<Result<_>>()?;
-    for ImportStep { file_names, command } in steps {
+    let executed_steps = steps.iter().filter(|step| !target.is_undo || step.command.reads_events());
+    report.plan_steps(executed_steps.map(|step| step.file_count).sum());
+    for ImportStep { file_names, command, .. } in steps {
         if target.is_undo && !command.reads_events() {
             let note =
                 format!("{file_names}: --undo removes only events; `docent imports undo NUMBER` also reverts items");
@@ -117,6 +121,7 @@ pub async fn import_movielens(
     // Open both files first, so that a directory that lacks one fails before anything is imported.
     let movies = open_movielens_file(&dir.join("movies.csv"))?;
     let ratings = open_movielens_file(&dir.join("ratings.csv"))?;
+    report.plan_steps(2);
     pipeline::run("items", entities::open_movielens_movies(movies)?, target, options, report).await?;
     let ratings = CsvEventSource::open(ratings, &CsvDialect::default(), event_defaults("rating"))?;
     import_events(ratings, target, options, report).await
@@ -134,6 +139,7 @@ pub async fn import_generated(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
+    report.plan_steps(3);
     pipeline::run("items", generated::item_source(Arc::clone(&dataset)), target, options, report).await?;
     pipeline::run("users", generated::user_source(Arc::clone(&dataset)), target, options, report).await?;
     pipeline::run("events", GeneratedEventSource::new(dataset), target, options, report).await

@@ -106,6 +106,7 @@ impl TextFlags {
     pub(super) fn open_files(&self, paths: &[PathBuf], report: &mut ImportReport) -> Result<Vec<InputFile>> {
         let found = folders::find_files(paths)?;
         report.add_plan_notes(found.notes);
+        report.plan_steps(found.inputs.len());
         Ok(found.inputs.into_iter().map(|input| input.with_encoding(self.encoding)).collect())
     }
 

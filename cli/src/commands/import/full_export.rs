@@ -34,6 +34,7 @@ pub(super) async fn import(
 
     let read_options = EntityReadOptions::default();
     let target = &ImportTarget { is_export: true, ..*target };
+    report.plan_steps(3);
     pipeline::run("users", entities::open_users_jsonl(users, &read_options)?, target, options, report).await?;
     pipeline::run("items", entities::open_items_jsonl(items, &read_options)?, target, options, report).await?;
     // An export writes milliseconds, so the unit must not be guessed.

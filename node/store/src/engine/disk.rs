@@ -179,3 +179,35 @@ impl EngineSnapshot for FjallSnapshot {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_point_read_below_level_0_loads_only_a_few_small_blocks() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = FjallEngine::open(dir.path(), &StoreOptions::default()).unwrap();
+        let table = &engine.tables.users;
+        let key = |number: u32, file: u8| [&number.to_be_bytes()[..], &[file]].concat();
+        // The first file may be moved down without being merged, so one more is written than a merge takes.
+        for file in 0..=LEVEL_0_FILES {
+            let writes = (0..10_000).map(|number| (key(number, file), Some(Bytes::from_static(b"value"))));
+            engine.commit(TableKind::Users, writes.collect()).unwrap();
+            table.rotate_memtable_and_wait().unwrap();
+        }
+        for _ in 0..6_000 {
+            if table.tree.l0_run_count() <= 1 {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert!(table.tree.l0_run_count() <= 1, "level 0 should have been merged within a minute");
+
+        let cache_bytes_before = engine.usage().unwrap().cache_bytes;
+        assert!(engine.snapshot().contains(TableKind::Users, &key(5_000, 1)).unwrap());
+        let loaded_bytes = engine.usage().unwrap().cache_bytes - cache_bytes_before;
+        assert!(loaded_bytes < 32 << 10, "one read loaded {loaded_bytes} bytes; the whole filter has about 100 KB");
+    }
+}

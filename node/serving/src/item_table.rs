@@ -20,7 +20,7 @@ use docent_types::query::ScoredItem;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantId};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -58,7 +58,7 @@ impl CompositeWorker {
             let last_day = summaries.iter().filter_map(|summary| summary.last_day).max();
             global.statistics.windows.end_day = last_day.unwrap_or(0);
             let positives = summaries.into_iter().flat_map(|summary| summary.positives);
-            global.statistics.priors = session.compute(move || context_likes.counts.fit(&positives.collect())).await?;
+            global.statistics.priors = session.compute(move || context_likes.counts.fit(positives.collect())).await?;
         }
         let encoded = session.compute(move || global.encode()).await?.map_err(PartFormatError::into_diverged)?;
         self.serve(CompositeBlob::Global, encoded);

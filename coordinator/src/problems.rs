@@ -182,7 +182,8 @@ fn slow_move_problem(
     (elapsed > policy.repair_after).then_some(problem)
 }
 
-/// Reports a split of `shard` that cannot continue. The replicas of a child are not repaired before the split has ended.
+/// Reports a split of `shard` that cannot continue. The replicas of a child are not repaired before the split has
+/// ended.
 fn stalled_split_problem(
     metadata: &ClusterMetadata,
     shard: &ShardPlacement,

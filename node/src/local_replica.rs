@@ -155,8 +155,8 @@ impl LocalReplica {
         Ok((LogPosition { shard: self.shard_id, index: committed.index }, committed.response))
     }
 
-    /// Waits briefly if a split has paused writes at this leader, and fails with `WrongShard` if the shard still accepts
-    /// none.
+    /// Waits briefly if a split has paused writes at this leader, and fails with `WrongShard` if the shard still
+    /// accepts none.
     pub(crate) async fn wait_until_writable(&self, deadline: Deadline) -> Result<()> {
         let phase = self.split.record().phase;
         if phase.accepts_writes() {
@@ -171,8 +171,8 @@ impl LocalReplica {
         if self.split.record().phase.accepts_writes() { Ok(()) } else { Err(self.split.not_serving_error()) }
     }
 
-    /// Returns the error for a write that a split kept from being applied. It first waits for the split to end, so that the
-    /// error tells the gateway where to send the write next.
+    /// Returns the error for a write that a split kept from being applied. It first waits for the split to end, so that
+    /// the error tells the gateway where to send the write next.
     pub(crate) async fn paused_write_error(&self, deadline: Deadline) -> Error {
         self.split.wait_for_handover(deadline).await;
         self.split.not_serving_error()
@@ -222,8 +222,8 @@ impl LocalReplica {
     /// `read` runs behind a Raft read barrier, and its result is discarded if leadership was lost in the meantime.
     ///
     /// # Errors
-    /// Returns `NotLeader` on a follower, `Unavailable` if the barrier fails, `WrongShard` if the shard does not own its
-    /// slots because of a split, or the error of `read`.
+    /// Returns `NotLeader` on a follower, `Unavailable` if the barrier fails, `WrongShard` if the shard does not own
+    /// its slots because of a split, or the error of `read`.
     pub async fn read_at_leader<T>(
         &self,
         deadline: Deadline,

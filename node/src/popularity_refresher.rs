@@ -116,8 +116,8 @@ impl PopularityRefresher {
         }
     }
 
-    /// Replaces the counts of retired user shards with those of their successors. Nothing changes until all successors have
-    /// responded, or the likes of some users would be counted twice or not at all.
+    /// Replaces the counts of retired user shards with those of their successors. Nothing changes until all successors
+    /// have responded, or the likes of some users would be counted twice or not at all.
     async fn hand_over_counts(&self, handover: &CountHandover, item_replicas: &[LocalItemReplica]) -> Result<()> {
         if handover.retired.is_empty() {
             return Ok(());

@@ -290,8 +290,8 @@ impl ReplicaManager {
         Ok(())
     }
 
-    /// Deletes the replicas of retired shards, and of the children of cancelled splits, that came back with an old copy of
-    /// the data directory.
+    /// Deletes the replicas of retired shards, and of the children of cancelled splits, that came back with an old copy
+    /// of the data directory.
     async fn delete_former_shards(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
         let mut shards: BTreeSet<ShardId> = cluster_metadata.retired_shards.keys().copied().collect();
         shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));

@@ -71,7 +71,8 @@ pub fn nth_seed(theme: FaultTheme, nth: u64) -> u64 {
     first + nth.saturating_sub(1) * THEMES.len() as u64
 }
 
-/// Returns true if the seed splits shards in addition to its theme's faults. Every second cycle through the themes does.
+/// Returns true if the seed splits shards in addition to its theme's faults. Every second cycle through the themes
+/// does.
 pub fn has_splits(seed: u64) -> bool {
     (seed / THEMES.len() as u64) % 2 == 1
 }

@@ -107,8 +107,9 @@ impl BackupManifest {
         files.map(|file| slot_range(file.slot_first, file.slot_end)).collect()
     }
 
-    /// Returns the numbers of user shards and of item shards with which a cluster must be created to restore this backup.
-    /// They are lower than the backup's own if only some of its shards had been split; the restore repeats those splits.
+    /// Returns the numbers of user shards and of item shards with which a cluster must be created to restore this
+    /// backup. They are lower than the backup's own if only some of its shards had been split; the restore repeats
+    /// those splits.
     pub fn shard_counts(&self) -> (usize, usize) {
         let initial_count = |keyspace| {
             let ranges = self.slot_ranges(keyspace);

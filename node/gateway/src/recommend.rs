@@ -136,8 +136,8 @@ impl Gateway {
         self.repeat_if_split(&backend, result, request, ResponseDetail::IdsOnly, deadline).await
     }
 
-    /// Returns `result`, unless an item shard was split while `backend` computed it. The request is then run again on the
-    /// new shards.
+    /// Returns `result`, unless an item shard was split while `backend` computed it. The request is then run again on
+    /// the new shards.
     async fn repeat_if_split(
         &self,
         backend: &GatewayBackend<'_>,

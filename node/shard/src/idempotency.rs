@@ -26,8 +26,8 @@ pub(crate) fn stored_outcome<T: DeserializeOwned>(
         .transpose()
 }
 
-/// Stores the outcome of a write. Keys form a ring, and `ring_position` advances with the log index, so this may evict a
-/// key that is at least [`IDEMPOTENCY_WINDOW_ENTRIES`] entries old.
+/// Stores the outcome of a write. Keys form a ring, and `ring_position` advances with the log index, so this may evict
+/// a key that is at least [`IDEMPOTENCY_WINDOW_ENTRIES`] entries old.
 pub(crate) fn store_outcome<T: Serialize>(
     tx: &mut Transaction<'_>,
     keyspace: Keyspace,

@@ -383,6 +383,8 @@ pub struct ReplicaBlocks {
     pub items: Vec<ItemId>,
     /// The users into whom this one may have been merged.
     pub merged_into: Vec<UserId>,
+    /// The splits for which the shard may have retired. Their children may have newer blocks.
+    pub pending_splits: Vec<docent_types::split::SplitId>,
 }
 
 /// The user data needed to serve a query.

@@ -209,7 +209,8 @@ impl Gateway {
         self.admit(Operation::UndoItemImport, retry_after_splits(work)).await
     }
 
-    /// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to `updates`.
+    /// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to
+    /// `updates`.
     async fn write_updates<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
         &self,
         keyspace: Keyspace,

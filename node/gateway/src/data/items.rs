@@ -322,8 +322,8 @@ impl Gateway {
         // During a replica move, other gateways may route by an older or newer placement than `view`.
         let nodes: BTreeSet<NodeId> = view.replica_nodes(position.shard).into_iter().chain(holders).collect();
 
-        // A replica of the shard's parent serves its copy of the item until it learns that it has retired. No index is high
-        // enough for it, so the wait ends only when it has stopped serving.
+        // A replica of the shard's parent serves its copy of the item until it learns that it has retired. No index is
+        // high enough for it, so the wait ends only when it has stopped serving.
         let parents =
             self.undeleted_ancestors(position.shard).into_iter().map(|shard| LogPosition { shard, index: u64::MAX });
         let mut waits = Vec::new();

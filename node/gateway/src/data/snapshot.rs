@@ -92,8 +92,8 @@ impl Gateway {
         }
     }
 
-    /// Returns the merge version that a user shard must have to be read as of `snapshot`. The children of a shard that was
-    /// split after the snapshot have inherited its version.
+    /// Returns the merge version that a user shard must have to be read as of `snapshot`. The children of a shard that
+    /// was split after the snapshot have inherited its version.
     async fn merge_version_in_snapshot(
         &self,
         snapshot: &UserSnapshot,

@@ -35,8 +35,8 @@ impl<'a> GatewayBackend<'a> {
         GatewayBackend { gateway, view, tenant: gateway.tenant(), has_met_split: AtomicBool::new(false) }
     }
 
-    /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request must
-    /// then be run again with a new backend.
+    /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request
+    /// must then be run again with a new backend.
     pub(super) fn has_met_split(&self) -> bool {
         self.has_met_split.load(Ordering::Relaxed)
     }

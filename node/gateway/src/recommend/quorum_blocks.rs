@@ -4,13 +4,13 @@
 //! replicas that intersects every majority includes one that has it, so the union of their responses is complete.
 
 use crate::gateway::Gateway;
-
 use crate::routing::router::unexpected_shard_response;
 use crate::routing::splits::retry_after_splits;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
+use docent_types::metadata::ShardPlacement;
 use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, ShardId, UserId, codec};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -31,7 +31,7 @@ impl Gateway {
                 return Err(too_many_redirects());
             }
             merges_followed += 1;
-            for reply in retry_after_splits(|| self.fetch_from_read_quorum(user_id.clone(), deadline)).await? {
+            for reply in retry_after_splits(|| self.fetch_across_split(user_id.clone(), deadline)).await? {
                 blocks.extend(reply.items);
                 unread.extend(reply.merged_into.into_iter().filter(|target| visited.insert(target.clone())));
             }
@@ -39,15 +39,44 @@ impl Gateway {
         Ok(blocks)
     }
 
-    /// Queries all replicas of the user's shard concurrently, and returns as soon as a read quorum has responded.
-    async fn fetch_from_read_quorum(&self, user_id: UserId, deadline: Deadline) -> Result<Vec<ReplicaBlocks>> {
+    /// Reads from a quorum of the user's shard. If that shard may have retired, also reads from the child for the user.
+    async fn fetch_across_split(&self, user_id: UserId, deadline: Deadline) -> Result<Vec<ReplicaBlocks>> {
         let view = self.metadata_view()?;
+        let metadata = &view.cluster_metadata;
         let shard = view.user_shard(&self.tenant(), &user_id)?;
-        let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id };
+        let unknown_split = || Error::new(ErrorKind::Unavailable, format!("shard {shard} is being split"));
+        let placement = metadata.shards.get(&shard).ok_or_else(unknown_split)?;
+        let mut replies = self.fetch_from_read_quorum(placement, &user_id, deadline).await?;
+        let pending_splits: BTreeSet<_> =
+            replies.iter().flat_map(|reply| reply.pending_splits.iter().copied()).collect();
+        if pending_splits.is_empty() {
+            return Ok(replies);
+        }
+
+        let split = metadata.shard_splits.get(&shard).filter(|split| pending_splits == BTreeSet::from([split.id()]));
+        let slot = view.slot(&self.tenant(), user_id.as_str());
+        let child = split.and_then(|split| split.children.iter().find(|child| child.slots.contains(slot)));
+        let child_replies = self.fetch_from_read_quorum(child.ok_or_else(unknown_split)?, &user_id, deadline).await?;
+        if child_replies.iter().any(|reply| !reply.pending_splits.is_empty()) {
+            return Err(unknown_split());
+        }
+        replies.extend(child_replies);
+        Ok(replies)
+    }
+
+    /// Queries all replicas of a shard concurrently, and returns as soon as a read quorum has responded.
+    async fn fetch_from_read_quorum(
+        &self,
+        placement: &ShardPlacement,
+        user_id: &UserId,
+        deadline: Deadline,
+    ) -> Result<Vec<ReplicaBlocks>> {
+        let shard = placement.id;
+        let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id: user_id.clone() };
         let mut calls = FuturesUnordered::new();
         // A replica that is being added by a move may become a voter before this node's cluster metadata lists it as
         // one.
-        for replica in view.cluster_metadata.shards.get(&shard).into_iter().flat_map(|shard| shard.all_replicas()) {
+        for replica in placement.all_replicas() {
             calls.push(self.fetch_replica_blocks(shard, replica.node, &request, deadline));
         }
         let mut replies = Vec::new();
@@ -115,7 +144,13 @@ mod tests {
 
     fn reply(replica: u64, voters: &[u64]) -> ReplicaBlocks {
         let voter_sets = vec![voters.iter().copied().map(ReplicaId).collect()];
-        ReplicaBlocks { replica: ReplicaId(replica), voter_sets, items: Vec::new(), merged_into: Vec::new() }
+        ReplicaBlocks {
+            replica: ReplicaId(replica),
+            voter_sets,
+            items: Vec::new(),
+            merged_into: Vec::new(),
+            pending_splits: Vec::new(),
+        }
     }
 
     #[test]

@@ -32,6 +32,11 @@ impl MetadataView {
         self.shard_for_id(Keyspace::Users, tenant, user_id.as_str())
     }
 
+    /// Returns the slot of a user id or an item id.
+    pub(crate) fn slot(&self, tenant: &TenantId, id: &str) -> Slot {
+        self.hasher.slot(tenant, id)
+    }
+
     /// Returns the shard that owns an item.
     pub(crate) fn item_shard(&self, tenant: &TenantId, item_id: &ItemId) -> Result<ShardId> {
         self.shard_for_id(Keyspace::Items, tenant, item_id.as_str())

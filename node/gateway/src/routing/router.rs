@@ -91,8 +91,8 @@ impl ShardRouter {
         self.retired_shards.apply_to(metadata)
     }
 
-    /// Sends `request` to the leader of `shard`, searching for the leader until the deadline if necessary. If the shard has been
-    /// split, the request goes to the child that owns its ids.
+    /// Sends `request` to the leader of `shard`, searching for the leader until the deadline if necessary. If the shard
+    /// has been split, the request goes to the child that owns its ids.
     ///
     /// # Errors
     /// The leader's own error; `Unavailable` if no leader was found, in which case nothing was applied; `Unknown` if a
@@ -116,8 +116,8 @@ impl ShardRouter {
                 result => return codec::decode("the call to the shard", &result?),
             };
 
-            // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a duplicate,
-            // so the caller must not divide it among the children.
+            // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a
+            // duplicate, so the caller must not divide it among the children.
             let may_be_applied = search.is_outcome_unknown && retry_policy != RetryPolicy::Read;
             let view = self.view_after_split(search.shard, deadline).await;
             match view.map(|view| splits::reroute(&view, request)) {

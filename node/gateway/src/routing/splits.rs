@@ -246,8 +246,8 @@ impl Gateway {
         Ok(results)
     }
 
-    /// Returns the cluster metadata by which this gateway routes. Unlike the coordinators' copy, it reflects every split
-    /// that this gateway has met.
+    /// Returns the cluster metadata by which this gateway routes. Unlike the coordinators' copy, it reflects every
+    /// split that this gateway has met.
     pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
         self.inner.router.routing_metadata()
     }

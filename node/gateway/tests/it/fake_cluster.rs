@@ -503,6 +503,7 @@ impl FakeClusterState {
                 let replicas = &self.metadata.shards[&shard].replicas;
                 let state = self.users.get(&user_id).filter(|_| !self.lagging.contains(&node));
                 ShardResponse::ReplicaBlocks(ReplicaBlocks {
+                    pending_splits: Vec::new(),
                     replica: replicas.iter().find(|replica| replica.node == node).unwrap().id,
                     voter_sets: vec![replicas.iter().map(|replica| replica.id).collect()],
                     items: state.map(|state| state.blocks.clone()).unwrap_or_default(),

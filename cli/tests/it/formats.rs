@@ -28,7 +28,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (27, "5402643fec128c7d");
+const KNOWN: (u8, &str) = (28, "");
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {

@@ -6,6 +6,7 @@ use docent_proto::internal::{coordinator, shard};
 use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
+use docent_shard::split::{SplitPhase, SplitRecord};
 use docent_steering::cursor::PageCursor;
 use docent_steering::field::ItemField;
 use docent_steering::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilter};
@@ -20,6 +21,7 @@ use docent_types::placement::{MoveCause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::feature::{FeatureMeasure, FeatureScope};
 use docent_types::schema::{FeedbackKind, HidePolicy};
+use docent_types::split::{CopyMilestone, SplitCommand, SplitOutcome, SplitReport, SplitState, SplitStep, SplitTarget};
 use docent_types::study::SearchRange;
 use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
@@ -28,7 +30,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (28, "");
+const KNOWN: (u8, &str) = (28, "caaecfdc41dbae0a");
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -63,6 +65,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         FeatureMeasure,
         FeedbackKind
     );
+    inner!(SplitTarget, SplitState, SplitStep, SplitReport, CopyMilestone, SplitCommand, SplitOutcome, SplitPhase);
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(
@@ -98,6 +101,7 @@ fn layouts_change_with_the_number() {
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
+        layout::<SplitRecord>(),
         layout::<(MergeActivity, MergeState)>(),
         layout::<(
             docent_shard::recommendation_store::RecommendationWindow,

@@ -20,14 +20,24 @@ pub(super) fn check(history: &History) -> CheckVerdict {
     violations.into_verdict("no replica was observed")
 }
 
-type LeadersByTerm = BTreeMap<(GroupName, u64), MemberName>;
+/// The leader of one term.
+struct TermLeader {
+    member: MemberName,
+    /// The time at which it was first seen leading.
+    since_us: u64,
+}
+
+type LeadersByTerm = BTreeMap<(GroupName, u64), TermLeader>;
 
 fn check_election_safety(history: &History, violations: &mut ViolationCollector) -> LeadersByTerm {
     let mut leaders = LeadersByTerm::new();
     for observation in &history.observations {
         let Observation::Leader { group, term, member } = &observation.fact else { continue };
         violations.checked_count += 1;
-        let first = *leaders.entry((*group, *term)).or_insert(*member);
+        let leader =
+            leaders.entry((*group, *term)).or_insert(TermLeader { member: *member, since_us: observation.at_us });
+        leader.since_us = leader.since_us.min(observation.at_us);
+        let first = leader.member;
         if first != *member {
             let message = format!("{group} has two leaders in term {term}: {first} and {member}");
             violations.add("two leaders", message, Vec::new(), Some(observation.at_us));
@@ -42,6 +52,8 @@ struct AppliedEntry<'a> {
     term: u64,
     hash: &'a str,
     member: MemberName,
+    /// The time at which any member first applied it.
+    applied_at_us: u64,
 }
 
 /// The applied entries, by group and log index.
@@ -52,9 +64,10 @@ fn check_state_machine_safety<'a>(history: &'a History, violations: &mut Violati
     for observation in &history.observations {
         let Observation::Applied { group, member, index, term, hash, .. } = &observation.fact else { continue };
         violations.checked_count += 1;
-        let entry = AppliedEntry { term: *term, hash, member: *member };
-        let AppliedEntry { term: first_term, hash: first_hash, member: first } =
-            *entries.entry((*group, *index)).or_insert(entry);
+        let entry = AppliedEntry { term: *term, hash, member: *member, applied_at_us: observation.at_us };
+        let known = entries.entry((*group, *index)).or_insert(entry);
+        known.applied_at_us = known.applied_at_us.min(observation.at_us);
+        let AppliedEntry { term: first_term, hash: first_hash, member: first, .. } = *known;
         if first_term != entry.term || first_hash != entry.hash {
             let message = format!(
                 "{group}@{index}: {first} applied {first_hash} of term {first_term}, {member} applied {hash} of term {term}"
@@ -78,6 +91,9 @@ fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, violations: &mut Viol
 }
 
 /// Checks that a leader's log contains every entry that was committed in an earlier term.
+///
+/// An entry of an earlier term may also be committed by a later leader, and the leaders in between need not have it
+/// (figure 8 of the paper). Only entries that were applied before the leader took over therefore count.
 fn check_leader_completeness(
     history: &History,
     leaders: &LeadersByTerm,
@@ -86,13 +102,11 @@ fn check_leader_completeness(
 ) {
     for observation in &history.observations {
         let Observation::Replica { group, member, term, last, .. } = &observation.fact else { continue };
-        let is_leader = leaders.get(&(*group, *term)) == Some(member);
-        if !is_leader {
-            continue;
-        }
+        let Some(leader) = leaders.get(&(*group, *term)).filter(|leader| leader.member == *member) else { continue };
         // Terms never decrease along the log, so entries of older terms form a prefix. Search backwards for its end.
         let group_entries = entries.range((*group, 0)..=(*group, u64::MAX));
-        let last_older_entry = group_entries.rev().find(|(_, entry)| entry.term < *term);
+        let last_older_entry =
+            group_entries.rev().find(|(_, entry)| entry.term < *term && entry.applied_at_us <= leader.since_us);
         if let Some(((_, index), AppliedEntry { term: entry_term, .. })) = last_older_entry
             && index > last
         {
@@ -245,6 +259,14 @@ mod tests {
             .observe(7, applied(2, 2, 2, "b"))
             .observe(8, replica(1, 2, 2, 2));
         assert!(check(&builder.history).is_pass(), "{}", check(&builder.history));
+    }
+
+    #[test]
+    fn a_leader_need_not_have_an_older_entry_that_only_its_successor_commits() {
+        let observations =
+            vec![leader(2, 2), replica(2, 2, 3, 0), leader(1, 3), replica(1, 3, 5, 5), applied(1, 4, 1, "a")];
+        let verdict = violations_in(observations).concat();
+        assert!(verdict.starts_with("pass"), "{verdict}");
     }
 
     #[test]

@@ -105,10 +105,13 @@ impl CoordinatorState {
         let is_voter = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);
         let removed: Vec<ReplicaPlacement> =
             shard.replicas.iter().copied().filter(|replica| !is_voter(replica.id)).collect();
-        let is_complete = |replica_move: &ReplicaMove| {
-            is_voter(replica_move.new.id) && replica_move.old.is_none_or(|old| !is_voter(old))
+        // A cancelled move also ends once its replica is a voter, even beside the one that it was meant to replace.
+        // It would otherwise wait forever for a deletion that is revoked below.
+        let has_ended = |replica_move: &ReplicaMove| {
+            let is_old_replica_gone = replica_move.old.is_none_or(|old| !is_voter(old));
+            is_voter(replica_move.new.id) && (is_old_replica_gone || replica_move.is_cancelled)
         };
-        let replica_move = shard.active_move.filter(|replica_move| !is_complete(replica_move));
+        let replica_move = shard.active_move.filter(|replica_move| !has_ended(replica_move));
 
         // A leader that missed a cancellation may have promoted that move's replica after all. A move that has started
         // since then would add one replica too many.

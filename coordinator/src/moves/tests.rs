@@ -383,6 +383,21 @@ fn leaderless_shards_and_overdue_moves_do_not_block_other_moves() {
 }
 
 #[test]
+fn a_cancelled_move_ends_if_its_replica_became_a_voter_beside_the_old_one() {
+    let (mut fixture, shard, _) = moving();
+    let before = fixture.metadata().shards[&shard].clone();
+    fixture.log.expect_ok(CoordinatorCommand::CancelMove(shard));
+    // The move of a sole voter passes through this membership.
+    let mut replicas = before.replicas;
+    replicas.push(before.active_move.unwrap().new);
+    fixture.log.expect_ok(CoordinatorCommand::ObserveMembership { shard, index: 9, replicas: replicas.clone() });
+    let metadata = fixture.metadata();
+    assert_eq!(metadata.shards[&shard].active_move, None);
+    assert_eq!(metadata.shards[&shard].replicas, replicas);
+    assert!(metadata.pending_deletions.is_empty(), "no voter may be deleted");
+}
+
+#[test]
 fn a_replica_promoted_despite_cancellation_supersedes_the_next_move() {
     let (mut fixture, shard, new) = moving();
     let first = fixture.metadata().shards[&shard].clone();

@@ -93,7 +93,7 @@ fn check_log_terms_monotonic(entries: &AppliedEntries<'_>, violations: &mut Viol
 /// Checks that a leader's log contains every entry that was committed in an earlier term.
 ///
 /// An entry of an earlier term may also be committed by a later leader, and the leaders in between need not have it
-/// (figure 8 of the paper). Only entries that were applied before the leader took over therefore count.
+/// (figure 8 of the paper). An entry is therefore exempt if a later leader had taken over when it was first applied.
 fn check_leader_completeness(
     history: &History,
     leaders: &LeadersByTerm,
@@ -102,11 +102,15 @@ fn check_leader_completeness(
 ) {
     for observation in &history.observations {
         let Observation::Replica { group, member, term, last, .. } = &observation.fact else { continue };
-        let Some(leader) = leaders.get(&(*group, *term)).filter(|leader| leader.member == *member) else { continue };
+        if leaders.get(&(*group, *term)).is_none_or(|leader| leader.member != *member) {
+            continue;
+        }
+        let later_leaders = leaders.range((*group, term.saturating_add(1))..=(*group, u64::MAX));
+        let superseded_at_us = later_leaders.map(|(_, leader)| leader.since_us).min().unwrap_or(u64::MAX);
         // Terms never decrease along the log, so entries of older terms form a prefix. Search backwards for its end.
         let group_entries = entries.range((*group, 0)..=(*group, u64::MAX));
         let last_older_entry =
-            group_entries.rev().find(|(_, entry)| entry.term < *term && entry.applied_at_us <= leader.since_us);
+            group_entries.rev().find(|(_, entry)| entry.term < *term && entry.applied_at_us < superseded_at_us);
         if let Some(((_, index), AppliedEntry { term: entry_term, .. })) = last_older_entry
             && index > last
         {
@@ -267,6 +271,9 @@ mod tests {
             vec![leader(2, 2), replica(2, 2, 3, 0), leader(1, 3), replica(1, 3, 5, 5), applied(1, 4, 1, "a")];
         let verdict = violations_in(observations).concat();
         assert!(verdict.starts_with("pass"), "{verdict}");
+
+        let without_successor = vec![leader(2, 2), replica(2, 2, 3, 0), applied(1, 4, 1, "a")];
+        assert_eq!(violations_in(without_successor), ["incomplete leader"]);
     }
 
     #[test]

@@ -26,17 +26,17 @@ struct LocalItemReplica {
 }
 
 /// The retired user shards whose counts a local replica still has, and the shards that now own their slots.
-struct CountHandover {
+struct RetiredCountSources {
     retired: BTreeSet<ShardId>,
     successors: BTreeSet<ShardId>,
 }
 
-impl CountHandover {
-    fn new(metadata: &ClusterMetadata, item_replicas: &[LocalItemReplica]) -> CountHandover {
+impl RetiredCountSources {
+    fn new(metadata: &ClusterMetadata, item_replicas: &[LocalItemReplica]) -> RetiredCountSources {
         let counted = item_replicas.iter().flat_map(|local| local.items.serving.counted_user_shards());
         let retired: BTreeSet<ShardId> = counted.filter(|shard| metadata.retired_shards.contains_key(shard)).collect();
         let successors = retired.iter().flat_map(|shard| metadata.successors(*shard)).collect();
-        CountHandover { retired, successors }
+        RetiredCountSources { retired, successors }
     }
 }
 
@@ -77,7 +77,7 @@ impl PopularityRefresher {
         }
 
         let metadata = self.gateway.routing_metadata();
-        let handover = CountHandover::new(&metadata, &item_replicas);
+        let handover = RetiredCountSources::new(&metadata, &item_replicas);
         let user_shards = metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards
             .filter(|shard| !handover.successors.contains(shard))
@@ -118,7 +118,7 @@ impl PopularityRefresher {
 
     /// Replaces the counts of retired user shards with those of their successors. Nothing changes until all successors
     /// have responded, or the likes of some users would be counted twice or not at all.
-    async fn hand_over_counts(&self, handover: &CountHandover, item_replicas: &[LocalItemReplica]) -> Result<()> {
+    async fn hand_over_counts(&self, handover: &RetiredCountSources, item_replicas: &[LocalItemReplica]) -> Result<()> {
         if handover.retired.is_empty() {
             return Ok(());
         }
@@ -179,7 +179,8 @@ impl PopularityRefresher {
     }
 }
 
-/// Passes each chunk to the replicas that have its virtual worker. During a split these are a parent and a child.
+/// Gives each chunk of a user shard's popularity counts to the local item replicas that hold the chunk's items. While an
+/// item shard is being split, both the old shard and one of the new ones hold them.
 fn merge_chunks(
     user_shard: ShardId,
     chunks: Vec<PopularityCountsChunk>,

@@ -30,7 +30,7 @@ use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
-use docent_shard::event_view::{AppendView, CommandView};
+use docent_shard::event_view::{AppendView, UserCommandView};
 use docent_shard::record::try_decode;
 use docent_shard::split::SplitPhase;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -285,15 +285,15 @@ impl ShardService {
     async fn write_users(
         &self,
         shard: ShardId,
-        command: CommandView<'_>,
+        command: UserCommandView<'_>,
         body: &[u8],
         deadline: Deadline,
     ) -> Result<ShardResponse> {
         let (replica, users) = self.replicas.user_replica(shard)?;
-        if let CommandView::Owned(command) = &command {
+        if let UserCommandView::Owned(command) = &command {
             users.snapshots.wait_if_merges_paused(command).await;
         }
-        if !matches!(command, CommandView::Owned(UserCommand::Split(_))) {
+        if !matches!(command, UserCommandView::Owned(UserCommand::Split(_))) {
             replica.wait_until_writable(deadline).await?;
         }
         // The memory is freed while it is still in the processor's cache, and is not held during replication.
@@ -719,7 +719,7 @@ impl RpcHandler for ShardService {
         async move {
             // Events are checked in place, which costs a fraction of decoding them.
             if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
-                let response = service.write_users(shard, CommandView::Append(command), &body, deadline).await?;
+                let response = service.write_users(shard, UserCommandView::Append(command), &body, deadline).await?;
                 return Ok(codec::encode(&response));
             }
             let request = codec::decode("a request to a shard", &body)?;

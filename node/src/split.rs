@@ -18,7 +18,7 @@ use docent_runtime::{BlockingExecutor, Deadline};
 use docent_shard::split::{SplitPhase, SplitRecord};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::split::{ShardSplit, SplitCommand, SplitId, SplitOutcome, SplitState};
+use docent_types::split::{ShardSplit, SplitCommand, SplitCommandOutcome, SplitId, SplitState};
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -130,7 +130,7 @@ impl SplitDriver {
         let shard = replica.shard_id;
         let result = match action {
             SplitAction::Attempt(split) => attempt::run(self, &replica, &split).await,
-            SplitAction::Propose(command) => propose_step(&replica, command).await.map(drop),
+            SplitAction::Propose(command) => propose_command(&replica, command).await.map(drop),
         };
         self.replicas.trigger_heartbeat();
         if let Err(error) = result {
@@ -145,7 +145,7 @@ impl SplitDriver {
 ///
 /// # Errors
 /// `Conflict` if the shard has rejected the step; otherwise those of [`LocalReplica::propose`].
-async fn propose_step(replica: &LocalReplica, command: SplitCommand) -> Result<u64> {
+async fn propose_command(replica: &LocalReplica, command: SplitCommand) -> Result<u64> {
     let shard = replica.shard_id;
     let payload = match shard.keyspace {
         Keyspace::Users => codec::encode(&UserCommand::Split(command)),
@@ -153,25 +153,25 @@ async fn propose_step(replica: &LocalReplica, command: SplitCommand) -> Result<u
     };
     let (position, bytes) = replica.propose(payload, Deadline::after(STEP_TIMEOUT)).await?;
     let outcome = match shard.keyspace {
-        Keyspace::Users => match codec::decode("the outcome of a step of a split", &bytes)? {
+        Keyspace::Users => match codec::decode("the outcome of a split command", &bytes)? {
             UserOutcome::Split(outcome) => outcome,
-            _ => SplitOutcome::Superseded,
+            _ => SplitCommandOutcome::Superseded,
         },
-        Keyspace::Items => match codec::decode("the outcome of a step of a split", &bytes)? {
+        Keyspace::Items => match codec::decode("the outcome of a split command", &bytes)? {
             ItemOutcome::Split(outcome) => outcome,
-            _ => SplitOutcome::Superseded,
+            _ => SplitCommandOutcome::Superseded,
         },
     };
     check_outcome(shard, outcome).map(|()| position.index)
 }
 
-fn check_outcome(shard: ShardId, outcome: SplitOutcome) -> Result<()> {
+fn check_outcome(shard: ShardId, outcome: SplitCommandOutcome) -> Result<()> {
     let reason = match outcome {
-        SplitOutcome::Done => return Ok(()),
-        SplitOutcome::Superseded => "the split was cancelled, or another leader has taken it over",
-        SplitOutcome::Restoring => "it is being restored from a backup",
+        SplitCommandOutcome::Done => return Ok(()),
+        SplitCommandOutcome::Superseded => "the split was cancelled, or another leader has taken it over",
+        SplitCommandOutcome::Restoring => "it is being restored from a backup",
     };
-    Err(Error::new(ErrorKind::Conflict, format!("shard {shard} rejected a step of a split, because {reason}")))
+    Err(Error::new(ErrorKind::Conflict, format!("shard {shard} rejected a split command, because {reason}")))
 }
 
 /// Returns true if a child's replica could serve as well as its parent does, including these model versions.

@@ -5,7 +5,7 @@ use crate::local_replica::{ReplicaState, UserReplicaState};
 use crate::split::replica_state::ReplicaSplitState;
 use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
-use docent_shard::event_view::CommandView;
+use docent_shard::event_view::UserCommandView;
 use docent_shard::view::{StateView, Transaction};
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
@@ -110,10 +110,10 @@ fn apply_user_command(
     log_index: u64,
     payload: &[u8],
 ) -> StateMachineResult<AppliedCommand> {
-    let command = CommandView::decode(payload).map_err(machine_error)?;
-    let is_digest = command == CommandView::Owned(UserCommand::Digest);
+    let command = UserCommandView::decode(payload).map_err(machine_error)?;
+    let is_digest = command == UserCommandView::Owned(UserCommand::Digest);
     let restored_records = match &command {
-        CommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
+        UserCommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
         _ => 0,
     };
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;

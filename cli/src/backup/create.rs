@@ -115,11 +115,11 @@ async fn download_all_shards(
         while !group.is_empty() {
             let downloads = futures::stream::iter(std::mem::take(&mut group))
                 .map(|shard| download_shard(cluster, dir, shard, snapshot, &progress));
-            let results: Vec<ShardDownload> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
+            let results: Vec<ShardDownloadOutcome> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
             for result in results {
                 match result {
-                    ShardDownload::Complete(file) => files.push(file),
-                    ShardDownload::Split(children) => group.extend(children),
+                    ShardDownloadOutcome::Complete(file) => files.push(file),
+                    ShardDownloadOutcome::Split(children) => group.extend(children),
                 }
             }
         }
@@ -191,7 +191,7 @@ impl BackupProgress {
 }
 
 /// The result of [`download_shard`].
-enum ShardDownload {
+enum ShardDownloadOutcome {
     Complete(ShardFile),
     /// The shard was split after the backup began. These shards must be downloaded instead.
     Split(Vec<v1::Shard>),
@@ -215,7 +215,7 @@ async fn download_shard(
     shard: v1::Shard,
     snapshot: &v1::Snapshot,
     progress: &Mutex<BackupProgress>,
-) -> Result<ShardDownload> {
+) -> Result<ShardDownloadOutcome> {
     let Some(file) = manifest::shard_file_name(&shard.id) else {
         return Err(CliError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id)));
     };
@@ -230,7 +230,7 @@ async fn download_shard(
                 if !successors.is_empty() {
                     let path = dir.join(&file);
                     std::fs::remove_file(&path).map_err(|error| CliError::io("remove", &path, &error))?;
-                    return Ok(ShardDownload::Split(successors));
+                    return Ok(ShardDownloadOutcome::Split(successors));
                 }
                 output::print_note(format!("{}: {}; retrying", shard.id, error.message));
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -242,7 +242,7 @@ async fn download_shard(
         }
     };
     progress.lock().finish_shard();
-    Ok(ShardDownload::Complete(ShardFile {
+    Ok(ShardDownloadOutcome::Complete(ShardFile {
         shard: shard.id,
         slot_first: shard.slot_first,
         slot_end: shard.slot_end,

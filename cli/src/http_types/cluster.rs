@@ -2,7 +2,7 @@
 
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::Result;
-use docent_api::cluster::{Cluster, HealthProblem, Member, NewShard, Replica, ReplicaMove, Shard, ShardSplit};
+use docent_api::cluster::{ChildShard, Cluster, HealthProblem, Member, Replica, ReplicaMove, Shard, ShardSplit};
 use docent_proto::v1;
 
 /// Converts the cluster's status.
@@ -37,14 +37,14 @@ pub fn replica_move(replica_move: &v1::ReplicaMove) -> Result<ReplicaMove> {
 pub fn shard_split(split: &v1::ShardSplit) -> Result<ShardSplit> {
     Ok(ShardSplit {
         shard: split.shard.clone(),
-        children: convert_all(&split.children, new_shard)?,
+        children: convert_all(&split.children, child_shard)?,
         step: parse_variant(&split.step)?,
         copied_percent: narrow(split.copied_percent)?,
     })
 }
 
-fn new_shard(shard: &v1::NewShard) -> Result<NewShard> {
-    Ok(NewShard { id: shard.id.clone(), slot_first: narrow(shard.slot_first)?, slot_end: narrow(shard.slot_end)? })
+fn child_shard(shard: &v1::ChildShard) -> Result<ChildShard> {
+    Ok(ChildShard { id: shard.id.clone(), slot_first: narrow(shard.slot_first)?, slot_end: narrow(shard.slot_end)? })
 }
 
 fn member(member: &v1::Member) -> Result<Member> {

@@ -21,7 +21,9 @@ use docent_types::placement::{MoveCause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::feature::{FeatureMeasure, FeatureScope};
 use docent_types::schema::{FeedbackKind, HidePolicy};
-use docent_types::split::{CopyMilestone, SplitCommand, SplitOutcome, SplitReport, SplitState, SplitStep, SplitTarget};
+use docent_types::split::{
+    SplitCommand, SplitCommandOutcome, SplitCopyMilestone, SplitProgressStep, SplitReport, SplitState, SplitTarget,
+};
 use docent_types::study::SearchRange;
 use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
@@ -65,7 +67,16 @@ fn layout<T: Deserialize<'static>>() -> String {
         FeatureMeasure,
         FeedbackKind
     );
-    inner!(SplitTarget, SplitState, SplitStep, SplitReport, CopyMilestone, SplitCommand, SplitOutcome, SplitPhase);
+    inner!(
+        SplitTarget,
+        SplitState,
+        SplitProgressStep,
+        SplitReport,
+        SplitCopyMilestone,
+        SplitCommand,
+        SplitCommandOutcome,
+        SplitPhase
+    );
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(

@@ -4,7 +4,7 @@ use crate::external_schemas;
 use docent_types::health::{self, HealthProblemKind};
 use docent_types::metadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
-use docent_types::split::{SplitStatus, SplitStep};
+use docent_types::split::{SplitProgressStep, SplitStatus};
 use docent_types::{NodeId, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -192,16 +192,16 @@ pub struct ShardSplit {
     /// The shard that is split, such as `users/3`.
     pub shard: String,
     /// The new shards, for the lower and the upper half of the slots.
-    pub children: Vec<NewShard>,
-    #[schema(value_type = external_schemas::SplitStep)]
-    pub step: SplitStep,
+    pub children: Vec<ChildShard>,
+    #[schema(value_type = external_schemas::SplitProgressStep)]
+    pub step: SplitProgressStep,
     /// Share of the shard's slots that has been copied, from 0 to 100.
     pub copied_percent: u8,
 }
 
 /// A shard that a split creates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NewShard {
+pub struct ChildShard {
     /// Name, such as `users/8`.
     pub id: String,
     /// First slot that the shard will own.
@@ -212,7 +212,7 @@ pub struct NewShard {
 
 impl From<SplitStatus> for ShardSplit {
     fn from(status: SplitStatus) -> ShardSplit {
-        let children = status.children.map(|(id, slots)| NewShard {
+        let children = status.children.map(|(id, slots)| ChildShard {
             id: id.to_string(),
             slot_first: slots.first,
             slot_end: slots.end,

@@ -49,7 +49,7 @@ enumerations! {
     MoveCause: placement::MoveCause;
     /// Step of a split. A `queued` split waits for a training job, a replica move or other splits. While it is
     /// `loading`, the new shards catch up and load models. Writes pause briefly while it is `switching`.
-    SplitStep: split::SplitStep;
+    SplitProgressStep: split::SplitProgressStep;
     /// Kind of a problem.
     HealthProblemKind: health::HealthProblemKind;
     /// Feedback that an event gives on its item. `positive`: the user likes it. `negative`: the user dislikes it, which

@@ -10,7 +10,7 @@ use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
 use crate::recommendation_store::StoredRecommendation;
 use crate::shard::SlotRange;
-use crate::split::{SplitCommand, SplitOutcome};
+use crate::split::{SplitCommand, SplitCommandOutcome};
 use crate::user::{Consent, User, UserChange, UserProfile};
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +117,7 @@ pub enum UserCommand {
     ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
-    /// One step of a split.
+    /// A command of a shard split.
     Split(SplitCommand),
 }
 
@@ -177,8 +177,8 @@ pub enum UserOutcome {
     Copied(CopyProgress),
     /// `DeleteUser` erased the account, but its aliases still have to be erased.
     AliasesRemain,
-    /// The result of a step of a split.
-    Split(SplitOutcome),
+    /// The result of a split command.
+    Split(SplitCommandOutcome),
     /// Nothing was done, because a split has sealed or retired the shard, or has not activated it yet.
     NotServing,
 }
@@ -254,7 +254,7 @@ pub enum ItemCommand {
         idempotency_key: u64,
         command: Box<ItemCommand>,
     },
-    /// One step of a split.
+    /// A command of a shard split.
     Split(SplitCommand),
 }
 
@@ -277,8 +277,8 @@ pub enum ItemOutcome {
     Updated(UpdateOutcome),
     /// The result of `UndoImport`.
     Undone(UndoProgress),
-    /// The result of a step of a split.
-    Split(SplitOutcome),
+    /// The result of a split command.
+    Split(SplitCommandOutcome),
     /// See [`UserOutcome::NotServing`].
     NotServing,
 }

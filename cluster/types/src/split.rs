@@ -69,9 +69,11 @@ impl ShardSplit {
     /// Describes the split of `parent` for an operator. `reported` is the last progress report of the parent's leader.
     pub fn status(&self, parent: ShardId, reported: Option<SplitProgress>) -> SplitStatus {
         let progress = match self.state {
-            SplitState::Queued => SplitProgress { step: SplitStep::Queued, copied_percent: 0 },
-            SplitState::Running => reported.unwrap_or(SplitProgress { step: SplitStep::Starting, copied_percent: 0 }),
-            SplitState::Cancelling => SplitProgress { step: SplitStep::Cancelling, copied_percent: 0 },
+            SplitState::Queued => SplitProgress { step: SplitProgressStep::Queued, copied_percent: 0 },
+            SplitState::Running => {
+                reported.unwrap_or(SplitProgress { step: SplitProgressStep::Starting, copied_percent: 0 })
+            }
+            SplitState::Cancelling => SplitProgress { step: SplitProgressStep::Cancelling, copied_percent: 0 },
         };
         SplitStatus { parent, children: self.children.each_ref().map(|child| (child.id, child.slots)), progress }
     }
@@ -80,7 +82,7 @@ impl ShardSplit {
 /// What a split is doing, as an operator sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SplitStep {
+pub enum SplitProgressStep {
     Queued,
     /// The children's replicas are being opened, or the parent has a new leader that is about to repeat the copy.
     Starting,
@@ -92,16 +94,16 @@ pub enum SplitStep {
     Cancelling,
 }
 
-impl SplitStep {
-    /// Returns the name used on the wire.
+impl SplitProgressStep {
+    /// Returns the lowercase name that the API and `docent status` show, such as `copying`.
     pub fn name(self) -> &'static str {
         match self {
-            SplitStep::Queued => "queued",
-            SplitStep::Starting => "starting",
-            SplitStep::Copying => "copying",
-            SplitStep::Loading => "loading",
-            SplitStep::Switching => "switching",
-            SplitStep::Cancelling => "cancelling",
+            SplitProgressStep::Queued => "queued",
+            SplitProgressStep::Starting => "starting",
+            SplitProgressStep::Copying => "copying",
+            SplitProgressStep::Loading => "loading",
+            SplitProgressStep::Switching => "switching",
+            SplitProgressStep::Cancelling => "cancelling",
         }
     }
 }
@@ -109,7 +111,7 @@ impl SplitStep {
 /// How far a split has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SplitProgress {
-    pub step: SplitStep,
+    pub step: SplitProgressStep,
     /// The share of the parent's slots that has been copied, from 0 to 100.
     pub copied_percent: u8,
 }
@@ -134,7 +136,7 @@ pub enum SplitReport {
     Cancelled(SplitId),
 }
 
-/// A step of a split in the log of a user shard or an item shard.
+/// A command that advances a split. It is an entry in the log of a user shard or an item shard.
 ///
 /// An *attempt* is one try at filling the children. It is identified by the log index of its `Begin` entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +163,7 @@ pub struct SplitChunk {
     /// The chunk's number within the attempt, counted from 1. A child ignores a chunk that is not newer than its last.
     pub number: u64,
     pub records: CopiedRecords,
-    pub milestone: Option<CopyMilestone>,
+    pub milestone: Option<SplitCopyMilestone>,
 }
 
 /// A batch of a parent's records, in key order.
@@ -176,7 +178,7 @@ pub struct CopiedRecords {
 
 /// What a child knows once it has applied a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CopyMilestone {
+pub enum SplitCopyMilestone {
     /// Every record has been copied once, so the child can build its search indexes.
     Filled,
     /// The child has the final state of its sealed parent.
@@ -190,7 +192,7 @@ pub enum CopyMilestone {
 
 /// The result of applying a [`SplitCommand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SplitOutcome {
+pub enum SplitCommandOutcome {
     Done,
     /// Nothing was done, because the split was cancelled or has completed, or a newer attempt has begun.
     Superseded,
@@ -229,7 +231,8 @@ impl ClusterMetadata {
         self.shards.values().chain(started.flat_map(|split| &split.children))
     }
 
-    /// Returns one of [`ClusterMetadata::hosted_shards`].
+    /// Returns the placement of a shard that serves, or of a new shard that a running split is filling. Returns `None`
+    /// for any other id.
     pub fn hosted_shard(&self, id: ShardId) -> Option<&ShardPlacement> {
         self.shards.get(&id).or_else(|| self.hosted_shards().find(|shard| shard.id == id))
     }

@@ -176,7 +176,8 @@ pub enum CoordinatorCommand {
     StartSplit(ShardId),
     /// Cancels a shard's split.
     CancelSplit(ShardId),
-    /// Records that a parent has retired, as one of its replicas reported it.
+    /// Replaces a split shard with its two new shards in the shard map, after one of its replicas has reported that the
+    /// split is committed.
     FinishSplit { parent: ShardId, split: SplitId },
     /// Records that a parent has given up a cancelled split, as one of its replicas reported it.
     AbandonSplit { parent: ShardId, split: SplitId },

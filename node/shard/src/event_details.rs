@@ -14,8 +14,9 @@ const MAX_COMPARED_CONTEXTS: usize = 16;
 pub(crate) struct EventDetailsEncoder {
     contexts: Vec<EncodedContext>,
     sessions: BTreeMap<String, u16>,
-    /// The previous event's session and its number, which is 0 at the start of a user.
-    previous_session: (String, u16),
+    previous_session_id: String,
+    /// The number of the previous event's session, which is 0 at the start of a user.
+    previous_session_number: u16,
     /// The event types seen so far with their indexes. There are few, and walking the schema's map is slow.
     event_types: Vec<(String, u16)>,
     /// The context of the previous event as it was sent and as it was encoded. Most events repeat it, and comparing it
@@ -37,7 +38,7 @@ impl EventDetailsEncoder {
     /// Returns the contexts of the current user, and starts the next user.
     pub(crate) fn finish_user(&mut self) -> Vec<EncodedContext> {
         self.sessions.clear();
-        self.previous_session.1 = 0;
+        self.previous_session_number = 0;
         // Draining allocates no more than the user needs, and keeps the buffer for the next one.
         self.contexts.drain(..).collect()
     }
@@ -52,11 +53,11 @@ impl EventDetailsEncoder {
     }
 
     fn session_number(&mut self, id: &str) -> u16 {
-        if self.previous_session.1 == 0 || self.previous_session.0 != id {
-            self.previous_session.1 = self.find_or_add_session(id);
-            id.clone_into(&mut self.previous_session.0);
+        if self.previous_session_number == 0 || self.previous_session_id != id {
+            self.previous_session_number = self.find_or_add_session(id);
+            id.clone_into(&mut self.previous_session_id);
         }
-        self.previous_session.1
+        self.previous_session_number
     }
 
     fn find_or_add_session(&mut self, id: &str) -> u16 {

@@ -12,28 +12,28 @@ use serde::Deserialize;
 
 /// A command of a user shard, as [`crate::UserShard::apply`] takes it.
 #[derive(Debug, PartialEq)]
-pub enum CommandView<'a> {
+pub enum UserCommandView<'a> {
     /// An append that was read in place. It has the same effect as the owned command.
     Append(AppendView<'a>),
     Owned(UserCommand),
 }
 
-impl<'a> CommandView<'a> {
+impl<'a> UserCommandView<'a> {
     /// Decodes an encoded [`UserCommand`], in place if it is an append.
     ///
     /// # Errors
     /// The same as [`codec::decode`].
-    pub fn decode(bytes: &'a [u8]) -> Result<CommandView<'a>> {
+    pub fn decode(bytes: &'a [u8]) -> Result<UserCommandView<'a>> {
         match try_decode(bytes) {
-            Some(append) => Ok(CommandView::Append(append)),
-            None => codec::decode("a command of a user shard", bytes).map(CommandView::Owned),
+            Some(append) => Ok(UserCommandView::Append(append)),
+            None => codec::decode("a command of a user shard", bytes).map(UserCommandView::Owned),
         }
     }
 }
 
-impl From<UserCommand> for CommandView<'_> {
+impl From<UserCommand> for UserCommandView<'_> {
     fn from(command: UserCommand) -> Self {
-        CommandView::Owned(command)
+        UserCommandView::Owned(command)
     }
 }
 
@@ -91,7 +91,7 @@ impl EventView<'_> {
 /// Deserializing one fails for any other command, and for an append that is not well formed. The caller then decodes
 /// an owned [`UserCommand`], which reports what is wrong.
 #[derive(Debug, PartialEq, Deserialize)]
-#[serde(try_from = "EncodedCommand<'a>", bound(deserialize = "'de: 'a"))]
+#[serde(try_from = "EncodedAppendCommand<'a>", bound(deserialize = "'de: 'a"))]
 pub struct AppendView<'a> {
     pub(crate) tenant: TenantId,
     pub(crate) events: Vec<EventView<'a>>,
@@ -105,7 +105,7 @@ impl<'a> AppendView<'a> {
 
 /// The first variant of [`UserCommand`]. Variants and fields are encoded by position.
 #[derive(Deserialize)]
-enum EncodedCommand<'a> {
+enum EncodedAppendCommand<'a> {
     Append {
         tenant: TenantId,
         #[serde(borrow)]
@@ -114,11 +114,11 @@ enum EncodedCommand<'a> {
     },
 }
 
-impl<'a> TryFrom<EncodedCommand<'a>> for AppendView<'a> {
+impl<'a> TryFrom<EncodedAppendCommand<'a>> for AppendView<'a> {
     type Error = &'static str;
 
-    fn try_from(command: EncodedCommand<'a>) -> Result<AppendView<'a>, &'static str> {
-        let EncodedCommand::Append { tenant, events, .. } = command;
+    fn try_from(command: EncodedAppendCommand<'a>) -> Result<AppendView<'a>, &'static str> {
+        let EncodedAppendCommand::Append { tenant, events, .. } = command;
         if !events.iter().all(EventView::is_well_formed) {
             return Err("an event has an invalid id or context");
         }
@@ -168,8 +168,8 @@ mod tests {
         #[test]
         fn every_append_is_read_in_place(events in proptest::collection::vec(any_event(), 0..4)) {
             let bytes = encode_append(events.clone());
-            let expected = CommandView::Append(AppendView::new(TenantId::default(), &events));
-            prop_assert_eq!(CommandView::decode(&bytes).unwrap(), expected);
+            let expected = UserCommandView::Append(AppendView::new(TenantId::default(), &events));
+            prop_assert_eq!(UserCommandView::decode(&bytes).unwrap(), expected);
         }
 
         #[test]
@@ -194,7 +194,7 @@ mod tests {
             let import = UserCommand::ImportEvents { tenant, events: vec![event] };
             for command in [replace, import] {
                 let bytes = codec::encode(&command);
-                prop_assert_eq!(CommandView::decode(&bytes).unwrap(), CommandView::Owned(command));
+                prop_assert_eq!(UserCommandView::decode(&bytes).unwrap(), UserCommandView::Owned(command));
             }
         }
     }

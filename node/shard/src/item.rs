@@ -48,7 +48,7 @@ impl ItemShard {
         command: ItemCommand,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         if let ItemCommand::Split(step) = command {
-            let applied = split::apply_step(tx, Keyspace::Items, log_index, step)?;
+            let applied = split::apply_command(tx, Keyspace::Items, log_index, step)?;
             return Ok((ItemOutcome::Split(applied.outcome), self.effects_of_copy(tx, &applied.changed_keys)?));
         }
         let split_record = split::read_split_record(tx, Keyspace::Items)?.unwrap_or_default();
@@ -106,7 +106,7 @@ impl ItemShard {
             ItemCommand::Delete { tenant, item_id } => self.delete(tx, tenant, item_id),
             ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
             ItemCommand::Digest => Ok((ItemOutcome::Done, ApplyEffects::default())),
-            // A step of a split is applied only if no other command wraps it.
+            // A split command is applied only if no other command wraps it.
             ItemCommand::Split(_) => Ok((ItemOutcome::NotServing, ApplyEffects::default())),
             ItemCommand::IfRevision { tenant, item_id, expected_revision, command } => {
                 self.apply_if_revision(tx, tenant, item_id, expected_revision, *command)

@@ -89,7 +89,7 @@ pub struct ApplyEffects {
     pub items_deleted: Vec<ItemId>,
     /// True if a restore has just completed. Everything derived from the state must then be rebuilt.
     pub is_restored: bool,
-    /// True for a step of a split, after which the shard may be in another phase.
+    /// True for a split command, after which the shard may be in another phase.
     pub is_split_step: bool,
 }
 

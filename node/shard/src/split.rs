@@ -7,7 +7,7 @@ use crate::restore;
 use crate::view::{StateView, Transaction};
 use docent_placement::SlotHasher;
 use docent_types::merge::MergeActivity;
-use docent_types::split::{CopiedRecords, CopyMilestone, SplitChunk, SplitCommand, SplitId, SplitOutcome};
+use docent_types::split::{CopiedRecords, SplitChunk, SplitCommand, SplitCommandOutcome, SplitCopyMilestone, SplitId};
 use docent_types::{Keyspace, Result, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ impl SplitPhase {
         matches!(self, SplitPhase::Serving | SplitPhase::Copying { .. } | SplitPhase::Sealed { .. })
     }
 
-    /// Returns true if commands other than the steps of a split are applied.
+    /// Returns true if the shard applies clients' writes in this phase. Split commands are applied in every phase.
     pub fn accepts_writes(self) -> bool {
         matches!(self, SplitPhase::Serving | SplitPhase::Copying { .. })
     }
@@ -53,7 +53,8 @@ pub struct SplitRecord {
     pub cancelled: Option<SplitId>,
     /// Whether the shard is a child that has not received every record once yet.
     pub is_partial: bool,
-    /// The attempt and the number of the last chunk that a child has applied.
+    /// On a child, the last chunk of copied records that it has applied, as the parent's attempt and the chunk's number
+    /// within it. Chunks that are repeated or delayed are recognized by it.
     last_chunk: (u64, u64),
     /// Added to log indexes to give positions in the ring of idempotency keys. A child continues where its parent
     /// stopped, or it could evict the parent's newest keys first and apply a retried write twice.
@@ -82,32 +83,32 @@ pub fn read_split_record(view: &dyn StateView, keyspace: Keyspace) -> Result<Opt
     view.get(&key::split_record(keyspace))?.map(|bytes| decode("split record", &bytes)).transpose()
 }
 
-/// The result of [`apply_step`].
-pub(crate) struct AppliedSplitStep {
-    pub(crate) outcome: SplitOutcome,
+/// The outcome of a split command, and the records that it changed.
+pub(crate) struct AppliedSplitCommand {
+    pub(crate) outcome: SplitCommandOutcome,
     /// The keys of the copied records whose values have changed.
     pub(crate) changed_keys: Vec<Vec<u8>>,
 }
 
-/// Applies one step of a split at `log_index`.
-pub(crate) fn apply_step(
+/// Applies a split command at `log_index`.
+pub(crate) fn apply_command(
     tx: &mut Transaction<'_>,
     keyspace: Keyspace,
     log_index: u64,
     command: SplitCommand,
-) -> Result<AppliedSplitStep> {
+) -> Result<AppliedSplitCommand> {
     let is_for_child = matches!(command, SplitCommand::Copy(_) | SplitCommand::Activate);
     let initial = if is_for_child { SplitRecord::empty_child() } else { SplitRecord::default() };
     let mut record = read_split_record(tx, keyspace)?.unwrap_or(initial);
     let is_restoring = restore::read_lineage(tx, keyspace)?.is_some_and(|lineage| !lineage.is_complete);
     let is_inactive_child = matches!(record.phase, SplitPhase::Receiving | SplitPhase::Received);
-    let without_effect = |outcome| Ok(AppliedSplitStep { outcome, changed_keys: Vec::new() });
+    let without_effect = |outcome| Ok(AppliedSplitCommand { outcome, changed_keys: Vec::new() });
 
     let mut changed_keys = Vec::new();
     match command {
         // The rest of the backup would be sent to a retired shard, and the children would stay incomplete.
         SplitCommand::Begin(_) | SplitCommand::Seal { .. } if is_restoring => {
-            return without_effect(SplitOutcome::Restoring);
+            return without_effect(SplitCommandOutcome::Restoring);
         }
         SplitCommand::Begin(split) if record.phase.owns_slots() && record.cancelled < Some(split) => {
             record.phase = SplitPhase::Copying { attempt: log_index };
@@ -125,7 +126,7 @@ pub(crate) fn apply_step(
         SplitCommand::Copy(chunk) if is_inactive_child && chunk.attempt >= record.last_chunk.0 => {
             let is_repeated = (chunk.attempt, chunk.number) <= record.last_chunk;
             if is_repeated {
-                return without_effect(SplitOutcome::Done);
+                return without_effect(SplitCommandOutcome::Done);
             }
             record_chunk(&mut record, log_index, &chunk);
             changed_keys = store_records(tx, keyspace, chunk.records)?;
@@ -134,18 +135,18 @@ pub(crate) fn apply_step(
             record.phase = SplitPhase::Serving;
             record.is_partial = false;
         }
-        SplitCommand::Activate => return without_effect(SplitOutcome::Done),
-        _ => return without_effect(SplitOutcome::Superseded),
+        SplitCommand::Activate => return without_effect(SplitCommandOutcome::Done),
+        _ => return without_effect(SplitCommandOutcome::Superseded),
     }
     tx.put(key::split_record(keyspace), encode(&record));
-    Ok(AppliedSplitStep { outcome: SplitOutcome::Done, changed_keys })
+    Ok(AppliedSplitCommand { outcome: SplitCommandOutcome::Done, changed_keys })
 }
 
 fn record_chunk(record: &mut SplitRecord, log_index: u64, chunk: &SplitChunk) {
     record.last_chunk = (chunk.attempt, chunk.number);
     record.phase = SplitPhase::Receiving;
     record.is_partial &= chunk.milestone.is_none();
-    if let Some(CopyMilestone::Complete { generation, ring_position }) = chunk.milestone {
+    if let Some(SplitCopyMilestone::Complete { generation, ring_position }) = chunk.milestone {
         record.phase = SplitPhase::Received;
         record.generation = generation;
         record.ring_offset = ring_position.wrapping_sub(log_index);

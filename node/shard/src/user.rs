@@ -1,7 +1,7 @@
 //! The state machine of a user shard: profiles, consent, blocks, and events deduplicated by id.
 
 use crate::erasure::{self, ErasureHasher, UserErasures};
-use crate::event_view::{AppendView, CommandView};
+use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
@@ -71,10 +71,10 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        command: impl Into<CommandView<'a>>,
+        command: impl Into<UserCommandView<'a>>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let command = command.into();
-        if let CommandView::Owned(command @ UserCommand::Split(_)) = command {
+        if let UserCommandView::Owned(command @ UserCommand::Split(_)) = command {
             return self.execute(tx, log_index, command);
         }
         let split_record = split::read_split_record(tx, Keyspace::Users)?.unwrap_or_default();
@@ -86,7 +86,7 @@ impl UserShard {
         let lineage = restore::read_lineage(tx, Keyspace::Users)?;
         let is_restore = matches!(
             command,
-            CommandView::Owned(UserCommand::Digest | UserCommand::Restore(_) | UserCommand::RestoreDone(_))
+            UserCommandView::Owned(UserCommand::Digest | UserCommand::Restore(_) | UserCommand::RestoreDone(_))
         );
         if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_restore {
             return Ok((UserOutcome::Restoring, ApplyEffects::default()));
@@ -95,8 +95,8 @@ impl UserShard {
         let sequence_base = lineage.map_or(0, |lineage| lineage.sequence_base);
         let log_index = sequence_base.saturating_add(split_record.sequence_base() + log_index);
         let command = match command {
-            CommandView::Append(append) => return self.append(tx, log_index, append, AppendPolicy::KeepExisting),
-            CommandView::Owned(command) => command,
+            UserCommandView::Append(append) => return self.append(tx, log_index, append, AppendPolicy::KeepExisting),
+            UserCommandView::Owned(command) => command,
         };
         let UserCommand::Idempotent { idempotency_key, command } = command else {
             return self.execute(tx, log_index, command);
@@ -169,7 +169,7 @@ impl UserShard {
             }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
             UserCommand::Split(step) => {
-                let applied = split::apply_step(tx, Keyspace::Users, log_index, step)?;
+                let applied = split::apply_command(tx, Keyspace::Users, log_index, step)?;
                 Ok((UserOutcome::Split(applied.outcome), ApplyEffects::for_split_step()))
             }
             UserCommand::Restore(chunk) => {

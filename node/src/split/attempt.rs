@@ -4,7 +4,7 @@
 //! pause only for the last of these changes. The progress is not replicated, so a new leader starts a new attempt; the
 //! children then keep the records that are still correct.
 
-use super::{STEP_TIMEOUT, SplitDriver, check_outcome, propose_step};
+use super::{STEP_TIMEOUT, SplitDriver, check_outcome, propose_command};
 use crate::internal_error;
 use crate::local_replica::LocalReplica;
 use crate::staging::required_versions;
@@ -12,7 +12,8 @@ use docent_runtime::Deadline;
 use docent_shard::split::{ChildRecordReader, SplitPhase};
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
 use docent_types::split::{
-    CopiedRecords, CopyMilestone, ShardSplit, SplitChunk, SplitCommand, SplitProgress, SplitState, SplitStep,
+    CopiedRecords, ShardSplit, SplitChunk, SplitCommand, SplitCopyMilestone, SplitProgress, SplitProgressStep,
+    SplitState,
 };
 use docent_types::{Error, ErrorKind, Result, ShardId, codec};
 use futures::future::{join_all, try_join_all};
@@ -40,7 +41,7 @@ const MAX_STRAGGLER_WAIT: Duration = Duration::from_secs(10);
 pub(super) async fn run(driver: &SplitDriver, replica: &LocalReplica, split: &ShardSplit) -> Result<()> {
     replica.split.start_tracking_changes();
     let result = async {
-        let id = propose_step(replica, SplitCommand::Begin(split.id())).await?;
+        let id = propose_command(replica, SplitCommand::Begin(split.id())).await?;
         SplitAttempt { driver, replica, split, id }.run().await
     };
     let result = result.await;
@@ -49,7 +50,7 @@ pub(super) async fn run(driver: &SplitDriver, replica: &LocalReplica, split: &Sh
 
     // If this fails too, whichever replica leads the shard next finds it sealed and lets it accept writes again.
     if matches!(replica.split.record().phase, SplitPhase::Sealed { .. })
-        && let Err(error) = propose_step(replica, SplitCommand::Stop { cancelled: None }).await
+        && let Err(error) = propose_command(replica, SplitCommand::Stop { cancelled: None }).await
     {
         tracing::debug!(shard = %replica.shard_id, %error, "could not resume writes after an interrupted split");
     }
@@ -73,7 +74,7 @@ struct ChildCopy {
 
 /// How many replicas of the children could serve.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Readiness {
+enum ChildReadiness {
     TooFew,
     Majority,
     /// A majority, which includes every replica on a live node.
@@ -93,15 +94,15 @@ impl SplitAttempt<'_> {
             chunk_count: 0,
         });
         self.copy_all_records(&mut children).await?;
-        self.report(SplitStep::Loading, 100);
+        self.report(SplitProgressStep::Loading, 100);
         self.wait_until_children_are_ready(&mut children).await?;
 
-        self.report(SplitStep::Switching, 100);
+        self.report(SplitProgressStep::Switching, 100);
         let paused_at = Instant::now();
         self.retire_parent(&mut children).await?;
         // If this fails, the children's leaders activate them.
         let deadline = Deadline::after(STEP_TIMEOUT);
-        join_all([lower, upper].map(|child| self.send_step(child, SplitCommand::Activate, deadline))).await;
+        join_all([lower, upper].map(|child| self.send_command(child, SplitCommand::Activate, deadline))).await;
 
         let write_pause = paused_at.elapsed();
         metrics::histogram!("docent_split_write_pause_seconds").record(write_pause.as_secs_f64());
@@ -113,7 +114,7 @@ impl SplitAttempt<'_> {
         let slot_count = u32::from(self.replica.slots.end - self.replica.slots.first);
         while children.iter().any(|child| !child.reader.is_finished()) {
             let copied_slots: u32 = children.iter().map(|child| u32::from(child.reader.finished_slot_count())).sum();
-            self.report(SplitStep::Copying, (100 * copied_slots / slot_count) as u8);
+            self.report(SplitProgressStep::Copying, (100 * copied_slots / slot_count) as u8);
             self.ensure_still_wanted()?;
             self.copy_changes(children, None).await?;
             try_join_all(children.iter_mut().map(|child| self.copy_page(child))).await?;
@@ -127,23 +128,23 @@ impl SplitAttempt<'_> {
         loop {
             let metadata = self.driver.cluster_metadata.borrow().clone();
             let polls = self.split.children.iter().map(|child| self.child_readiness(&metadata, child));
-            let readiness = join_all(polls).await.into_iter().min().unwrap_or(Readiness::TooFew);
+            let readiness = join_all(polls).await.into_iter().min().unwrap_or(ChildReadiness::TooFew);
             self.ensure_still_wanted()?;
             self.copy_changes(children, None).await?;
             match readiness {
-                Readiness::AllAlive => return Ok(()),
-                Readiness::Majority => {
+                ChildReadiness::AllAlive => return Ok(()),
+                ChildReadiness::Majority => {
                     if majority_since.get_or_insert_with(Instant::now).elapsed() >= MAX_STRAGGLER_WAIT {
                         return Ok(());
                     }
                 }
-                Readiness::TooFew => majority_since = None,
+                ChildReadiness::TooFew => majority_since = None,
             }
             tokio::time::sleep(READINESS_POLL_INTERVAL).await; // No event signals that a remote replica is ready.
         }
     }
 
-    async fn child_readiness(&self, metadata: &ClusterMetadata, child: &ShardPlacement) -> Readiness {
+    async fn child_readiness(&self, metadata: &ClusterMetadata, child: &ShardPlacement) -> ChildReadiness {
         let versions = versions_to_load(metadata, self.replica.shard_id);
         let deadline = Deadline::after(READINESS_TIMEOUT);
         let polls = child.replicas.iter().map(|replica| {
@@ -154,23 +155,23 @@ impl SplitAttempt<'_> {
         let ready_count = responses.iter().filter(|is_ready| **is_ready).count();
         let mut unready = child.replicas.iter().zip(responses).filter(|(_, is_ready)| !is_ready);
         if 2 * ready_count <= child.replicas.len() {
-            Readiness::TooFew
+            ChildReadiness::TooFew
         } else if unready.any(|(replica, _)| metadata.is_node_alive(replica.node)) {
-            Readiness::Majority
+            ChildReadiness::Majority
         } else {
-            Readiness::AllAlive
+            ChildReadiness::AllAlive
         }
     }
 
     /// Pauses writes, copies the last changes, and commits the retirement.
     async fn retire_parent(&self, children: &mut [ChildCopy; 2]) -> Result<()> {
-        let sealed_index = propose_step(self.replica, SplitCommand::Seal { attempt: self.id }).await?;
+        let sealed_index = propose_command(self.replica, SplitCommand::Seal { attempt: self.id }).await?;
         let record = self.replica.split.record();
         let ring_position = record.ring_position(sealed_index);
-        let complete = CopyMilestone::Complete { generation: record.generation + 1, ring_position };
+        let complete = SplitCopyMilestone::Complete { generation: record.generation + 1, ring_position };
         let last_copy = self.copy_changes(children, Some(complete));
         Deadline::after(MAX_WRITE_PAUSE).run_with_timeout("copying the last changes of a split", last_copy).await?;
-        propose_step(self.replica, SplitCommand::Retire { attempt: self.id, split: self.split.id() }).await.map(drop)
+        propose_command(self.replica, SplitCommand::Retire { attempt: self.id, split: self.split.id() }).await.map(drop)
     }
 
     fn ensure_still_wanted(&self) -> Result<()> {
@@ -185,7 +186,7 @@ impl SplitAttempt<'_> {
         Ok(())
     }
 
-    fn report(&self, step: SplitStep, copied_percent: u8) {
+    fn report(&self, step: SplitProgressStep, copied_percent: u8) {
         let previous = self.replica.split.set_progress(Some(SplitProgress { step, copied_percent }));
         if previous.is_none_or(|previous| previous.step != step) {
             self.driver.replicas.trigger_heartbeat();
@@ -202,12 +203,12 @@ impl SplitAttempt<'_> {
         let read = self.driver.threads.run_blocking(move || (reader.read_page(&*view, CHUNK_BYTES), reader));
         let (page, reader) = read.await.map_err(internal_error)?;
         child.reader = reader;
-        let milestone = child.reader.is_finished().then_some(CopyMilestone::Filled);
+        let milestone = child.reader.is_finished().then_some(SplitCopyMilestone::Filled);
         self.send_chunk(child, page?, milestone).await
     }
 
     /// Sends both children the records that have changed since the last call, followed by `milestone`.
-    async fn copy_changes(&self, children: &mut [ChildCopy; 2], milestone: Option<CopyMilestone>) -> Result<()> {
+    async fn copy_changes(&self, children: &mut [ChildCopy; 2], milestone: Option<SplitCopyMilestone>) -> Result<()> {
         let keys: Arc<[Vec<u8>]> = self.replica.split.take_changes()?.into();
         try_join_all(children.iter_mut().map(|child| self.copy_keys(child, keys.clone(), milestone))).await.map(drop)
     }
@@ -216,7 +217,7 @@ impl SplitAttempt<'_> {
         &self,
         child: &mut ChildCopy,
         keys: Arc<[Vec<u8>]>,
-        final_milestone: Option<CopyMilestone>,
+        final_milestone: Option<SplitCopyMilestone>,
     ) -> Result<()> {
         let mut offset = 0;
         loop {
@@ -242,20 +243,20 @@ impl SplitAttempt<'_> {
         &self,
         child: &mut ChildCopy,
         records: CopiedRecords,
-        milestone: Option<CopyMilestone>,
+        milestone: Option<SplitCopyMilestone>,
     ) -> Result<()> {
         child.chunk_count += 1;
         let bytes = codec::encoded_len(&records);
         let command =
             SplitCommand::Copy(SplitChunk { attempt: self.id, number: child.chunk_count, records, milestone });
         // A new attempt would read everything again, so a child gets enough time for several elections.
-        self.send_step(child.shard, command, Deadline::after(4 * STEP_TIMEOUT)).await?;
+        self.send_command(child.shard, command, Deadline::after(4 * STEP_TIMEOUT)).await?;
         metrics::counter!("docent_split_copied_bytes_total").increment(bytes as u64);
         Ok(())
     }
 
-    async fn send_step(&self, child: ShardId, command: SplitCommand, deadline: Deadline) -> Result<()> {
-        check_outcome(child, self.driver.gateway.send_split_step(child, command, deadline).await?)
+    async fn send_command(&self, child: ShardId, command: SplitCommand, deadline: Deadline) -> Result<()> {
+        check_outcome(child, self.driver.gateway.send_split_command(child, command, deadline).await?)
     }
 }
 

@@ -57,7 +57,7 @@ impl ReplicaSplitState {
         Ok(state)
     }
 
-    /// Reads the record again, after a step of a split was applied or a Raft snapshot was installed.
+    /// Reads the record again, after a split command was applied or a Raft snapshot was installed.
     pub(crate) fn reload(&self, view: &dyn StateView) -> Result<()> {
         let initial = if self.is_child { SplitRecord::empty_child() } else { SplitRecord::default() };
         self.record.send_replace(read_split_record(view, self.shard.keyspace)?.unwrap_or(initial));
@@ -69,7 +69,8 @@ impl ReplicaSplitState {
         *self.record.borrow()
     }
 
-    /// Returns true if the replica's state is that of a shard that owns its slots.
+    /// Returns true if the replica may serve reads. That is false for a new shard until its split is committed, and for
+    /// the old shard afterwards.
     pub fn owns_slots(&self) -> bool {
         self.record().phase.owns_slots()
     }
@@ -87,7 +88,8 @@ impl ReplicaSplitState {
         }
     }
 
-    /// Waits briefly if the replica belongs to a child that is about to be activated.
+    /// If this is a new shard that has all its records but does not serve yet, waits until it does, for at most
+    /// [`MAX_HANDOVER_WAIT`]. A request that arrives just after a split then succeeds without a retry.
     pub(crate) async fn wait_for_activation(&self, deadline: Deadline) {
         self.wait_while(|phase| phase == SplitPhase::Received, deadline).await;
     }

@@ -54,7 +54,7 @@ impl From<PlannedMove> for v1::ReplicaMove {
 
 impl From<SplitStatus> for v1::ShardSplit {
     fn from(status: SplitStatus) -> v1::ShardSplit {
-        let children = status.children.map(|(id, slots)| v1::NewShard {
+        let children = status.children.map(|(id, slots)| v1::ChildShard {
             id: id.to_string(),
             slot_first: slots.first.into(),
             slot_end: slots.end.into(),

@@ -111,7 +111,7 @@ fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> 
             _ => {}
         }
     }
-    counts.push((ObservationKind::Splits, super::shard_sets::ShardSets::new(history).completed_split_count()));
+    counts.push((ObservationKind::Splits, super::shard_sets::ObservedShardMaps::new(history).completed_split_count()));
     // A group's first membership and first leader come from its bootstrap, so they are not counted.
     let groups: BTreeSet<GroupName> = memberships.iter().map(|(group, _)| *group).collect();
     counts.push((ObservationKind::MembershipChanges, (memberships.len() - groups.len()) as u64));

@@ -3,7 +3,7 @@
 
 mod convergence;
 
-use super::shard_sets::ShardSets;
+use super::shard_sets::ObservedShardMaps;
 use super::{CheckVerdict, ViolationCollector, format_seconds};
 use crate::backend::RunPhase;
 use crate::expectations::Expectations;
@@ -29,7 +29,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
     convergence::check(history, &mut violations);
     if expect.moves_must_finish {
         check_moves_finished(history, &mut violations);
-        for shard in ShardSets::new(history).unfinished_splits() {
+        for shard in ObservedShardMaps::new(history).unfinished_splits() {
             violations.add("split not finished", format!("{shard} is still being split"), Vec::new(), None);
         }
     }
@@ -107,7 +107,7 @@ fn check_leaders_elected(
         running_members.flat_map(|member| member.leads.iter().copied()).collect::<BTreeSet<GroupName>>()
     });
     let mut unobserved_groups = Vec::new();
-    let shard_sets = ShardSets::new(history);
+    let shard_sets = ObservedShardMaps::new(history);
     let has_existed_since_healing =
         |group: &GroupName| shard_sets.exists_at(*group, healed_us) && shard_sets.exists_at_end(*group);
     for group in observed_groups(history).into_iter().filter(has_existed_since_healing) {
@@ -153,7 +153,7 @@ fn check_writes_acked(
     violations: &mut ViolationCollector,
 ) -> bool {
     let is_event = |operation: &&ClientOperation| matches!(operation.call, ClientCall::Event { .. });
-    let shard_sets = ShardSets::new(history);
+    let shard_sets = ObservedShardMaps::new(history);
     let mut user_shards: BTreeMap<&str, GroupName> = history
         .operations
         .iter()
@@ -217,7 +217,7 @@ fn check_no_joint_membership(history: &History, violations: &mut ViolationCollec
             }
         }
     }
-    let shard_sets = ShardSets::new(history);
+    let shard_sets = ObservedShardMaps::new(history);
     newest.retain(|group, _| shard_sets.exists_at_end(*group));
     for (group, (index, is_joint, at_us)) in newest {
         violations.checked_count += 1;

@@ -5,27 +5,27 @@ use crate::history::{History, Observation};
 use crate::names::GroupName;
 use std::collections::BTreeSet;
 
-/// One [`Observation::Shards`].
-struct ShardSet<'a> {
+/// The shards that existed at one moment, and those of them that were being split.
+struct ObservedShardMap<'a> {
     at_us: u64,
     shards: &'a BTreeSet<GroupName>,
     splitting: &'a BTreeSet<GroupName>,
 }
 
 /// The observed sets of shards. If a backend has recorded none, every shard counts as having always existed.
-pub(super) struct ShardSets<'a>(Vec<ShardSet<'a>>);
+pub(super) struct ObservedShardMaps<'a>(Vec<ObservedShardMap<'a>>);
 
-impl<'a> ShardSets<'a> {
-    pub(super) fn new(history: &'a History) -> ShardSets<'a> {
+impl<'a> ObservedShardMaps<'a> {
+    pub(super) fn new(history: &'a History) -> ObservedShardMaps<'a> {
         let mut sets = Vec::new();
         for observation in &history.observations {
             if let Observation::Shards { shards, splitting } = &observation.fact {
-                sets.push(ShardSet { at_us: observation.at_us, shards, splitting });
+                sets.push(ObservedShardMap { at_us: observation.at_us, shards, splitting });
             }
         }
         // The number of shards never falls, so a smaller set at a later time came from a node with stale metadata.
         sets.sort_by_key(|set| (set.shards.len(), set.at_us));
-        ShardSets(sets)
+        ObservedShardMaps(sets)
     }
 
     /// Returns true if the group exists at the end of the run.

@@ -13,7 +13,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::split::{SplitCommand, SplitOutcome};
+use docent_types::split::{SplitCommand, SplitCommandOutcome};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, UserId, codec};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -252,16 +252,16 @@ impl Gateway {
         self.inner.router.routing_metadata()
     }
 
-    /// Commits a step of a split in the log of a child. The parent's leader calls this.
+    /// Commits a split command in the log of a child. The parent's leader calls this.
     ///
     /// # Errors
     /// `Unavailable` if the child has no leader; `Unknown` if the step may have been applied. Steps are safe to repeat.
-    pub async fn send_split_step(
+    pub async fn send_split_command(
         &self,
         child: ShardId,
         step: SplitCommand,
         deadline: Deadline,
-    ) -> Result<SplitOutcome> {
+    ) -> Result<SplitCommandOutcome> {
         let request = match child.keyspace {
             Keyspace::Users => ShardRequest::WriteUsers { shard: child, command: UserCommand::Split(step) },
             Keyspace::Items => ShardRequest::WriteItems { shard: child, command: ItemCommand::Split(step) },

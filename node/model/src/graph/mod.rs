@@ -38,7 +38,7 @@ pub use edges::{
     NeighbourWeight, NumberedEdge, decode_blocks, edges_by_fingerprint, encode_blocks, matrix_by_source,
     normalize_targets,
 };
-pub use update::{KeptTarget, merge_edges, needs_recount, normalize_part};
+pub use update::{SurvivingTarget, merge_edges, needs_recount, normalize_part};
 
 use crate::{
     AdjacencyMatrix, ModelError,

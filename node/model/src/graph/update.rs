@@ -13,7 +13,7 @@ pub fn needs_recount(counted_pairs: u64, current_pairs: u64) -> bool {
 
 /// A target of the earlier model that is still in the new one.
 #[derive(Debug, Clone, Copy)]
-pub struct KeptTarget {
+pub struct SurvivingTarget {
     /// The target's index in the new part.
     pub index: u32,
     /// The factor with which its earlier incoming weights were normalized. It is finite and greater than 0.
@@ -29,7 +29,7 @@ pub struct KeptTarget {
 #[must_use]
 pub fn merge_edges(
     earlier: impl Iterator<Item = NeighbourWeight>,
-    targets: &[Option<KeptTarget>],
+    targets: &[Option<SurvivingTarget>],
     mut replaced_sources: &[u64],
     mut recounted: &[NeighbourWeight],
     capacity: usize,
@@ -111,9 +111,9 @@ mod tests {
 
         // Target 1 and source 30 have gone, source 20 is recounted, and target 0 and sources 5 and 50 are new.
         let targets = [
-            Some(KeptTarget { index: 1, factor: factors[0] }),
+            Some(SurvivingTarget { index: 1, factor: factors[0] }),
             None,
-            Some(KeptTarget { index: 2, factor: factors[2] }),
+            Some(SurvivingTarget { index: 2, factor: factors[2] }),
         ];
         let recounted = edges(&[(5, 1, 7.0), (20, 0, 8.0), (20, 2, 9.0), (50, 0, 1.0)]);
         let mut updated = merge_edges(earlier.into_iter(), &targets, &[5, 20, 30, 50], &recounted, 0);

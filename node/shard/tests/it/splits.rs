@@ -6,7 +6,7 @@ use docent_shard::split::{ChildRecordReader, SplitPhase, read_split_record};
 use docent_shard::{InMemoryView, StateView, key};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
-use docent_types::split::{CopiedRecords, CopyMilestone, SplitChunk, SplitCommand, SplitId, SplitOutcome};
+use docent_types::split::{CopiedRecords, SplitChunk, SplitCommand, SplitCommandOutcome, SplitCopyMilestone, SplitId};
 use docent_types::{Keyspace, SlotRange};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,14 +27,19 @@ impl TestShard {
         apply_users(&mut self.state, self.index, &[command], 1).remove(0).outcome
     }
 
-    fn step(&mut self, command: SplitCommand) -> SplitOutcome {
+    fn step(&mut self, command: SplitCommand) -> SplitCommandOutcome {
         match self.apply(UserCommand::Split(command)) {
             UserOutcome::Split(outcome) => outcome,
             other => panic!("a step of a split returned {other:?}"),
         }
     }
 
-    fn copy(&mut self, attempt: u64, records: CopiedRecords, milestone: Option<CopyMilestone>) -> SplitOutcome {
+    fn copy(
+        &mut self,
+        attempt: u64,
+        records: CopiedRecords,
+        milestone: Option<SplitCopyMilestone>,
+    ) -> SplitCommandOutcome {
         self.step(SplitCommand::Copy(SplitChunk { attempt, number: self.index + 1, records, milestone }))
     }
 
@@ -85,17 +90,17 @@ fn run_attempt(
     writes: &mut impl Iterator<Item = UserCommand>,
     max_pages: usize,
 ) {
-    assert_eq!(parent.step(SplitCommand::Begin(SPLIT)), SplitOutcome::Done);
+    assert_eq!(parent.step(SplitCommand::Begin(SPLIT)), SplitCommandOutcome::Done);
     let attempt = parent.index;
     let mut reader = ChildRecordReader::new(Keyspace::Users, hasher(), ALL_SLOTS, slots);
     for _ in 0..max_pages {
         if reader.is_finished() {
             return;
         }
-        assert_eq!(child.copy(attempt, reader.read_page(&parent.state, 60).unwrap(), None), SplitOutcome::Done);
+        assert_eq!(child.copy(attempt, reader.read_page(&parent.state, 60).unwrap(), None), SplitCommandOutcome::Done);
         let changed_keys = writes.next().map(|write| parent.write(write)).unwrap_or_default();
         let (changes, _) = reader.read_changes(&parent.state, &changed_keys, usize::MAX).unwrap();
-        assert_eq!(child.copy(attempt, changes, None), SplitOutcome::Done);
+        assert_eq!(child.copy(attempt, changes, None), SplitCommandOutcome::Done);
     }
 }
 
@@ -124,19 +129,19 @@ fn a_parent_rejects_writes_once_it_is_sealed_and_only_the_newest_attempt_retires
     let write = || append(vec![event(0, 1, 1, 0, None, 1)]);
     parent.step(SplitCommand::Begin(SPLIT));
     assert_ne!(parent.apply(write()), UserOutcome::NotServing);
-    assert_eq!(parent.step(SplitCommand::Retire { attempt: 1, split: SPLIT }), SplitOutcome::Superseded);
-    assert_eq!(parent.step(SplitCommand::Seal { attempt: 1 }), SplitOutcome::Done);
+    assert_eq!(parent.step(SplitCommand::Retire { attempt: 1, split: SPLIT }), SplitCommandOutcome::Superseded);
+    assert_eq!(parent.step(SplitCommand::Seal { attempt: 1 }), SplitCommandOutcome::Done);
     assert_eq!(parent.apply(write()), UserOutcome::NotServing);
 
     parent.step(SplitCommand::Begin(SPLIT));
     let attempt = parent.index;
     assert_ne!(parent.apply(write()), UserOutcome::NotServing);
-    assert_eq!(parent.step(SplitCommand::Seal { attempt }), SplitOutcome::Done);
-    assert_eq!(parent.step(SplitCommand::Retire { attempt: 1, split: SPLIT }), SplitOutcome::Superseded);
-    assert_eq!(parent.step(SplitCommand::Retire { attempt, split: SPLIT }), SplitOutcome::Done);
+    assert_eq!(parent.step(SplitCommand::Seal { attempt }), SplitCommandOutcome::Done);
+    assert_eq!(parent.step(SplitCommand::Retire { attempt: 1, split: SPLIT }), SplitCommandOutcome::Superseded);
+    assert_eq!(parent.step(SplitCommand::Retire { attempt, split: SPLIT }), SplitCommandOutcome::Done);
 
-    assert_eq!(parent.step(SplitCommand::Stop { cancelled: Some(SPLIT) }), SplitOutcome::Superseded);
-    assert_eq!(parent.step(SplitCommand::Begin(SplitId(3))), SplitOutcome::Superseded);
+    assert_eq!(parent.step(SplitCommand::Stop { cancelled: Some(SPLIT) }), SplitCommandOutcome::Superseded);
+    assert_eq!(parent.step(SplitCommand::Begin(SplitId(3))), SplitCommandOutcome::Superseded);
     assert_eq!(parent.apply(write()), UserOutcome::NotServing);
     assert_eq!(parent.phase(), SplitPhase::Retired(SPLIT));
 }
@@ -145,22 +150,22 @@ fn a_parent_rejects_writes_once_it_is_sealed_and_only_the_newest_attempt_retires
 fn a_cancelled_split_cannot_begin_again_but_a_later_one_can() {
     let mut parent = TestShard::default();
     parent.step(SplitCommand::Stop { cancelled: Some(SPLIT) });
-    assert_eq!(parent.step(SplitCommand::Begin(SPLIT)), SplitOutcome::Superseded);
-    assert_eq!(parent.step(SplitCommand::Begin(SplitId(3))), SplitOutcome::Done);
+    assert_eq!(parent.step(SplitCommand::Begin(SPLIT)), SplitCommandOutcome::Superseded);
+    assert_eq!(parent.step(SplitCommand::Begin(SplitId(3))), SplitCommandOutcome::Done);
 }
 
 #[test]
 fn a_child_ignores_older_attempts_and_serves_only_once_it_is_activated() {
     let mut child = TestShard::default();
     let write = || append(vec![event(0, 1, 1, 0, None, 1)]);
-    let complete = CopyMilestone::Complete { generation: 1, ring_position: 70 };
-    assert_eq!(child.copy(9, CopiedRecords::default(), Some(complete)), SplitOutcome::Done);
-    assert_eq!(child.copy(5, CopiedRecords::default(), None), SplitOutcome::Superseded);
+    let complete = SplitCopyMilestone::Complete { generation: 1, ring_position: 70 };
+    assert_eq!(child.copy(9, CopiedRecords::default(), Some(complete)), SplitCommandOutcome::Done);
+    assert_eq!(child.copy(5, CopiedRecords::default(), None), SplitCommandOutcome::Superseded);
     assert_eq!(child.phase(), SplitPhase::Received);
     assert_eq!(child.apply(write()), UserOutcome::NotServing);
 
-    assert_eq!(child.step(SplitCommand::Activate), SplitOutcome::Done);
+    assert_eq!(child.step(SplitCommand::Activate), SplitCommandOutcome::Done);
     assert_ne!(child.apply(write()), UserOutcome::NotServing);
-    assert_eq!(child.copy(9, CopiedRecords::default(), None), SplitOutcome::Superseded);
+    assert_eq!(child.copy(9, CopiedRecords::default(), None), SplitCommandOutcome::Superseded);
     assert_eq!(read_split_record(&child.state, Keyspace::Users).unwrap().unwrap().ring_position(2), 71);
 }

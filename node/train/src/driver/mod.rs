@@ -8,7 +8,7 @@ mod progress;
 mod steps;
 
 pub use checkpoint::{ResumePoint, SavedCheckpoint};
-pub use progress::PhaseSpan;
+pub use progress::PhaseProgressRange;
 
 use crate::{
     JobPlan, JobResult, JobSettings, LiveComparison, PopularityBaseline, PublishedPart, TrainError, TrainRequest,
@@ -342,7 +342,7 @@ impl<'a> JobContext<'a> {
         let mut metric_sums = Vec::new();
         let mut live_sums = Vec::new();
         // The steps before the ranking, such as building an index, and the comparison after it report no progress.
-        let span = PhaseSpan { phase: TrainingPhase::Evaluate, shares: 0.3..0.8 };
+        let span = PhaseProgressRange { phase: TrainingPhase::Evaluate, shares: 0.3..0.8 };
         for (node, response) in self.broadcast_with_progress(&self.plan.assignment.user_nodes(), request, span).await? {
             let TrainResponse::Evaluated { sums, live_comparison, bytes_pulled } = response else {
                 return Err(unexpected_response(node));
@@ -501,7 +501,7 @@ impl<'a> JobContext<'a> {
         &mut self,
         nodes: &[u64],
         request: &TrainRequest,
-        span: PhaseSpan,
+        span: PhaseProgressRange,
     ) -> Result<(), TrainError> {
         let responses = self.broadcast_with_progress(nodes, request, span).await?;
         self.record_exchange(responses)

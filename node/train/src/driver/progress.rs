@@ -11,7 +11,7 @@ const LOADED_SHARE: f64 = 0.04;
 const EPOCH_SHARES: Range<f64> = 0.08..0.9;
 
 /// A long phase, and the shares of its step that it covers.
-pub struct PhaseSpan {
+pub struct PhaseProgressRange {
     pub phase: TrainingPhase,
     /// The finished share of the step at the start and at the end of the phase, from 0 to 1.
     pub shares: Range<f64>,
@@ -32,9 +32,9 @@ impl JobContext<'_> {
     }
 
     /// Returns the span of the loading phase of the current run. In the first run it is a step of its own.
-    pub(super) fn load_span(&self) -> PhaseSpan {
+    pub(super) fn load_span(&self) -> PhaseProgressRange {
         let end = if self.run == self.steps().first_run() { 1.0 } else { LOADED_SHARE };
-        PhaseSpan { phase: TrainingPhase::Load, shares: 0.0..end }
+        PhaseProgressRange { phase: TrainingPhase::Load, shares: 0.0..end }
     }
 
     /// Reports that a phase of a run, or one epoch of it, is complete, or that one of the later phases starts.
@@ -96,7 +96,7 @@ impl JobContext<'_> {
         &self,
         nodes: &[u64],
         request: &TrainRequest,
-        span: PhaseSpan,
+        span: PhaseProgressRange,
     ) -> Result<Vec<(u64, TrainResponse)>, TrainError> {
         let Some(interval) = self.driver.poll_interval else { return self.broadcast(nodes, request).await };
         tokio::select! {
@@ -108,7 +108,7 @@ impl JobContext<'_> {
 
     /// Reports the share of the slowest worker whenever it has grown. Nothing is reported while the workers make no
     /// progress, because that is how the coordinator recognizes a stalled job.
-    async fn poll_progress(&self, nodes: &[u64], span: &PhaseSpan, interval: Duration) -> Infallible {
+    async fn poll_progress(&self, nodes: &[u64], span: &PhaseProgressRange, interval: Duration) -> Infallible {
         let epoch = if span.phase == TrainingPhase::Load { 0 } else { self.epochs };
         let mut reported = 0.0;
         loop {

@@ -2,7 +2,7 @@
 //! the end of a run that had time to converge, if the backend reports replica progress.
 
 use super::super::ViolationCollector;
-use super::super::shard_sets::ShardSets;
+use super::super::shard_sets::ObservedShardMaps;
 use crate::backend::RunPhase;
 use crate::fault::FaultKind;
 use crate::history::{History, Observation};
@@ -29,7 +29,7 @@ pub(super) fn check(history: &History, violations: &mut ViolationCollector) {
     let live_node_count =
         (1..=history.header.nodes).map(MemberName::node).filter(|node| !killed_nodes.contains(node)).count();
     let required = live_node_count.min(history.header.replication as usize);
-    let shard_sets = ShardSets::new(history);
+    let shard_sets = ObservedShardMaps::new(history);
     for (group, voters) in latest_voters(history).into_iter().filter(|(group, _)| shard_sets.exists_at_end(*group)) {
         let live_voters: Vec<MemberName> =
             voters.iter().copied().filter(|voter| !killed_nodes.contains(voter)).collect();

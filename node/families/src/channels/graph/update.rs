@@ -5,7 +5,7 @@
 //! a chain of versions until they cause a recount.
 
 use crate::part::{EncodedNeighbours, PartFormatError, PartItem};
-use docent_model::graph::{self, KeptTarget, NeighbourWeight};
+use docent_model::graph::{self, NeighbourWeight, SurvivingTarget};
 use docent_placement::hash::fingerprint;
 use docent_train::user_side::ItemKey;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,8 @@ impl ChangedSources {
         let mut targets = Vec::with_capacity(parent.items.len());
         for (item, record) in parent.items.iter().zip(&parent.records) {
             targets.push(
-                find_item(items, item).map(|index| KeptTarget { index: index as u32, factor: record.target_factor }),
+                find_item(items, item)
+                    .map(|index| SurvivingTarget { index: index as u32, factor: record.target_factor }),
             );
         }
         let capacity = parent.edge_count() + recounted.len();

@@ -143,13 +143,13 @@ struct NeighbourWorkerState {
     /// again. The session's cache of blobs is not used, because it would hold a quarter of all pairs.
     served_counts: BTreeMap<u64, ServedCounts>,
     /// On an owner in an incremental run: its own choice of sources.
-    own_selection: Option<Arc<OwnSelection>>,
+    own_selection: Option<Arc<RecountSelection>>,
     /// In an incremental run: the choices of all owners.
     changed_sources: Option<Arc<ChangedSources>>,
 }
 
 /// An owner's choice of the sources to count again.
-struct OwnSelection {
+struct RecountSelection {
     /// The encoded [`ChangedSources`].
     changes: Bytes,
     /// The [`CountingRecord::pair_count`] of each of its items, by item number.
@@ -345,7 +345,7 @@ impl NeighbourWorker {
                 changes.add_part(&part, &side.items[rows.clone()], numbers.start as u32, &mut pair_counts[numbers])?;
             }
             let count = RecountedItems(changes.recounted.len() as u64);
-            Ok((count, OwnSelection { changes: wire::encode(&changes).into(), pair_counts }))
+            Ok((count, RecountSelection { changes: wire::encode(&changes).into(), pair_counts }))
         };
         let (count, selection) = self.session.compute(work).await??;
         self.state.lock().own_selection = Some(Arc::new(selection));
@@ -375,7 +375,7 @@ impl NeighbourWorker {
         Ok(self.session.exchanged_response())
     }
 
-    fn own_selection(&self) -> Result<Arc<OwnSelection>, TrainError> {
+    fn own_selection(&self) -> Result<Arc<RecountSelection>, TrainError> {
         self.state.lock().own_selection.clone().ok_or_else(sources_not_selected)
     }
 

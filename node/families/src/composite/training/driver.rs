@@ -8,7 +8,7 @@ use crate::composite::CompositePreset;
 use crate::part::decode_exact;
 use crate::ranker::{FittedRanker, ModelRanker};
 use docent_train::algorithm::TrainableAlgorithm;
-use docent_train::driver::{JobContext, PhaseSpan, SavedCheckpoint, TrainedModel, unexpected_response};
+use docent_train::driver::{JobContext, PhaseProgressRange, SavedCheckpoint, TrainedModel, unexpected_response};
 use docent_train::message::{AlgorithmMessage, SessionKey};
 use docent_train::plan::TrainingPhase;
 use docent_train::{JobResult, TrainError, TrainRequest, wire};
@@ -159,7 +159,7 @@ async fn fit_and_evaluate(
     job.report_step_share(TrainingPhase::FitRanker, 0.1, None);
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
-    let span = PhaseSpan { phase: TrainingPhase::FitRanker, shares: 0.25..0.8 };
+    let span = PhaseProgressRange { phase: TrainingPhase::FitRanker, shares: 0.25..0.8 };
     job.exchange_with_progress(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key), span).await?;
     let fitted: FittedRanker = call_chief(job, key, CompositeRequest::FitRanker).await?;
     job.report_step_share(TrainingPhase::FitRanker, 1.0, None);

@@ -51,6 +51,7 @@ pub fn http_status(kind: ErrorKind) -> u16 {
     match kind {
         ErrorKind::Invalid => 400,
         ErrorKind::Unauthenticated => 401,
+        ErrorKind::PermissionDenied => 403,
         ErrorKind::NotFound => 404,
         ErrorKind::Conflict => 409,
         ErrorKind::Overloaded => 429,
@@ -62,13 +63,14 @@ pub fn http_status(kind: ErrorKind) -> u16 {
 }
 
 /// Every error kind, with advice for the client.
-const KINDS: [(ErrorKind, &str); 13] = [
+const KINDS: [(ErrorKind, &str); 14] = [
     (
         ErrorKind::Invalid,
         "The request can never succeed as it is; `field` is at fault. More specific statuses: 403 (sent by a page on \
          another site), 405 (method), 412 (`If-Match`), 413 (more than 8 MiB), 415 (content type) or 421 (host).",
     ),
-    (ErrorKind::Unauthenticated, "A token is missing or wrong."),
+    (ErrorKind::Unauthenticated, "The credential is missing, wrong, expired or revoked."),
+    (ErrorKind::PermissionDenied, "The credential does not allow this request."),
     (ErrorKind::NotFound, "There is no such user, item, model, job or path."),
     (ErrorKind::Conflict, "The current state of the cluster does not allow it; `message` says what to do first."),
     (ErrorKind::Overloaded, "Nothing was done; send it again after `retry_after_ms`."),

@@ -17,8 +17,10 @@ pub enum ErrorKind {
     NotFound,
     /// The current state of the cluster or the object forbids the request; the message says what to do first (409).
     Conflict,
-    /// The token is missing or wrong (401).
+    /// The credential is missing, wrong, expired or revoked (401).
     Unauthenticated,
+    /// The credential is valid, but does not allow this request (403).
+    PermissionDenied,
     /// This replica is not the shard's leader; try the hinted node (503, retried inside the cluster).
     NotLeader,
     /// The shard is not on that node, or the caller's map is stale (503, retried inside the cluster).
@@ -47,6 +49,7 @@ impl ErrorKind {
             ErrorKind::NotFound => "not_found",
             ErrorKind::Conflict => "conflict",
             ErrorKind::Unauthenticated => "unauthenticated",
+            ErrorKind::PermissionDenied => "permission_denied",
             ErrorKind::NotLeader => "not_leader",
             ErrorKind::WrongShard => "wrong_shard",
             ErrorKind::Unavailable => "unavailable",
@@ -67,6 +70,7 @@ impl ErrorKind {
             NotFound,
             Conflict,
             Unauthenticated,
+            PermissionDenied,
             NotLeader,
             WrongShard,
             Unavailable,

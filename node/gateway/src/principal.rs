@@ -22,6 +22,11 @@ impl Principal {
         Principal { tenant: TenantId::default(), subject: "anonymous".to_owned(), permissions }
     }
 
+    /// Returns true if exports and listings show the caller plain user ids instead of pseudonyms.
+    pub fn may_read_personal_data(&self) -> bool {
+        self.permissions.contains(&Permission::Export)
+    }
+
     /// Checks that the caller has the permission that the table of operations requires for `operation`.
     pub(crate) fn authorize(&self, operation: Operation) -> Result<()> {
         if let Some(permission) = operation.permission()

@@ -77,7 +77,8 @@ fn find_field_line(text: &str, field: &str) -> Option<usize> {
                 header_line = Some(line_number);
             }
         } else if let Some((line_key, _)) = line.split_once('=') {
-            let path = format!("{current_table}.{}", unquote(line_key));
+            let key = unquote(line_key);
+            let path = if current_table.is_empty() { key } else { format!("{current_table}.{key}") };
             if path == field_path || path == entry_path {
                 return Some(line_number);
             }
@@ -98,10 +99,13 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
          format.\n\
          # meaning: positive, negative, neutral or impression. hides: never, always or a number of days.\n\
          # Optional: weight (1), scale = [MIN, MAX], likes_from and dislikes_below (derived from the scale), \
-         counts_as_popular.\n\n\
-         [types]\n",
+         counts_as_popular.\n\n",
         spec.revision.unwrap_or_default()
     );
+    if let Some(users) = spec.anonymity_threshold {
+        let _ = writeln!(text, "anonymity_threshold = {users}\n");
+    }
+    text.push_str("[types]\n");
     let names: Vec<String> = spec.types.keys().map(|name| toml_key(name)).collect();
     let width = names.iter().map(String::len).max().unwrap_or(0).min(MAX_NAME_WIDTH);
     for (name, event_type) in names.iter().zip(spec.types.values()) {
@@ -189,11 +193,13 @@ mod tests {
         schema.attributes.items.insert("\"brand\"".into(), AttributeType::Text);
         let loyalty = FeatureSpec { scope: "user x \"brand\"".into(), measure: "rate".into(), days: 9 };
         schema.features.insert("a b".into(), loyalty.try_into().unwrap());
+        schema.anonymity_threshold = 5;
         schema.recommendations = Some(RecommendationStoreSettings::new(7, Some(0), None));
         let read = parse(Path::new("s.toml"), &to_toml(&SchemaSpec::from(&schema))).unwrap();
         assert_eq!(read.revision, None, "a file that is applied again later must not be refused for its age");
         let read = read.into_schema().unwrap();
         assert_eq!((read.types, read.attributes), (schema.types, schema.attributes));
+        assert_eq!(read.anonymity_threshold, 5);
         assert_eq!((read.features, read.recommendations), (schema.features, schema.recommendations));
     }
 

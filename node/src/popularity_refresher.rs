@@ -72,11 +72,12 @@ impl PopularityRefresher {
             return;
         }
         let now_ms = self.clock.now_ms();
+        let metadata = self.gateway.routing_metadata();
         for local in &item_replicas {
             local.items.serving.advance_to(now_ms);
+            local.items.serving.set_anonymity_threshold(metadata.schema.anonymity_threshold);
         }
 
-        let metadata = self.gateway.routing_metadata();
         let handover = RetiredCountSources::new(&metadata, &item_replicas);
         let user_shards = metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards

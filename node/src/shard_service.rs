@@ -169,10 +169,9 @@ impl ShardService {
             }
             ShardRequest::Explain { shard, tenant, user_id, version, candidates, reasons } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
-                let max_reasons = reasons as usize;
                 let contributions = self
                     .user_queries
-                    .explain(&replica, &users, &tenant, &user_id, version, &candidates, max_reasons, deadline)
+                    .explain(&replica, &users, &tenant, &user_id, version, &candidates, reasons, deadline)
                     .await?;
                 Ok(ShardResponse::Contributions(contributions))
             }
@@ -482,10 +481,10 @@ impl ShardService {
             ReadKind::RerankFeatures { version } => ShardResponse::RerankFeatures(map_shards(shards, |shard, ids| {
                 self.rerank_features(version, shard, ids)
             })),
-            ReadKind::SimilarItemsQuery { version } => {
+            ReadKind::SimilarItemsQuery { version, evidence } => {
                 ShardResponse::SimilarItemsQueries(map_shards(shards, |shard, ids| {
                     let index = self.model_index(version, shard)?;
-                    Ok(ids.iter().map(|id| index.retriever().similar_items_query(id.as_str())).collect())
+                    Ok(ids.iter().map(|id| index.retriever().similar_items_query(id.as_str(), evidence)).collect())
                 }))
             }
         })

@@ -5,7 +5,7 @@ use crate::item_rows::ItemRowFetcher;
 use crate::local_replica::{LocalReplica, UserReplicaState};
 use crate::recommendation_store::fatigued_items;
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, UserState};
+use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
 use docent_serving::cache::CacheVersion;
@@ -176,7 +176,7 @@ impl UserQueryService {
         self.item_rows.fetch(tenant, loaded.version, &item_ids, &payload_kind, deadline).await
     }
 
-    /// Returns, for each candidate, up to `max_reasons` history items that contributed most to its score, strongest
+    /// Returns, for each candidate, the history items that contributed most to its score, strongest
     /// first. The lists are empty for a user who is unknown or opted out.
     pub async fn explain(
         &self,
@@ -186,7 +186,7 @@ impl UserQueryService {
         user_id: &UserId,
         version: u64,
         candidates: &[ItemId],
-        max_reasons: usize,
+        options: ReasonOptions,
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
         let schema = self.histories.schema();
@@ -194,19 +194,19 @@ impl UserQueryService {
         let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
             return Ok(vec![Vec::new(); candidates.len()]);
         };
-        self.compute_reasons(&user.history?.feedback, tenant, version, candidates, max_reasons, deadline).await
+        self.compute_reasons(&user.history?.feedback, tenant, version, candidates, options, deadline).await
     }
 
     /// Builds the retrieval query for a basket by treating it as a user's history, and explains the request's
     /// candidates if it has any.
     pub async fn fold_in(&self, basket: FoldInRequest, deadline: Deadline) -> Result<FoldInResponse> {
-        let FoldInRequest { tenant, version, signals, context, candidates, reasons: max_reasons } = basket;
+        let FoldInRequest { tenant, version, signals, context, candidates, reasons: options } = basket;
         let history = UserHistoryView::from_signals(&signals)?;
         let feedback = self.histories.build_feedback(history.positives, history.negatives);
         let reasons = if candidates.is_empty() {
             Vec::new()
         } else {
-            self.compute_reasons(&feedback, &tenant, version, &candidates, max_reasons as usize, deadline).await?
+            self.compute_reasons(&feedback, &tenant, version, &candidates, options, deadline).await?
         };
         let mut query = self.build_query(&feedback, &tenant, version, deadline).await?;
         let ignored_context_keys = self.apply_context(&mut query, version, &context)?;
@@ -219,7 +219,7 @@ impl UserQueryService {
         tenant: &TenantId,
         version: u64,
         candidates: &[ItemId],
-        max_reasons: usize,
+        options: ReasonOptions,
         deadline: Deadline,
     ) -> Result<Vec<Vec<(ItemId, f32)>>> {
         let loaded = self.models.get(version)?;
@@ -229,13 +229,14 @@ impl UserQueryService {
             candidate_payloads
                 .push(self.item_rows.fetch(tenant, loaded.version, candidates, &payload_kind, deadline).await?);
         }
-        let all_contributions = loaded.model.contributions(feedback, &rows, candidates, &candidate_payloads)?;
+        let all_contributions =
+            loaded.model.contributions(feedback, &rows, candidates, &candidate_payloads, options.evidence)?;
 
         let mut reasons = Vec::with_capacity(candidates.len());
         for (candidate, mut contributions) in candidates.iter().zip(all_contributions) {
             // A viewed item can be recommended again, but it is not a useful reason for itself.
             contributions.remove(candidate);
-            reasons.push(top_contributions(contributions, max_reasons));
+            reasons.push(top_contributions(contributions, options.max_per_item as usize));
         }
         Ok(reasons)
     }

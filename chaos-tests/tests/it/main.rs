@@ -7,6 +7,7 @@
     reason = "a test fails by panicking, and waits by the machine's clock"
 )]
 
+mod anonymity;
 mod backup;
 mod blend;
 mod blocks_in_failover;

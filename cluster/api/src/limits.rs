@@ -3,6 +3,7 @@
 //! The attributes of utoipa take only literals, which could drift from those constants. Ids, request options and
 //! training settings are not listed here, because their schemas are built by hand and include their limits.
 
+use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_CATEGORIES,
@@ -102,6 +103,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "item_attributes", Entries(0, MAX_TYPES)),
     ("Schema", "user_attributes", Entries(0, MAX_TYPES)),
     ("Schema", "features", Entries(0, MAX_FEATURES)),
+    ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
     ("DeclaredFeature", "days", Integer(1, MAX_WINDOW_DAYS)),
     ("RecommendationStoreSettings", "keep_days", Integer(1, MAX_STORED_DAYS)),
     ("RecommendationStoreSettings", "fatigue", Integer(0, MAX_STORED_RECOMMENDATIONS)),

@@ -41,6 +41,10 @@ pub struct Schema {
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommendations: Option<RecommendationStoreSettings>,
+    /// The number of users, 1 to 10,000, below which their likes are kept out of popular items, similar items and
+    /// reasons. Default: 1, which hides nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymity_threshold: Option<u32>,
     /// Returns the effect of the change without applying it. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -60,19 +64,45 @@ pub struct DeclaredFeature {
 
 impl From<SchemaSpec> for Schema {
     fn from(spec: SchemaSpec) -> Schema {
-        let SchemaSpec { revision, types, item_attributes, user_attributes, features, recommendations } = spec;
+        let SchemaSpec {
+            revision,
+            types,
+            item_attributes,
+            user_attributes,
+            features,
+            recommendations,
+            anonymity_threshold,
+        } = spec;
         let features = features
             .into_iter()
             .map(|(name, FeatureSpec { scope, measure, days })| (name, DeclaredFeature { scope, measure, days }))
             .collect();
         let recommendations = recommendations.map(Into::into);
-        Schema { revision, types, item_attributes, user_attributes, features, recommendations, dry_run: false }
+        Schema {
+            revision,
+            types,
+            item_attributes,
+            user_attributes,
+            features,
+            recommendations,
+            anonymity_threshold,
+            dry_run: false,
+        }
     }
 }
 
 impl From<Schema> for SchemaSpec {
     fn from(schema: Schema) -> SchemaSpec {
-        let Schema { revision, types, item_attributes, user_attributes, features, recommendations, .. } = schema;
+        let Schema {
+            revision,
+            types,
+            item_attributes,
+            user_attributes,
+            features,
+            recommendations,
+            anonymity_threshold,
+            ..
+        } = schema;
         let features = features
             .into_iter()
             .map(|(name, DeclaredFeature { scope, measure, days })| (name, FeatureSpec { scope, measure, days }))
@@ -84,6 +114,7 @@ impl From<Schema> for SchemaSpec {
             user_attributes,
             features,
             recommendations: recommendations.map(Into::into),
+            anonymity_threshold,
         }
     }
 }

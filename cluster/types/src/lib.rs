@@ -8,6 +8,7 @@
 //! | [`id`] | external ids (tenant, user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
+//! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
@@ -30,6 +31,7 @@
 //! | [`limits`] | the size limits that clients can reach |
 //! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
+pub mod anonymity;
 pub mod codec;
 pub mod command;
 pub mod context;

@@ -170,6 +170,8 @@ pub struct RegisteredModel {
     pub requested_algorithm: Option<AlgorithmSettings>,
     /// The schema revision with which its job interpreted events.
     pub schema_revision: u64,
+    /// The anonymity threshold of that revision. At least this many users share each item pair that the version counts.
+    pub anonymity_threshold: u32,
     /// The time at which the last job that trained from scratch was queued, among this version's and those of its
     /// ancestors. The version holds nothing of the data that was erased before then.
     pub full_run_ms: i64,

@@ -337,6 +337,7 @@ mod tests {
             settings: TrainSettings::default(),
             requested_algorithm: None,
             schema_revision: 0,
+            anonymity_threshold: 1,
             full_run_ms: 0,
             snapshot_positions: Vec::new(),
             parts: Vec::new(),

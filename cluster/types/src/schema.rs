@@ -16,6 +16,7 @@ pub mod feature;
 pub mod recommendation_store;
 pub mod spec;
 
+use crate::anonymity::{MAX_ANONYMITY_THRESHOLD, NO_ANONYMITY_THRESHOLD};
 use crate::error::{Error, Result};
 use crate::event;
 use attribute::AttributeType;
@@ -49,6 +50,8 @@ pub struct Schema {
     pub features: WindowFeatures,
     /// The recommendation store; off unless declared.
     pub recommendations: Option<RecommendationStoreSettings>,
+    /// The number of users, 1 to 10,000, below which their behaviour is not shown to others. See [`crate::anonymity`].
+    pub anonymity_threshold: u32,
 }
 
 /// Declared attributes, by name.
@@ -117,6 +120,7 @@ impl Default for Schema {
             attributes: AttributeSchema::default(),
             features: WindowFeatures::new(),
             recommendations: None,
+            anonymity_threshold: NO_ANONYMITY_THRESHOLD,
         }
     }
 }
@@ -139,6 +143,10 @@ impl Schema {
         }
         if let Some(settings) = &self.recommendations {
             settings.validate().map_err(|error| error.with_field_prefix("recommendations"))?;
+        }
+        if !(NO_ANONYMITY_THRESHOLD..=MAX_ANONYMITY_THRESHOLD).contains(&self.anonymity_threshold) {
+            let message = format!("anonymity_threshold must be 1 (off) to {MAX_ANONYMITY_THRESHOLD} users");
+            return Err(Error::invalid("anonymity_threshold", message));
         }
         let AttributeSchema { items, users } = &self.attributes;
         for (field, declared) in [("item_attributes", items), ("user_attributes", users)] {
@@ -171,6 +179,12 @@ impl Schema {
         changes.extend(describe_map_changes("feature ", &self.features, &new.features));
         changes
             .extend(recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref()));
+        if self.anonymity_threshold != new.anonymity_threshold {
+            changes.push(format!(
+                "anonymity_threshold: {} -> {}; train again, because a version keeps the item pairs of its training",
+                self.anonymity_threshold, new.anonymity_threshold
+            ));
+        }
         changes
     }
 }

@@ -6,6 +6,7 @@
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
+use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelActivation, ModelState, RegisteredModel};
 use docent_types::{Error, NodeId, ShardId};
 
@@ -23,6 +24,7 @@ impl CoordinatorState {
         self.bookkeeping.last_version += 1;
         self.bookkeeping.job_failure_counts.remove(&attempt.job);
         let version = self.bookkeeping.last_version;
+        let job_schema = self.metadata.schema_at_revision(finished.schema_revision);
         let model = RegisteredModel {
             version,
             state: ModelState::Validated,
@@ -30,6 +32,7 @@ impl CoordinatorState {
             activate: finished.settings.activate,
             full_run_ms: self.full_run_ms(&finished),
             schema_revision: finished.schema_revision,
+            anonymity_threshold: job_schema.map_or(NO_ANONYMITY_THRESHOLD, |schema| schema.anonymity_threshold),
             requested_algorithm: finished.requested_algorithm,
             settings: finished.settings,
             snapshot_positions: trained.snapshot_positions,

@@ -4,6 +4,7 @@ use crate::backend::PipelineBackend;
 use crate::rerankers::{self, RerankOptions, RerankRequirements};
 use crate::session::SessionToken;
 use docent_proto::convert::query::DEFAULT_PAGE_SIZE;
+use docent_proto::internal::shard::ReasonOptions;
 use docent_runtime::Deadline;
 use docent_steering::cursor::PageCursor;
 use docent_steering::filter::ItemFilter;
@@ -108,6 +109,12 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     /// steps, so that one slow shard degrades the response and does not fail it.
     pub(crate) fn partial_deadline(&self, percent: u32) -> Deadline {
         self.deadline.at_most(self.deadline.remaining() * percent / 100)
+    }
+
+    /// Returns which reasons model `version` is to give for each item.
+    pub(crate) fn reason_options(&self, version: u64) -> ReasonOptions {
+        let evidence = self.backend.metadata().similarity_evidence(version);
+        ReasonOptions { max_per_item: self.backend.reasons_per_item(), evidence }
     }
 
     pub(crate) fn schema(&self) -> &Schema {

@@ -6,6 +6,7 @@
 use docent_index::{Exclusions, IndexSettings, ItemSubset, ScoredItem, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
 use docent_shard::Interaction;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{ContextFeature, HOUR_KEY, RequestContext, WEEKDAY_KEY};
 use docent_types::item::{Item, ItemState};
 use docent_types::query::FeatureContribution;
@@ -80,13 +81,14 @@ pub trait ServingModel: Debug + Send + Sync {
     fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind>;
 
     /// Returns the contributions of history items to each candidate's score. `payloads` holds the candidates' data for
-    /// each entry of [`ServingModel::required_payloads`].
+    /// each entry of [`ServingModel::required_payloads`]. Only `evidence` may be used.
     fn contributions(
         &self,
         feedback: &UserFeedback,
         rows: &RowsByItem,
         candidates: &[ItemId],
         payloads: &[RowsByItem],
+        evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>>;
 
     /// Returns a user's vector for an export, or `None` if the model can infer nothing from the feedback.
@@ -107,8 +109,9 @@ pub trait Retriever: Debug + Send + Sync {
     /// Returns the best `n` items for each search. The results must equal those of running the searches one by one.
     fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>>;
 
-    /// Returns the query for items similar to this one, or `None` if the version lacks the item.
-    fn similar_items_query(&self, id: &str) -> Option<EncodedQuery>;
+    /// Returns the query for items similar to this one, or `None` if the version lacks the item or cannot judge
+    /// similarity by `evidence` alone.
+    fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery>;
 
     /// Returns the stored data of each item, even if it is taken down, or `None` for an item that the version lacks.
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>>;

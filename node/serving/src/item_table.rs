@@ -123,6 +123,11 @@ impl ItemTable {
         self.popularity.write().set_today(day_number(now_ms));
     }
 
+    /// Sets the number of users below which an item's likes and dislikes do not count towards its popularity.
+    pub fn set_anonymity_threshold(&self, users: u32) {
+        self.popularity.write().set_anonymity_threshold(users);
+    }
+
     fn apply_adjusted_effects(&self, effects: &[Cow<'_, ApplyEffects>]) {
         // Facets are updated before an item is shown, or a filter could pass it on its old values. A deleted item loses
         // its facets only after it is hidden.

@@ -37,6 +37,8 @@ pub struct PopularityIndex {
     category_numbers: BTreeMap<Arc<str>, u32>,
     visible_count: u64,
     today: i32,
+    /// See [`PopularityIndex::set_anonymity_threshold`].
+    anonymity_threshold: u32,
     revision: u64,
 }
 
@@ -161,18 +163,28 @@ impl PopularityFilter<'_> {
     }
 }
 
-/// Returns a day's likes minus its dislikes.
-fn net_likes(counts: &DailyCounts) -> i64 {
-    i64::from(counts.likes) - i64::from(counts.dislikes)
+/// Returns each day's number with its likes minus its dislikes. If all days together have fewer likes than
+/// `anonymity_threshold`, the likes are left out, and likewise the dislikes. A user counts on only one day.
+fn net_likes_by_day<'a>(
+    days: impl Iterator<Item = &'a DailyCounts> + Clone,
+    anonymity_threshold: u32,
+) -> impl Iterator<Item = (i32, i64)> {
+    let total_likes: u64 = days.clone().map(|counts| u64::from(counts.likes)).sum();
+    let total_dislikes: u64 = days.clone().map(|counts| u64::from(counts.dislikes)).sum();
+    days.map(move |counts| {
+        let likes = if total_likes >= u64::from(anonymity_threshold) { counts.likes } else { 0 };
+        let dislikes = if total_dislikes >= u64::from(anonymity_threshold) { counts.dislikes } else { 0 };
+        (counts.day, i64::from(likes) - i64::from(dislikes))
+    })
 }
 
 /// Sums daily likes minus dislikes, decayed by age. Future days, caused by clock skew, count as today.
-fn decayed_score(days: &[DailyCounts], today: i32) -> i64 {
+fn decayed_score(days: &[DailyCounts], today: i32, anonymity_threshold: u32) -> i64 {
     let mut sum: i64 = 0;
-    for counts in days {
-        let age_days = i64::from(today).saturating_sub(counts.day.into()).max(0);
+    for (day, net_likes) in net_likes_by_day(days.iter(), anonymity_threshold) {
+        let age_days = i64::from(today).saturating_sub(day.into()).max(0);
         let decayed_score_per_like = SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days);
-        sum += net_likes(counts) * decayed_score_per_like;
+        sum += net_likes * decayed_score_per_like;
     }
     // Round to `f32`, the precision of scores in a response, so that this shard orders its items in the same way as the
     // gateway does when it merges shards.
@@ -207,21 +219,33 @@ impl PopularityIndex {
     /// Replaces one user shard's contribution to an item's counts.
     pub fn replace_counts(&mut self, id: &ItemId, old: &PopularityCounts, new: &PopularityCounts) {
         let today = self.today;
+        let anonymity_threshold = self.anonymity_threshold;
         self.update_entry(id, |entry| {
             entry.counts.replace_shard_counts(old, new);
-            entry.score = decayed_score(&entry.counts.days, today);
+            entry.score = decayed_score(&entry.counts.days, today, anonymity_threshold);
         });
     }
 
     /// Recomputes all scores if the day has changed.
     pub fn set_today(&mut self, today: i32) {
-        if self.today == today {
-            return;
+        if self.today != today {
+            self.today = today;
+            self.recompute_scores();
         }
-        self.today = today;
+    }
 
+    /// Sets the number of users below which an item's likes, or its dislikes, count as none. It applies to a time window
+    /// separately.
+    pub fn set_anonymity_threshold(&mut self, users: u32) {
+        if self.anonymity_threshold != users {
+            self.anonymity_threshold = users;
+            self.recompute_scores();
+        }
+    }
+
+    fn recompute_scores(&mut self) {
         for entry in self.items.values_mut() {
-            entry.score = decayed_score(&entry.counts.days, today);
+            entry.score = decayed_score(&entry.counts.days, self.today, self.anonymity_threshold);
         }
         self.ranked =
             self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
@@ -376,7 +400,8 @@ impl PopularityIndex {
     /// Returns an item's score over the last `window_days` days without decay, or `None` if it is not positive.
     fn score_in_window(&self, entry: &PopularityEntry, window_days: u32) -> Option<i64> {
         let first_day = self.today.saturating_sub_unsigned(window_days.saturating_sub(1));
-        let likes: i64 = entry.counts.days.iter().filter(|counts| counts.day >= first_day).map(net_likes).sum();
+        let days = entry.counts.days.iter().filter(|counts| counts.day >= first_day);
+        let likes: i64 = net_likes_by_day(days, self.anonymity_threshold).map(|(_, net_likes)| net_likes).sum();
         (likes > 0).then_some(likes * SCORE_PER_LIKE)
     }
 
@@ -496,6 +521,24 @@ mod tests {
         );
         popularity.replace_counts(&id("a"), &popularity_counts(&[(TODAY, 8, 0)]), &PopularityCounts::default());
         assert_eq!(popularity.orphan_items(5), [id("stranger")]);
+    }
+
+    #[test]
+    fn fewer_users_than_the_anonymity_threshold_count_as_none() {
+        let mut popularity = popularity(&[
+            ("a", &[(TODAY, 0, 2)]),
+            ("b", &[(TODAY, 2, 0)]),
+            ("c", &[(TODAY - 30, 2, 0), (TODAY, 1, 1)]),
+        ]);
+        popularity.set_anonymity_threshold(3);
+        let scores = [("c", 2.0), ("a", 0.0), ("b", 0.0)].map(|(name, score)| ScoredItem { item_id: id(name), score });
+        assert_eq!(popularity.top_items(9, &PopularityFilter::default()), scores);
+        assert!(
+            top(&popularity, 9, PopularityFilter { window_days: Some(7), ..PopularityFilter::default() }).is_empty()
+        );
+
+        popularity.replace_counts(&id("b"), &PopularityCounts::default(), &popularity_counts(&[(TODAY, 1, 0)]));
+        assert_eq!(top(&popularity, 1, PopularityFilter::default()), ["b"]);
     }
 
     #[test]

@@ -19,6 +19,7 @@ impl From<SchemaSpec> for v1::Schema {
             user_attributes: format_attribute_types(spec.user_attributes),
             features: spec.features.into_iter().map(|(name, feature)| (name, feature_to_proto(feature))).collect(),
             recommendations: spec.recommendations.map(Into::into),
+            anonymity_threshold: spec.anonymity_threshold,
         }
     }
 }
@@ -75,6 +76,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             user_attributes: parse_attribute_types("user_attributes", schema.user_attributes)?,
             features: schema.features.into_iter().map(|(name, feature)| (name, feature_from_proto(feature))).collect(),
             recommendations: schema.recommendations.map(Into::into),
+            anonymity_threshold: schema.anonymity_threshold,
         })
     }
 }

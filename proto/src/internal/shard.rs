@@ -4,6 +4,7 @@
 use super::fingerprints::Fingerprints;
 use super::query::EncodedQuery;
 use bytes::Bytes;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::codec;
 use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
@@ -65,8 +66,7 @@ pub enum ShardRequest {
         version: u64,
         /// The items of the response.
         candidates: Vec<ItemId>,
-        /// The maximum number of reasons for each item.
-        reasons: u32,
+        reasons: ReasonOptions,
     },
     /// Returns each shard's best items for a query; any replica.
     Search(SearchRequest),
@@ -216,6 +216,7 @@ pub enum ReadKind {
     /// For each item, the query that finds similar items.
     SimilarItemsQuery {
         version: u64,
+        evidence: SimilarityEvidence,
     },
     /// Each item's [`RerankFeatures`]. With version 0, no model rows are returned.
     RerankFeatures {
@@ -521,8 +522,14 @@ pub struct FoldInRequest {
     pub context: RequestContext,
     /// The items whose scores are to be explained.
     pub candidates: Vec<ItemId>,
-    /// The maximum number of reasons for each candidate.
-    pub reasons: u32,
+    pub reasons: ReasonOptions,
+}
+
+/// Which reasons to give for each recommended item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReasonOptions {
+    pub max_per_item: u32,
+    pub evidence: SimilarityEvidence,
 }
 
 /// The response to a [`FoldInRequest`].

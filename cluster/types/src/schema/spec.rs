@@ -4,6 +4,7 @@ use super::attribute::AttributeType;
 use super::feature::{FeatureSpec, WindowFeature};
 use super::recommendation_store::RecommendationStoreSettings;
 use super::{AttributeSchema, AttributeTypes, EventType, FeedbackKind, HidePolicy, MAX_HIDE_DAYS, RatingScale, Schema};
+use crate::anonymity::NO_ANONYMITY_THRESHOLD;
 use crate::error::Result;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
@@ -17,6 +18,10 @@ pub struct SchemaSpec {
     /// The revision that this schema must replace. If absent, it replaces any revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
+    /// The number of users, 1 to 10,000, below which their likes are kept out of popular items, similar items and
+    /// reasons. Default: 1, which hides nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymity_threshold: Option<u32>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place or vector N.
@@ -152,6 +157,7 @@ impl From<&Schema> for SchemaSpec {
             user_attributes: to_attribute_specs(&schema.attributes.users),
             features: schema.features.iter().map(|(name, feature)| (name.clone(), feature.into())).collect(),
             recommendations: schema.recommendations.clone(),
+            anonymity_threshold: Some(schema.anonymity_threshold).filter(|users| *users != NO_ANONYMITY_THRESHOLD),
         }
     }
 }
@@ -226,6 +232,7 @@ impl SchemaSpec {
             attributes,
             features,
             recommendations: self.recommendations,
+            anonymity_threshold: self.anonymity_threshold.unwrap_or(NO_ANONYMITY_THRESHOLD),
         };
         schema.validate()?;
         Ok(schema)

@@ -5,6 +5,7 @@ use super::items::{IndexedItems, ItemEntry};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
+use super::serving_model::CONTENT_UNIT;
 use crate::channels::vectors::ItemVectors;
 use crate::channels::{CandidateList, CandidateRequest, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
@@ -19,6 +20,7 @@ use docent_serving::algorithm::{
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::{SLOTS, wire};
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
 use docent_types::{ItemId, Result, SlotRange};
@@ -187,9 +189,13 @@ impl CompositeIndex {
         let locked = self.lock();
         let search = locked.search(&query);
         let numbers = search.candidates(exclusions, limit)?;
-        let scores = self.model.ranker.scores(&query, &search.features(&numbers));
-
-        let mut scored: Vec<_> = numbers.iter().map(|number| &search.items.entry(*number).id).zip(scores).collect();
+        let ids = numbers.iter().map(|number| &search.items.entry(*number).id);
+        let mut scored: Vec<_> = if query.is_anonymous_similarity() {
+            let scores = numbers.iter().map(|number| anonymous_similarity(&search.channel_scores(*number)));
+            ids.zip(scores).filter(|(_, score)| *score > 0.0).collect()
+        } else {
+            ids.zip(self.model.ranker.scores(&query, &search.features(&numbers))).collect()
+        };
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
         scored.truncate(limit);
         for (id, _) in &scored {
@@ -297,15 +303,26 @@ impl IndexSearch<'_> {
         let windows = &self.index.model.statistics.windows;
         let mut features = Vec::with_capacity(numbers.len());
         for &number in numbers {
-            let mut scores = ChannelScores::default();
-            for channel in &self.channels {
-                channel.score(number, &mut scores);
-            }
+            let scores = self.channel_scores(number);
             let input = FeatureInput { query: self.query, item: self.items.entry(number), scores };
             features.push(self.index.preset.ranker.features(&input, windows));
         }
         features
     }
+
+    fn channel_scores(&self, number: u32) -> ChannelScores {
+        let mut scores = ChannelScores::default();
+        for channel in &self.channels {
+            channel.score(number, &mut scores);
+        }
+        scores
+    }
+}
+
+/// Scores a similar item under an anonymity threshold. The ranker is not used, because it also reads the item's vector
+/// and its number of likes, which a single user can change.
+fn anonymous_similarity(scores: &ChannelScores) -> f32 {
+    features::log_scale(scores.graph, features::graph::UNIT) + features::log_scale(scores.content, CONTENT_UNIT)
 }
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
@@ -323,13 +340,13 @@ impl Retriever for CompositeIndex {
     }
 
     /// Returns the query of a user whose history is this one item.
-    fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
+    fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
         let item_id = ItemId::new(id).ok()?;
         let (_, payload) = self.lock().look_up(&[id]).pop()??;
         let rows = RowsByItem::from([(item_id.clone(), payload)]);
         let liked = vec![Interaction { item_id, confidence: 1.0, last_ms: 0 }];
         let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
-        CompositeQuery { is_similar: true, ..query }.encode()
+        query.into_similar_items_query(evidence).encode()
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {

@@ -10,6 +10,7 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{RowsByItem, UserFeedback};
 use docent_shard::context_features::context_feature;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{ContextFeature, EncodedContext, HOUR_KEY, WEEKDAY_KEY, WEEKDAYS};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{ItemId, Result};
@@ -117,8 +118,8 @@ impl<'a> LikedItem<'a> {
 pub struct CompositeQuery {
     /// The number of liked items that the version knows.
     pub(crate) history_len: u32,
-    /// True for a similar-items query, false for a user's recommendations.
-    pub(crate) is_similar: bool,
+    /// What a similar-items query may use. It is `None` for a user's recommendations.
+    pub(crate) similarity_evidence: Option<SimilarityEvidence>,
     pub(crate) history: GraphQuery,
     /// For each span, the fingerprints of the most recent items with their recency weights.
     pub(crate) recent: [Vec<(u64, f32)>; 2],
@@ -180,6 +181,27 @@ impl CompositeQuery {
             attributes: model.features_with_priors(&feedback.attribute_features),
             ..CompositeQuery::default()
         })
+    }
+
+    /// Turns the query of a history of one item into the query for similar items, and drops what it may not use.
+    #[must_use]
+    pub(super) fn into_similar_items_query(self, evidence: SimilarityEvidence) -> CompositeQuery {
+        let similarity_evidence = Some(evidence);
+        if evidence == SimilarityEvidence::All {
+            return CompositeQuery { similarity_evidence, ..self };
+        }
+        CompositeQuery {
+            history_len: self.history_len,
+            similarity_evidence,
+            history: if evidence.includes_pairs() { self.history } else { GraphQuery::default() },
+            profile: self.profile,
+            ..CompositeQuery::default()
+        }
+    }
+
+    /// Returns true for a similar-items query under an anonymity threshold.
+    pub(super) fn is_anonymous_similarity(&self) -> bool {
+        self.similarity_evidence.is_some_and(|evidence| evidence != SimilarityEvidence::All)
     }
 
     /// Computes the window features for a request at `now_ms`.

@@ -14,12 +14,13 @@ use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
 };
 use docent_shard::context_features;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::{ItemId, Result};
 use std::sync::Arc;
 
-/// The unit of content similarity in an explanation.
-const CONTENT_UNIT: f32 = 0.1;
+/// The unit of content similarity where it is added to the scores of other channels without a ranker.
+pub(super) const CONTENT_UNIT: f32 = 0.1;
 
 /// A version of a composite model.
 #[derive(Debug)]
@@ -86,14 +87,19 @@ impl ServingModel for CompositeModel {
         rows: &RowsByItem,
         candidates: &[ItemId],
         payloads: &[RowsByItem],
+        evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>> {
         let dim = self.parameters.vectors.encoder.dim();
-        let edge_weights = &payloads[0];
+        let no_edges = RowsByItem::new();
+        let edge_weights = if evidence.includes_pairs() { &payloads[0] } else { &no_edges };
         let contents = &payloads[1];
-        let history_rows = ContentPayload::rows(rows, dim);
-        let candidate_rows = ContentPayload::rows(contents, dim);
-        let from_vectors =
-            self.parameters.vectors.contributions(feedback, &history_rows, candidates, &candidate_rows)?;
+        let from_vectors = if evidence == SimilarityEvidence::All {
+            let history_rows = ContentPayload::rows(rows, dim);
+            let candidate_rows = ContentPayload::rows(contents, dim);
+            self.parameters.vectors.contributions(feedback, &history_rows, candidates, &candidate_rows)?
+        } else {
+            vec![Contributions::new(); candidates.len()]
+        };
         let liked = LikedItem::from_feedback(feedback, rows, dim);
 
         let mut contributions = Vec::with_capacity(candidates.len());
@@ -108,8 +114,8 @@ impl ServingModel for CompositeModel {
             let content = contents.get(id).and_then(|packed| ContentPayload::unpack(packed, dim));
             let weights = edge_weights.get(id).map_or(&[][..], Vec::as_slice);
             let (graph_weights, transition_weights) = weights.split_at(feedback.liked.len().min(weights.len()));
-            let evidence = CandidateEvidence { graph_weights, transition_weights, from_vectors, content };
-            contributions.push(evidence.history_contributions(&liked));
+            let candidate = CandidateEvidence { graph_weights, transition_weights, from_vectors, content };
+            contributions.push(candidate.history_contributions(&liked));
         }
         Ok(contributions)
     }

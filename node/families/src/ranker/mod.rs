@@ -88,7 +88,7 @@ impl ModelRanker {
 /// Returns the scorer for a query. The fitted ranker predicts what follows a history, so similar-items queries and
 /// users without a history get fixed weights.
 fn scorer_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Cow<'a, LearnedScorer> {
-    if query.is_similar {
+    if query.similarity_evidence.is_some() {
         Cow::Owned(LearnedScorer::similarity())
     } else if query.history_len == 0 {
         Cow::default()

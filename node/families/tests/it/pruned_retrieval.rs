@@ -7,6 +7,7 @@ use docent_index::{Bitmap, IndexSettings, ItemNumbering, ItemSubset, SearchEngin
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{PartBytes, RetrievalRequest, Retriever, ServableAlgorithm, ShardItems};
 use docent_train::{JobPlan, WorkerAssignment};
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::{Item, ItemState};
 use docent_types::{ItemId, SLOTS, SlotRange};
 use std::sync::Arc;
@@ -81,7 +82,7 @@ async fn long_lists_and_filters_reach_the_items_that_are_pruned() {
     let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
     let build_index = train_pruned_hybrid(&data).await;
     let index = build_index(&Vec::from_iter(data.metadata().map(visible)));
-    let query = index.similar_items_query("item-1").unwrap();
+    let query = index.similar_items_query("item-1", SimilarityEvidence::All).unwrap();
 
     assert_eq!(top_items(&*index, &query, None, 1_000).len(), index.len());
     for number in 0..ITEM_COUNT {
@@ -96,7 +97,7 @@ async fn an_updated_index_ranks_like_one_that_was_built_afterwards() {
     let build_index = train_pruned_hybrid(&data).await;
     let mut states = Vec::from_iter(data.metadata().map(visible));
     let updated = build_index(&states);
-    let query = updated.similar_items_query("item-1").unwrap();
+    let query = updated.similar_items_query("item-1", SimilarityEvidence::All).unwrap();
     let before = top_items(&*updated, &query, None, 40);
 
     // Take down the best items, move others to another category, and add items that resemble the query's item.

@@ -159,12 +159,22 @@ struct CooccurrenceCounter {
     touched: Vec<u32>,
     touched_count: usize,
     taken: Vec<(u32, u64)>,
+    /// The number of users that each sum is from. They are counted only if pairs need more than one user.
+    user_counts: Option<Vec<u32>>,
+    min_users: u32,
 }
 
 impl CooccurrenceCounter {
-    /// Creates a counter for the items `0..item_count`.
-    fn new(item_count: usize) -> Self {
-        Self { sums: vec![0; item_count], touched: vec![0; item_count + 1], touched_count: 0, taken: Vec::new() }
+    /// Creates a counter for the items `0..item_count`, whose pairs need `min_users` users.
+    fn new(item_count: usize, min_users: u32) -> Self {
+        Self {
+            sums: vec![0; item_count],
+            touched: vec![0; item_count + 1],
+            touched_count: 0,
+            taken: Vec::new(),
+            user_counts: (min_users > 1).then(|| vec![0; item_count]),
+            min_users,
+        }
     }
 
     /// Adds the pairs that `source` forms in the given histories.
@@ -178,12 +188,12 @@ impl CooccurrenceCounter {
             match &histories.weights {
                 PairWeights::PerUser(weights) => {
                     let weight = weights[occurrence.user as usize];
-                    self.add_all(before.iter().map(|item| (*item, weight)));
-                    self.add_all(after.iter().map(|item| (*item, weight)));
+                    self.add_user(before.iter().map(|item| (*item, weight)));
+                    self.add_user(after.iter().map(|item| (*item, weight)));
                 }
                 PairWeights::ByDistance { later, earlier } => {
-                    self.add_all(after.iter().copied().zip(later.iter().copied()));
-                    self.add_all(before.iter().rev().copied().zip(earlier.iter().copied()));
+                    self.add_user(after.iter().copied().zip(later.iter().copied()));
+                    self.add_user(before.iter().rev().copied().zip(earlier.iter().copied()));
                 }
             }
         }
@@ -196,6 +206,35 @@ impl CooccurrenceCounter {
         self.taken.clear();
         self.taken.extend(touched.iter().map(|item| (*item, std::mem::take(&mut sums[*item as usize]))));
         &self.taken
+    }
+
+    /// Like [`CooccurrenceCounter::take`], but leaves out the items whose sum is from too few users.
+    fn take_frequent(&mut self) -> &[(u32, u64)] {
+        self.take();
+        if let Some(user_counts) = &mut self.user_counts {
+            self.taken.retain(|(item, _)| std::mem::take(&mut user_counts[*item as usize]) >= self.min_users);
+        }
+        &self.taken
+    }
+
+    /// Takes the sums and encodes them, followed by their numbers of users if those are counted.
+    fn take_encoded(&mut self) -> Result<Vec<u8>, postcard::Error> {
+        let encoded_sums = postcard::to_stdvec(self.take())?;
+        let Some(user_counts) = &mut self.user_counts else { return Ok(encoded_sums) };
+        let users: Vec<u32> =
+            self.taken.iter().map(|(item, _)| std::mem::take(&mut user_counts[*item as usize])).collect();
+        postcard::to_extend(&users, encoded_sums)
+    }
+
+    /// Adds the weights that one user gives to distinct items.
+    #[inline]
+    fn add_user(&mut self, weights: impl Iterator<Item = (u32, u64)> + Clone) {
+        if let Some(user_counts) = &mut self.user_counts {
+            for (item, weight) in weights.clone() {
+                user_counts[item as usize] += u32::from(weight != 0);
+            }
+        }
+        self.add_all(weights);
     }
 
     /// Adds each weight to the sum of its item.
@@ -220,7 +259,18 @@ impl CooccurrenceCounter {
     /// Adds one source's sums from [`encode_counts`]. Returns `None` if they are malformed.
     fn add_encoded(&mut self, bytes: &[u8]) -> Option<()> {
         let (sums, rest): (Vec<(u32, u64)>, _) = postcard::take_from_bytes(bytes).ok()?;
-        if !rest.is_empty() || sums.iter().any(|(item, _)| *item as usize >= self.sums.len()) {
+        if sums.iter().any(|(item, _)| *item as usize >= self.sums.len()) {
+            return None;
+        }
+        if let Some(user_counts) = &mut self.user_counts {
+            let (users, rest): (Vec<u32>, _) = postcard::take_from_bytes(rest).ok()?;
+            if !rest.is_empty() || users.len() != sums.len() {
+                return None;
+            }
+            for ((item, _), users) in sums.iter().zip(users) {
+                user_counts[*item as usize] = user_counts[*item as usize].saturating_add(users);
+            }
+        } else if !rest.is_empty() {
             return None;
         }
         self.add_all(sums.into_iter());
@@ -232,6 +282,7 @@ impl CooccurrenceCounter {
 fn map_source_groups<R: Send>(
     threads: usize,
     item_count: usize,
+    min_users: u32,
     sources: &Range<usize>,
     work: impl Fn(&mut CooccurrenceCounter, Range<usize>) -> R + Sync,
 ) -> Vec<R> {
@@ -240,7 +291,7 @@ fn map_source_groups<R: Send>(
     parallel::for_each(
         threads,
         group_starts.zip(&mut results).collect(),
-        || CooccurrenceCounter::new(item_count),
+        || CooccurrenceCounter::new(item_count, min_users),
         |counter, (start, result)| *result = Some(work(counter, start..sources.end.min(start + SOURCES_PER_TASK))),
     );
     results.into_iter().flatten().collect()
@@ -248,7 +299,8 @@ fn map_source_groups<R: Send>(
 
 /// Counts the pairs of `sources` for another worker, which passes the concatenated chunks to [`select_neighbours`].
 ///
-/// The encoding has one byte string per source, which holds its (item, sum) pairs.
+/// The encoding has one byte string per source, which holds its (item, sum) pairs. If `min_users` is above 1, the
+/// number of users of each pair follows. It must be the value of [`EdgeWeighting::with_min_users`] at the receiver.
 ///
 /// # Errors
 /// Returns the encoder's error, which does not occur when it writes to memory.
@@ -256,12 +308,13 @@ pub fn encode_counts(
     threads: usize,
     histories: &HistoryIndex,
     sources: &Range<usize>,
+    min_users: u32,
 ) -> Result<Vec<Vec<u8>>, postcard::Error> {
-    let chunks = map_source_groups(threads, histories.item_count(), sources, |counter, group| {
+    let chunks = map_source_groups(threads, histories.item_count(), min_users, sources, |counter, group| {
         let mut chunk = Vec::new();
         for source in group {
             counter.count(histories, source as u32);
-            let sums = postcard::to_stdvec(counter.take())?;
+            let sums = counter.take_encoded()?;
             chunk = postcard::to_extend(&sums.len(), chunk)?;
             chunk.extend_from_slice(&sums);
         }
@@ -300,7 +353,7 @@ pub fn select_neighbours(
         received_by_source.push((sender, split_counts(bytes, sources.len()).ok_or(MalformedData { sender })?));
     }
 
-    let groups = map_source_groups(threads, weighting.item_count(), sources, |counter, group| {
+    let groups = map_source_groups(threads, weighting.item_count(), weighting.min_users, sources, |counter, group| {
         let mut edges = Vec::new();
         for source in group {
             for (sender, by_source) in &received_by_source {
@@ -310,7 +363,7 @@ pub fn select_neighbours(
             if let Some(histories) = histories {
                 counter.count(histories, source);
             }
-            let neighbours = weighting.neighbours(source, counter.take());
+            let neighbours = weighting.neighbours(source, counter.take_frequent());
             edges.extend(neighbours.into_iter().map(|(target, weight)| NumberedEdge { source, target, weight }));
         }
         Ok(edges)
@@ -353,7 +406,7 @@ mod tests {
             let expected = select_neighbours(1, &weighting(), &sources, Some(&index(all)), &[]).unwrap();
 
             let workers = by_worker.map(index);
-            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources).unwrap().concat());
+            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources, 1).unwrap().concat());
             let received = [(2, &encoded[2][..]), (1, &encoded[1][..]), (0, &encoded[0][..])];
             let with_users = select_neighbours(2, &weighting(), &sources, Some(&workers[0]), &received[..2]);
             prop_assert_eq!(&with_users.unwrap(), &expected);
@@ -377,10 +430,25 @@ mod tests {
     }
 
     #[test]
+    fn a_pair_needs_its_minimum_of_users_across_all_workers() {
+        let local = index(vec![vec![0, 1, 2], vec![0, 1]]);
+        let remote = index(vec![vec![0, 1, 3], vec![0, 2], vec![2, 3]]);
+        let sources = 0..4;
+        let all_pairs = [(0, 1), (1, 0), (0, 2), (2, 0)];
+        for (min_users, pair_count) in [(2, 4), (3, 2), (4, 0)] {
+            let counts = encode_counts(1, &remote, &sources, min_users).unwrap().concat();
+            let weighting = weighting().with_min_users(min_users);
+            let edges = select_neighbours(1, &weighting, &sources, Some(&local), &[(1, &counts)]).unwrap();
+            assert_eq!(edges.len(), pair_count, "{min_users} users");
+            assert!(edges.iter().all(|edge| all_pairs[..pair_count].contains(&(edge.source, edge.target))));
+        }
+    }
+
+    #[test]
     fn pairs_are_weighted_by_their_distance_and_direction() {
         let weights = PairWeights::ByDistance { later: vec![100, 80], earlier: vec![5, 0] };
         let histories = HistoryIndex::new(&mut [vec![6, 5, 0, 1, 2, 3], vec![1, 0]].into_iter(), ITEMS, weights);
-        let mut counter = CooccurrenceCounter::new(ITEMS);
+        let mut counter = CooccurrenceCounter::new(ITEMS, 1);
         counter.count(&histories, 0);
         let mut sums = counter.take().to_vec();
         sums.sort_unstable();

@@ -186,6 +186,8 @@ pub struct EdgeWeighting {
     /// For each item, its norm to the power of minus the target exponent. It is empty if that exponent is 0, which saves
     /// a memory access for each pair.
     target_factors: Vec<f64>,
+    /// See [`EdgeWeighting::with_min_users`].
+    min_users: u32,
 }
 
 impl EdgeWeighting {
@@ -210,7 +212,13 @@ impl EdgeWeighting {
         if settings.target_exponent > 0.0 {
             target_factors.extend(norms.iter().map(|norm| normalization_factor(*norm, settings.target_exponent)));
         }
-        Self { settings: *settings, norms, target_factors }
+        Self { settings: *settings, norms, target_factors, min_users: 1 }
+    }
+
+    /// Makes [`select_neighbours`] drop the pairs that fewer than `min_users` users share. The default is 1.
+    #[must_use]
+    pub fn with_min_users(self, min_users: u32) -> Self {
+        Self { min_users, ..self }
     }
 
     /// Returns the number of items in the model.

@@ -12,6 +12,7 @@ use docent_proto::internal::shard::{
     FoldInRequest, FoldInResponse, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
 };
 use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject};
 use docent_types::{ItemId, Result};
 use std::collections::BTreeSet;
@@ -37,6 +38,8 @@ pub(crate) struct CandidateChannel {
     /// How the response labels the channel's items.
     pub(crate) item_source: ItemSource,
     pub(crate) is_backfill: bool,
+    /// Whether items whose score is not above 0 are left out.
+    pub(crate) requires_positive_score: bool,
 }
 
 impl PreparedQuery {
@@ -108,16 +111,27 @@ pub(crate) async fn build_query(
 
     let mut channels = Vec::new();
     if let Some(retrieval_source) = retrieval_source {
-        channels.push(CandidateChannel { retrieval_source, item_source, is_backfill: false });
+        // An item that too few users like scores 0, like one that nobody likes. Neither may be called popular.
+        let requires_positive_score = matches!(request.subject, QuerySubject::Popular(_))
+            && context.schema().anonymity_threshold > NO_ANONYMITY_THRESHOLD;
+        channels.push(CandidateChannel { retrieval_source, item_source, is_backfill: false, requires_positive_score });
     } else if !request.context.is_empty() {
         report.warn("context had no effect: no model ranked this list");
     }
     // By default only the lists for users and baskets are backfilled.
     if context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model) {
         let retrieval_source = all_items_source(&request.subject);
-        channels.push(CandidateChannel { retrieval_source, item_source: ItemSource::Popular, is_backfill: true });
+        channels.push(CandidateChannel {
+            retrieval_source,
+            item_source: ItemSource::Popular,
+            is_backfill: true,
+            requires_positive_score: false,
+        });
     }
 
+    if request.explain || matches!(request.subject, QuerySubject::Similar(_)) {
+        warn_about_outdated_anonymity(context, version, report);
+    }
     if request.rules.exclude_own.is_some() && user.exclude_own_filter.is_empty() {
         report.warn("exclude_own has no effect without a user");
     }
@@ -144,6 +158,19 @@ fn sample_interactions(interactions: Vec<(ItemId, bool)>, should_include_dislike
 fn warn_about_ignored_context(ignored_keys: &[String], report: &mut QueryReport) {
     for key in ignored_keys {
         report.warn(format!("context.{key} had no effect: the model has learned nothing about this value"));
+    }
+}
+
+fn warn_about_outdated_anonymity(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    report: &mut QueryReport,
+) {
+    if version != 0 && context.backend.metadata().similarity_evidence(version) == SimilarityEvidence::ContentOnly {
+        report.warn(format!(
+            "similar items and reasons use only the items' metadata: model version {version} was trained with a lower \
+             anonymity_threshold than the schema's; train again"
+        ));
     }
 }
 
@@ -204,7 +231,7 @@ pub(crate) async fn fold_in_basket(
         signals,
         context: context.request.context.clone(),
         candidates,
-        reasons: backend.reasons_per_item(),
+        reasons: context.reason_options(version),
     };
     let request = ShardRequest::FoldIn { shard, basket };
     let extract_results = |response| match response {
@@ -250,7 +277,7 @@ async fn fetch_similar_items_query(
     let shard = backend.item_shard(item_id)?;
     let request = ShardRequest::ReadItems(ItemReadRequest {
         tenant: backend.tenant(),
-        kind: ReadKind::SimilarItemsQuery { version },
+        kind: ReadKind::SimilarItemsQuery { version, evidence: backend.metadata().similarity_evidence(version) },
         shards: vec![(shard, vec![item_id.clone()])],
     });
     let extract_results = |response| match response {

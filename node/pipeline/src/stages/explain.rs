@@ -70,7 +70,7 @@ async fn fetch_contributions(
         user_id: user.id.clone(),
         version,
         candidates,
-        reasons: context.backend.reasons_per_item(),
+        reasons: context.reason_options(version),
     };
     match context.backend.read_from_leader(user.shard, &request, context.partial_deadline(60)).await? {
         ShardResponse::Contributions(contributions) => Ok(contributions),

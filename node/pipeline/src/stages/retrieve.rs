@@ -96,7 +96,10 @@ async fn scan_channels(
         };
         // A model's scan gets an earlier deadline, because a scan for backfill may have to follow it.
         let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
-        let hits = scan_item_shards(context.backend, scan, &mut report.coverage, deadline).await;
+        let mut hits = scan_item_shards(context.backend, scan, &mut report.coverage, deadline).await;
+        if channel.requires_positive_score {
+            hits.retain(|hit| hit.score > 0.0);
+        }
 
         if channel.is_backfill {
             report.backfilled_items.extend(hits.iter().map(|hit| hit.item_id.clone()));

@@ -11,6 +11,7 @@ use docent_serving::algorithm::{
     UserFeedback, excluded_item_ids, index_build_error, to_index_exclusions, unsupported_payload_error,
 };
 use docent_shard::Interaction;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::{ItemId, Result, SlotRange};
 use serde::de::DeserializeOwned;
@@ -116,7 +117,11 @@ impl ServingModel for GraphModel {
         _: &RowsByItem,
         candidates: &[ItemId],
         payloads: &[RowsByItem],
+        evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>> {
+        if !evidence.includes_pairs() {
+            return Ok(vec![Contributions::new(); candidates.len()]);
+        }
         Ok(graph_contributions(feedback, candidates, &payloads[0]))
     }
 
@@ -159,8 +164,8 @@ impl<Q: NeighbourQuery> Retriever for NeighbourRetriever<Q> {
         results.collect()
     }
 
-    fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
-        Some(EncodedQuery::new(&Q::for_single_item(fingerprint(id))))
+    fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
+        evidence.includes_pairs().then(|| EncodedQuery::new(&Q::for_single_item(fingerprint(id))))
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {

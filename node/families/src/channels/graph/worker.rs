@@ -450,10 +450,17 @@ impl NeighbourWorker {
             ItemNorm::Weights => self.sum_over_users(GraphBlob::UserWeightSums, numbering.item_count()).await?,
             ItemNorm::Positives | ItemNorm::Length { .. } => Vec::new(),
         };
-        let work = move || Arc::new(EdgeWeighting::new(&settings, &positives, &user_weight_sums));
+        let min_users = self.min_users_per_pair()?;
+        let work =
+            move || Arc::new(EdgeWeighting::new(&settings, &positives, &user_weight_sums).with_min_users(min_users));
         let weighting = self.session.compute(work).await?;
         self.state.lock().weighting = Some(weighting.clone());
         Ok(weighting)
+    }
+
+    /// Returns the number of users who must share a pair of items for it to become an edge.
+    fn min_users_per_pair(&self) -> Result<u32, TrainError> {
+        Ok(self.session.item_input()?.schema().anonymity_threshold)
     }
 
     /// Pulls a blob with one number per item from every user worker, and returns the sums.
@@ -507,8 +514,10 @@ impl NeighbourWorker {
         };
         let threads = self.session.threads();
         let changed_sources = self.changed_sources()?;
-        let count =
-            move || into_bytes(graph::encode_counts(threads, histories.index(changed_sources.as_deref()), &sources));
+        let min_users = self.min_users_per_pair()?;
+        let count = move || {
+            into_bytes(graph::encode_counts(threads, histories.index(changed_sources.as_deref()), &sources, min_users))
+        };
         self.session.compute(move || chunks.get_or_init(count).clone()).await?.map(BlobContent::Chunks)
     }
 

@@ -124,7 +124,7 @@ impl ChannelSearch for PopularSearch<'_> {
             lists.push(self.first_allowed(request, ranked, depth_per_feature));
         }
         // Overall popularity says nothing about similarity.
-        if !query.is_similar {
+        if query.similarity_evidence.is_none() {
             // Without a history, these are the only candidates that can fill the response.
             let count = if query.history_len == 0 { request.limit.max(request.depth) } else { request.depth };
             lists.push(self.first_allowed(request, &self.index.overall, count));

@@ -11,6 +11,7 @@ use docent_serving::algorithm::{
 };
 use docent_train::algorithm::{EvaluationRanker, LocalRanker};
 use docent_train::worker::EvaluationInput;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::{ItemId, Result};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -84,7 +85,11 @@ impl ServingModel for TransitionsModel {
         _: &RowsByItem,
         candidates: &[ItemId],
         payloads: &[RowsByItem],
+        evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>> {
+        if !evidence.includes_pairs() {
+            return Ok(vec![Contributions::new(); candidates.len()]);
+        }
         let sources: Vec<_> = self.recent_likes(feedback).collect();
         Ok(candidates
             .iter()

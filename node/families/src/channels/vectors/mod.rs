@@ -23,6 +23,7 @@ use docent_serving::algorithm::{
 };
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::training::{AlgorithmSettings, SettingDefault::Fixed, SettingsTable, integer};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use fold_in::{EncodedUser, UserEncoder};
@@ -174,7 +175,11 @@ impl ServingModel for VectorModel {
         rows: &RowsByItem,
         candidates: &[ItemId],
         payloads: &[RowsByItem],
+        evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>> {
+        if evidence != SimilarityEvidence::All {
+            return Ok(vec![Contributions::new(); candidates.len()]);
+        }
         self.0.contributions(feedback, rows, candidates, &payloads[0])
     }
 

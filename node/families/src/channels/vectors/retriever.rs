@@ -13,6 +13,7 @@ use docent_serving::algorithm::{
     ItemPayloadKind, RetrievalRequest, Retriever, ShardItems, excluded_item_ids, index_build_error,
     to_index_exclusions, unsupported_payload_error,
 };
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::{Error, ErrorKind, Result, SlotRange};
 use std::collections::{BTreeSet, HashMap};
@@ -169,7 +170,10 @@ impl Retriever for VectorRetriever {
     }
 
     /// Uses only the item's direction, so that popularity does not count as similarity.
-    fn similar_items_query(&self, id: &str) -> Option<EncodedQuery> {
+    fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
+        if evidence != SimilarityEvidence::All {
+            return None;
+        }
         self.row_as_query(id, 0.0).map(|row| EncodedQuery::new(&row))
     }
 

@@ -57,6 +57,7 @@ fn live_model(settings: TrainSettings) -> RegisteredModel {
         settings,
         requested_algorithm: None,
         schema_revision: 0,
+        anonymity_threshold: 1,
         full_run_ms: 0,
         snapshot_positions: Vec::new(),
         parts: Vec::new(),

@@ -2,6 +2,7 @@
 //!
 //! Each request is a single attempt. Load that needs failover uses [`crate::grpc`].
 
+use crate::credentials;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 pub struct NodeClient {
     base: String,
     agent: ureq::Agent,
+    key: Option<String>,
 }
 
 /// The number of idle connections that a client keeps open for reuse.
@@ -34,11 +36,28 @@ impl NodeClient {
             .max_idle_connections(MAX_IDLE_CONNECTIONS)
             .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
             .build();
-        NodeClient { base: format!("http://{addr}"), agent: config.into() }
+        NodeClient { base: format!("http://{addr}"), agent: config.into(), key: credentials::key_for(addr) }
+    }
+
+    /// Returns a client that shares this one's connections, and presents another key or none.
+    #[must_use]
+    pub fn with_key(&self, key: Option<&str>) -> NodeClient {
+        NodeClient { key: key.map(str::to_owned), ..self.clone() }
+    }
+
+    fn url(&self, path: &str) -> String {
+        format!("{}{path}", self.base)
+    }
+
+    fn authorize<B>(&self, request: ureq::RequestBuilder<B>) -> ureq::RequestBuilder<B> {
+        match &self.key {
+            Some(key) => request.header("authorization", format!("Bearer {key}")),
+            None => request,
+        }
     }
 
     pub fn get(&self, path: &str) -> Result<HttpResponse> {
-        let response = self.agent.get(format!("{}{path}", self.base)).call()?;
+        let response = self.authorize(self.agent.get(self.url(path))).call()?;
         read_response(response)
     }
 
@@ -57,40 +76,40 @@ impl NodeClient {
     }
 
     pub fn delete(&self, path: &str) -> Result<HttpResponse> {
-        read_response(self.agent.delete(format!("{}{path}", self.base)).call()?)
+        read_response(self.authorize(self.agent.delete(self.url(path))).call()?)
     }
 
     /// Sends a `POST` request with a JSON body.
     pub fn post(&self, path: &str, body: &Value) -> Result<HttpResponse> {
-        read_response(self.agent.post(format!("{}{path}", self.base)).send_json(body)?)
+        read_response(self.authorize(self.agent.post(self.url(path))).send_json(body)?)
     }
 
     /// Sends a `POST` request with arbitrary bytes, labeled as JSON.
     pub fn post_raw(&self, path: &str, body: &[u8]) -> Result<HttpResponse> {
-        let request = self.agent.post(format!("{}{path}", self.base)).header("content-type", "application/json");
+        let request = self.authorize(self.agent.post(self.url(path))).header("content-type", "application/json");
         read_response(request.send(body)?)
     }
 
     /// Sends a `PUT` request with a JSON body.
     pub fn put(&self, path: &str, body: &Value) -> Result<HttpResponse> {
-        read_response(self.agent.put(format!("{}{path}", self.base)).send_json(body)?)
+        read_response(self.authorize(self.agent.put(self.url(path))).send_json(body)?)
     }
 
     /// Sends a `PATCH` request with a JSON body.
     pub fn patch(&self, path: &str, body: &Value) -> Result<HttpResponse> {
-        read_response(self.agent.patch(format!("{}{path}", self.base)).send_json(body)?)
+        read_response(self.authorize(self.agent.patch(self.url(path))).send_json(body)?)
     }
 
     /// Fetches a resource and returns its `ETag`.
     pub fn etag(&self, path: &str) -> Result<String> {
-        let response = self.agent.get(format!("{}{path}", self.base)).call()?;
+        let response = self.authorize(self.agent.get(self.url(path))).call()?;
         let tag = response.headers().get("etag").with_context(|| format!("{path} has no ETag"))?;
         Ok(tag.to_str()?.to_owned())
     }
 
     /// Sends a `PUT` request that succeeds only if the resource still has the given `ETag`.
     pub fn put_if_match(&self, path: &str, etag: &str, body: &Value) -> Result<HttpResponse> {
-        read_response(self.agent.put(format!("{}{path}", self.base)).header("if-match", etag).send_json(body)?)
+        read_response(self.authorize(self.agent.put(self.url(path))).header("if-match", etag).send_json(body)?)
     }
 
     /// Returns true if the node reports on `/readyz` that every shard has a leader.

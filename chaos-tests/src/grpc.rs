@@ -1,7 +1,8 @@
 //! A blocking interface to `docent-client`, for load generators that use one thread for each request in flight.
 
+use crate::credentials;
 use anyhow::{Context, Result, anyhow};
-use docent_client::{AddressError, CallRetryPolicy, ClusterClient, v1};
+use docent_client::{AddressError, CallRetryPolicy, ClientOptions, ClusterClient, v1};
 use std::fmt;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,7 +29,10 @@ pub struct BlockingClient {
 impl BlockingClient {
     /// Creates a client whose attempts time out after `timeout`. If an address is malformed, every call fails.
     pub fn new(addresses: &[String], timeout: Duration) -> BlockingClient {
-        let clients = (0..CONNECTIONS_PER_NODE).map(|_| ClusterClient::new(addresses, timeout)).collect();
+        let key = addresses.first().and_then(|addr| credentials::key_for(addr));
+        let options = ClientOptions::new(timeout).with_key(key.and_then(|key| key.parse().ok()));
+        let clients =
+            (0..CONNECTIONS_PER_NODE).map(|_| ClusterClient::with_options(addresses, options.clone())).collect();
         BlockingClient { clients, call_count: AtomicUsize::new(0) }
     }
 

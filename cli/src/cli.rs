@@ -1,8 +1,9 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    backup, completions, demo, evaluate, export, features, generate, import, imports, items, jobs, member, models,
-    placement, recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    backup, completions, demo, evaluate, export, features, generate, import, imports, items, jobs, keys, member,
+    models, placement, recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up, users,
+    verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -56,6 +57,9 @@ enum CliCommand {
     Token(secret::TokenCommand),
     /// Show members, shards, the live model and readiness
     Status(status::StatusArgs),
+    /// Create, list or revoke API keys
+    #[command(subcommand)]
+    Keys(keys::KeysCommand),
     /// List, drain, resume or remove nodes
     #[command(subcommand)]
     Nodes(placement::NodesCommand),
@@ -181,6 +185,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Secret(command) => secret::run_secret(&command),
         CliCommand::Token(command) => secret::run_token(flags, &command),
         CliCommand::Status(args) => status::run(flags, &args).await,
+        CliCommand::Keys(command) => keys::run(flags, &command).await,
         CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,
         CliCommand::Shards(command) => placement::run_shards(flags, &command).await,
         CliCommand::Recover(args) => recover::run(flags, &args).await,

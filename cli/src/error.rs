@@ -86,6 +86,17 @@ impl From<Error> for CliError {
             ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::WrongShard => {
                 (ExitStatusCode::Unreachable, Some("wait for the cluster with `docent status --wait`, then try again"))
             }
+            ErrorKind::Unauthenticated if error.message.contains("API key") => {
+                let hint = "give a key with --key-file or DOCENT_KEY; `docent keys bootstrap` prints the first one";
+                (ExitStatusCode::Failed, Some(hint))
+            }
+            ErrorKind::PermissionDenied if error.message.contains("API key") => (
+                ExitStatusCode::Failed,
+                Some("use another key; an admin creates one with `docent keys create --role ROLE`"),
+            ),
+            ErrorKind::Overloaded if error.field.as_deref() == Some("rate_limit") => {
+                (ExitStatusCode::Failed, Some("try again later, or use a key with a higher limit"))
+            }
             ErrorKind::Overloaded => {
                 (ExitStatusCode::Unreachable, Some("the cluster is overloaded and nothing was done; try again later"))
             }

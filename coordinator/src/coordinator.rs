@@ -216,6 +216,7 @@ impl Coordinator {
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
+        let bootstrap_key_hash = secret.bootstrap_key().hash();
         let request_handler = Arc::new(CoordinatorHandler {
             policy: policy.clone(),
             proposer: proposer.clone(),
@@ -242,8 +243,15 @@ impl Coordinator {
         let heartbeat_interval = policy.node_timeout / HEARTBEATS_PER_TIMEOUT;
         let interval = Duration::from_millis(self.settings.reconcile_interval_ms);
         let metadata = self.watch_metadata();
-        let reconciler =
-            ClusterReconciler { policy, proposer: proposer.clone(), leader_view, metadata, clock, interval };
+        let reconciler = ClusterReconciler {
+            policy,
+            proposer: proposer.clone(),
+            leader_view,
+            metadata,
+            clock,
+            interval,
+            bootstrap_key_hash,
+        };
         let supervisor = &self.supervisor;
         supervisor.spawn("coordinator plan", OnExit::Fatal, reconciler.run(supervisor.clone()));
         let heartbeats = send_heartbeats(

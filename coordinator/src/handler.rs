@@ -17,6 +17,7 @@ use docent_proto::internal::coordinator::{
 };
 use docent_raft::RaftMember;
 use docent_runtime::{Clock, Deadline};
+use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
@@ -118,6 +119,14 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::ChangeScenarios(changes) => {
                 self.propose_update(CoordinatorCommand::ChangeScenarios(changes), deadline).await
+            }
+            CoordinatorRequest::CreateApiKey(key) => {
+                key.validate()?;
+                self.propose_update(CoordinatorCommand::CreateApiKey(key), deadline).await
+            }
+            CoordinatorRequest::RevokeApiKey(id) => {
+                let now_ms = self.clock.now_ms();
+                self.propose_update(CoordinatorCommand::RevokeApiKey { id, now_ms }, deadline).await
             }
             CoordinatorRequest::RecordImport(import) => {
                 import.validate()?;
@@ -252,7 +261,9 @@ impl CoordinatorHandler {
                 let message = format!("node {} is not a member of this cluster; it has to join first", heartbeat.node);
                 return Err(Error::new(ErrorKind::NotFound, message));
             }
-            heartbeat_changes(state, &heartbeat)
+            let mut commands = heartbeat_changes(state, &heartbeat)?;
+            commands.extend(key_use_command(state.metadata(), &heartbeat.key_uses, self.clock.now_ms()));
+            Ok(commands)
         })?;
         self.record_heartbeat(heartbeat.node);
         self.leader_view.with_liveness(|liveness| {
@@ -399,6 +410,9 @@ fn check_heartbeat_size(heartbeat: &Heartbeat) -> Result<()> {
     {
         return Err(Error::invalid("limits", format!("a heartbeat may name at most {MAX_HEARTBEAT_LIMITS} settings")));
     }
+    if heartbeat.key_uses.len() > MAX_API_KEYS {
+        return Err(Error::invalid("key_uses", format!("a heartbeat may name at most {MAX_API_KEYS} keys")));
+    }
     if heartbeat.undeclared_types.len() > MAX_HEARTBEAT_UNDECLARED_TYPES
         || heartbeat.undeclared_types.iter().any(|name| name.len() > MAX_NAME_BYTES)
     {
@@ -460,6 +474,23 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
     Ok(commands)
 }
 
+/// Returns the command that records the reported uses of keys, unless none of them is late enough to count.
+fn key_use_command(
+    metadata: &ClusterMetadata,
+    reported: &[(ApiKeyId, i64)],
+    now_ms: i64,
+) -> Option<CoordinatorCommand> {
+    let mut uses = Vec::new();
+    for &(id, reported_ms) in reported {
+        // A time in the future, from a node with a wrong clock, would keep later uses from being recorded.
+        let used_ms = reported_ms.min(now_ms);
+        if metadata.api_keys.get(&id).is_some_and(|key| key.should_record_use(used_ms)) {
+            uses.push((id, used_ms));
+        }
+    }
+    (!uses.is_empty()).then_some(CoordinatorCommand::RecordApiKeyUses(uses))
+}
+
 fn reports_staged(heartbeat: &Heartbeat, version: u64, shard: &ShardId) -> bool {
     heartbeat
         .staged_versions
@@ -514,6 +545,8 @@ fn request_name(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::ListProblems => "problems",
         CoordinatorRequest::SetSchema(_) => "set_schema",
         CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",
+        CoordinatorRequest::CreateApiKey(_) => "create_api_key",
+        CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
         CoordinatorRequest::RecordImport(_) => "record_import",
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct ClusterReconciler {
     pub(crate) metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) interval: Duration,
+    /// The hash of the admin key that is derived from the cluster secret.
+    pub(crate) bootstrap_key_hash: [u8; 32],
 }
 
 impl ClusterReconciler {
@@ -83,13 +85,22 @@ impl ClusterReconciler {
                 PlanTime { monotonic: now, wall_ms: self.clock.now_ms() },
             )
         });
-        for command in due {
+        // The bootstrap key comes first, so that it works on every node from the node's first request on.
+        for command in self.plan_bootstrap_key().into_iter().chain(due) {
             self.leader_view.with_state(|state| log_command(&command, state.metadata()));
             if let Err(error) = self.proposer.propose(&command, PROPOSE_TIMEOUT).await {
                 tracing::debug!(%error, ?command, "a planned command failed");
                 return;
             }
         }
+    }
+
+    fn plan_bootstrap_key(&self) -> Option<CoordinatorCommand> {
+        let hash = self.bootstrap_key_hash;
+        if self.leader_view.with_state(|state| state.has_bootstrap_key(&hash)) {
+            return None;
+        }
+        Some(CoordinatorCommand::SetBootstrapKey { hash, now_ms: self.clock.now_ms() })
     }
 
     fn compensate_for_pause(&self, now: Duration) {

@@ -5,6 +5,7 @@
 //! one node.
 
 use docent_runtime::entropy;
+use docent_security::api_key::ApiKeySecret;
 use docent_types::{ClusterId, Error, ErrorKind, Result};
 use std::fmt;
 use std::io::Write;
@@ -102,6 +103,11 @@ impl ClusterSecret {
         let mut id = [0; 16];
         id.copy_from_slice(&hash[..16]);
         ClusterId(u128::from_be_bytes(id))
+    }
+
+    /// Derives the admin key with which an operator creates the first keys, or replaces lost ones.
+    pub fn bootstrap_key(&self) -> ApiKeySecret {
+        ApiKeySecret::bootstrap(&self.0)
     }
 
     fn mac(&self, id: u128) -> blake3::Hash {

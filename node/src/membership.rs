@@ -365,6 +365,7 @@ fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
         && a.live == b.live
         && a.models == b.models
         && a.schema == b.schema
+        && a.api_keys == b.api_keys
 }
 
 /// The models staged on this node, as reported in heartbeats.
@@ -386,6 +387,7 @@ pub(crate) struct HeartbeatSender {
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) recent_alerts: RecentAlerts,
+    pub(crate) gateway: docent_gateway::Gateway,
 }
 
 impl HeartbeatSender {
@@ -428,6 +430,7 @@ impl HeartbeatSender {
             deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
             undeclared_types: self.recent_alerts.undeclared_types(),
+            key_uses: self.gateway.unrecorded_key_uses(),
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),
         }

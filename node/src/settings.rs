@@ -44,6 +44,8 @@ pub struct NodeSettings {
     pub store: docent_store::StoreOptions,
     /// The query port.
     pub gateway: docent_gateway::GatewaySettings,
+    /// The audit log. Administrative calls, accesses to personal data and refusals each have their own files.
+    pub audit: docent_gateway::audit::AuditSettings,
     /// Vector search engines.
     pub index: docent_index::IndexSettings,
     pub serving: ServingSettings,
@@ -160,6 +162,7 @@ impl Default for NodeSettings {
             journal: JournalSettings::default(),
             store: docent_store::StoreOptions::default(),
             gateway: docent_gateway::GatewaySettings::default(),
+            audit: docent_gateway::audit::AuditSettings::default(),
             index: docent_index::IndexSettings::default(),
             serving: ServingSettings::default(),
             train: NodeTrainSettings::default(),
@@ -190,6 +193,7 @@ impl NodeSettings {
             return Err(Error::invalid("train.cpu_share_percent", "train.cpu_share_percent must be 0 to 100"));
         }
         self.gateway.validate(self.serving.refuse_after_ms)?;
+        self.audit.validate()?;
         self.raft.validate().map_err(|error| Error::invalid("raft", error.to_string()))
     }
 }

@@ -30,6 +30,7 @@ use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use crate::user_query::UserQueryService;
 use docent_families::presets::ALGORITHMS;
+use docent_gateway::audit::AuditWriter;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
@@ -84,6 +85,7 @@ pub struct Node {
     settings: Arc<NodeSettings>,
     supervisor: Supervisor,
     gateway: Gateway,
+    audit_writer: AuditWriter,
     replicas: Arc<LocalReplicas>,
     multi_raft: MultiRaft,
     journal: Journal,
@@ -222,6 +224,10 @@ impl Node {
         let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
         let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
 
+        // The requests that were in flight have added their records after the writer's task was cancelled.
+        if let Err(error) = self.audit_writer.flush().await {
+            tracing::warn!(%error, "the last records of the audit log were not written");
+        }
         let flush_result = self.store.flush();
         if let Err(error) = &flush_result {
             tracing::warn!(%error, "state was not flushed; it is rebuilt from the journal");
@@ -297,13 +303,15 @@ impl NodeDependencies {
         server.serve(internal_listener, &self.background, None);
 
         // The query port.
+        let audit_writer = AuditWriter::open(&gateway, &self.settings.audit, &self.settings.data_dir, &self.platform)?;
+        self.supervisor.spawn_cancellable("audit log", OnExit::Fatal, audit_writer.clone().run());
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
         self.serve_queries(&gateway, query_listener, metrics);
 
         // Start the background tasks.
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
         let staged = self.spawn_model_stager(&shared);
-        self.spawn_heartbeat_sender(&shared, staged.clone(), deleted_replicas);
+        self.spawn_heartbeat_sender(&shared, &gateway, staged.clone(), deleted_replicas);
         self.spawn_training_tasks(&shared, &gateway, worker);
         self.spawn_readiness_monitor(&shared, &gateway, staged);
         self.spawn_periodic_tasks(&shared, &gateway);
@@ -314,6 +322,7 @@ impl NodeDependencies {
             settings: self.settings,
             supervisor: self.supervisor,
             gateway,
+            audit_writer,
             replicas: shared.replicas,
             multi_raft,
             journal: storage.journal,
@@ -505,6 +514,7 @@ impl NodeDependencies {
     fn spawn_heartbeat_sender(
         &self,
         shared: &SharedComponents,
+        gateway: &Gateway,
         staged: StagedModelsReceiver,
         deleted_replicas: watch::Receiver<BTreeSet<ReplicaId>>,
     ) {
@@ -514,6 +524,7 @@ impl NodeDependencies {
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),
             recent_alerts: self.recent_alerts.clone(),
+            gateway: gateway.clone(),
         };
         let heartbeats = sender.send_heartbeats(staged, deleted_replicas, shared.cluster_metadata.clone());
         self.supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, heartbeats);

@@ -1,9 +1,11 @@
 //! The simulated cluster: starts, crashes and observes its hosts. Faults are injected between ticks.
 
+use crate::http::HttpClient;
 use crate::links::{MachineState, NetworkLinks};
 use crate::log_capture::LogCapture;
 use crate::member::{HostTask, MemberHandle, ProcessExit, run_coordinator, run_node};
 use crate::move_tracker::MoveTracker;
+use crate::net::SimNet;
 use crate::operator::OperatorRequest;
 use crate::topology::{self, ClusterCredentials, SimTopology};
 use crate::trace::RunTrace;
@@ -189,6 +191,12 @@ impl SimCluster {
     /// Returns the address of a host, assigning one if the host does not exist yet.
     pub fn address(&self, name: &str) -> IpAddr {
         self.sim.lookup(name)
+    }
+
+    /// Returns an HTTP client on the host with this name. It presents the bootstrap key.
+    pub fn http_client(&self, name: &str) -> HttpClient {
+        let net = SimNet::new(self.address(name), self.links.clone());
+        HttpClient { net, key: self.credentials.admin_key.clone() }
     }
 
     /// Returns the simulated time since the start of the run.

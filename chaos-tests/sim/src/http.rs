@@ -1,5 +1,6 @@
 //! A minimal HTTP/1.1 client that opens one connection per request and exchanges JSON bodies.
 
+use crate::net::SimNet;
 use docent_runtime::net::NetworkProvider;
 use serde_json::Value;
 use std::time::Duration;
@@ -23,12 +24,19 @@ pub struct HttpFailure {
     pub is_unsent: bool,
 }
 
+/// A client's access to the network, with the API key that it presents.
+#[derive(Clone)]
+pub struct HttpClient {
+    pub net: SimNet,
+    pub key: String,
+}
+
 /// Sends a request to `addr` and waits for the response. The timeout includes connecting.
 ///
 /// # Errors
 /// Fails if the connection is refused or reset, or if the timeout expires.
 pub async fn send_request(
-    net: &dyn NetworkProvider,
+    client: &HttpClient,
     addr: &str,
     method: &str,
     path: &str,
@@ -36,14 +44,15 @@ pub async fn send_request(
     timeout: Duration,
 ) -> Result<HttpResponse, HttpFailure> {
     let deadline = tokio::time::Instant::now() + timeout;
-    let mut stream = match tokio::time::timeout_at(deadline, net.connect(addr)).await {
+    let mut stream = match tokio::time::timeout_at(deadline, client.net.connect(addr)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(_)) => return Err(HttpFailure { kind: "refused", is_unsent: true }),
         Err(_) => return Err(HttpFailure { kind: "timeout", is_unsent: true }),
     };
     let body = body.map_or_else(String::new, Value::to_string);
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nhost: {addr}\r\nauthorization: Bearer {}\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        client.key,
         body.len()
     );
     let exchange = async {

@@ -9,7 +9,6 @@ mod snapshots;
 
 use crate::http;
 use crate::member::MemberHandle;
-use crate::net::SimNet;
 use crate::recorder::{HistoryRecorder, to_micros};
 use crate::result_slot::ResultSlot;
 use crate::rng::SimRng;
@@ -48,7 +47,7 @@ pub fn is_identity_user(user: &str) -> bool {
 
 /// The client that runs the identity workload.
 pub struct IdentityClient {
-    pub net: SimNet,
+    pub http_client: http::HttpClient,
     /// The query address of each node.
     pub gateways: Vec<(MemberName, String)>,
     /// The nodes, in whose processes backups and exports run.
@@ -140,7 +139,8 @@ impl IdentityClient {
         let timeout = self.timeout_for(&call);
         let called_us = to_micros(now());
         let response =
-            http::send_request(&self.net, &addr, request.method, &request.path, request.body.as_ref(), timeout).await;
+            http::send_request(&self.http_client, &addr, request.method, &request.path, request.body.as_ref(), timeout)
+                .await;
         let outcome = calls::decode(&call, &response);
         let returned_us = to_micros(now());
         let operation = IdentityOperation {

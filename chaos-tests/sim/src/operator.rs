@@ -1,13 +1,10 @@
 //! The simulated operator, a client that polls the nodes for readiness and sends administrative requests.
 
-use crate::http;
-use crate::links::NetworkLinks;
-use crate::net::SimNet;
+use crate::http::{self, HttpClient};
 use docent_trial::{Fault, MemberName};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -71,12 +68,11 @@ impl OperatorQueue {
     }
 
     /// Polls readiness and sends queued requests in a loop. Never returns.
-    pub async fn run(self, local_ip: IpAddr, links: NetworkLinks, gateways: Vec<(MemberName, String)>) {
-        let net = SimNet::new(local_ip, links);
+    pub async fn run(self, client: HttpClient, gateways: Vec<(MemberName, String)>) {
         loop {
             let probes = gateways
                 .iter()
-                .map(|(_, addr)| http::send_request(&net, addr, "GET", "/readyz", None, REQUEST_TIMEOUT));
+                .map(|(_, addr)| http::send_request(&client, addr, "GET", "/readyz", None, REQUEST_TIMEOUT));
             let responses = futures::future::join_all(probes).await;
             let is_ready = |response: &Result<http::HttpResponse, _>| {
                 response.as_ref().is_ok_and(|response| response.status == 200)
@@ -87,7 +83,7 @@ impl OperatorQueue {
                 let next = self.requests.borrow_mut().pop_front();
                 let Some(request) = next else { break };
                 let sent_at = turmoil::sim_elapsed().unwrap_or_default();
-                let error = execute_request(&net, &gateways, &request).await.err();
+                let error = execute_request(&client, &gateways, &request).await.err();
                 self.results.borrow_mut().push(OperatorResult { request, sent_at, error });
             }
             tokio::time::sleep(POLL_INTERVAL).await; // simulated: the readiness polling interval
@@ -97,13 +93,13 @@ impl OperatorQueue {
 
 /// Sends a request to one gateway after another until it succeeds or the attempts run out.
 async fn execute_request(
-    net: &SimNet,
+    client: &HttpClient,
     gateways: &[(MemberName, String)],
     request: &OperatorRequest,
 ) -> Result<(), String> {
     let mut last_error = "no gateway responded".to_owned();
     for (_, addr) in gateways.iter().cycle().take(MAX_ATTEMPTS) {
-        let Some(node_ids) = node_ids_by_address(net, addr).await else { continue };
+        let Some(node_ids) = node_ids_by_address(client, addr).await else { continue };
         let mut body = request.body.clone();
         for key in ["node", "from", "to"] {
             let Some(node_addr) = body[key].as_str() else { continue };
@@ -112,7 +108,7 @@ async fn execute_request(
             };
             body[key] = node_id.into();
         }
-        match http::send_request(net, addr, "POST", &request.path, Some(&body), REQUEST_TIMEOUT).await {
+        match http::send_request(client, addr, "POST", &request.path, Some(&body), REQUEST_TIMEOUT).await {
             Ok(response) if response.status == 200 => return Ok(()),
             Ok(response) => last_error = format!("{} {}", response.status, response.body["error"]["message"]),
             Err(failure) => last_error = failure.kind.to_owned(),
@@ -122,8 +118,8 @@ async fn execute_request(
 }
 
 /// Returns the id of every node in the cluster metadata, keyed by internal address.
-async fn node_ids_by_address(net: &SimNet, addr: &str) -> Option<BTreeMap<String, u64>> {
-    let response = http::send_request(net, addr, "GET", "/v1/cluster", None, REQUEST_TIMEOUT).await.ok()?;
+async fn node_ids_by_address(client: &HttpClient, addr: &str) -> Option<BTreeMap<String, u64>> {
+    let response = http::send_request(client, addr, "GET", "/v1/cluster", None, REQUEST_TIMEOUT).await.ok()?;
     let nodes = response.body["nodes"].as_array()?;
     nodes.iter().map(|node| Some((node["internal_addr"].as_str()?.to_owned(), node["id"].as_u64()?))).collect()
 }

@@ -4,7 +4,6 @@ use crate::audit;
 use crate::cluster::{SimCluster, TICK};
 use crate::identity::IdentityClient;
 use crate::log_capture::LogCapture;
-use crate::net::SimNet;
 use crate::operator::{OperatorQueue, OperatorRequest, OperatorResult};
 use crate::recorder::{HistoryRecorder, to_micros};
 use crate::result_slot::ResultSlot;
@@ -139,9 +138,8 @@ impl SimRun {
     fn add_clients(&mut self, seed: u64) {
         let gateways = self.cluster.gateways();
         let operator = self.operator.clone();
-        let links = self.cluster.links.clone();
-        let local_ip = self.cluster.address("operator");
-        self.cluster.add_client("operator", operator.run(local_ip, links, gateways.clone()));
+        let http_client = self.cluster.http_client("operator");
+        self.cluster.add_client("operator", operator.run(http_client, gateways.clone()));
         for number in 0..self.cluster.topology.clients {
             let name = format!("client-{number}");
             let mut client = self.new_client(&name, number, seed);
@@ -161,7 +159,7 @@ impl SimRun {
     fn add_identity_client(&mut self, seed: u64) {
         let name = "identity-client";
         let client = IdentityClient {
-            net: SimNet::new(self.cluster.address(name), self.cluster.links.clone()),
+            http_client: self.cluster.http_client(name),
             gateways: self.cluster.gateways(),
             nodes: self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].handle.clone()).collect(),
             recorder: self.recorder.clone(),
@@ -189,9 +187,8 @@ impl SimRun {
     fn new_client(&self, name: &str, number: u32, seed: u64) -> SimClient {
         SimClient {
             number,
-            local_ip: self.cluster.address(name),
+            http_client: self.cluster.http_client(name),
             gateways: self.cluster.gateways(),
-            links: self.cluster.links.clone(),
             recorder: self.recorder.clone(),
             rng: SimRng::for_purpose(seed, name),
             long_attribute_count: self.cluster.topology.long_attribute_count,

@@ -147,6 +147,8 @@ impl SimTopology {
 #[derive(Debug)]
 pub struct ClusterCredentials {
     dir: PathBuf,
+    /// The bootstrap key, which the clients present.
+    pub admin_key: String,
 }
 
 impl ClusterCredentials {
@@ -158,8 +160,9 @@ impl ClusterCredentials {
         // Pad the process id, so that the length of the path cannot make two runs differ.
         let dir = std::env::temp_dir().join(format!("docent-sim-{:010}", std::process::id()));
         std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create {}", dir.display()))?;
-        let credentials = ClusterCredentials { dir };
+        let mut credentials = ClusterCredentials { dir, admin_key: String::new() };
         let secret = ClusterSecret::create(&credentials.secret_path())?;
+        credentials.admin_key = secret.bootstrap_key().reveal();
         for number in 1..=topology.nodes {
             credentials.write_token(MemberName::node(number), &secret)?;
         }

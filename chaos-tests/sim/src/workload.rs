@@ -3,7 +3,6 @@
 
 use crate::http::{self, HttpFailure};
 use crate::links::{MachineState, NetworkLinks};
-use crate::net::SimNet;
 use crate::recorder::HistoryRecorder;
 use crate::response_decoder;
 use crate::rng::SimRng;
@@ -12,7 +11,6 @@ use docent_trial::history::{CallError, CallOutcome, CallResponse, ClientCall, Re
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -37,11 +35,9 @@ const MAX_REMEMBERED_EVENTS: usize = 40;
 /// A simulated client that makes random calls and records them in the history.
 pub struct SimClient {
     pub number: u32,
-    /// The client's own address.
-    pub local_ip: IpAddr,
+    pub http_client: http::HttpClient,
     /// The nodes that the client may call, with their query addresses.
     pub gateways: Vec<(MemberName, String)>,
-    pub links: NetworkLinks,
     pub recorder: HistoryRecorder,
     pub rng: SimRng,
     /// The number of long attributes in each profile that the client writes, in addition to one short attribute.
@@ -254,8 +250,7 @@ impl SimClient {
         path: &str,
         body: Option<&Value>,
     ) -> Result<http::HttpResponse, HttpFailure> {
-        let net = SimNet::new(self.local_ip, self.links.clone());
-        http::send_request(&net, addr, method, path, body, CALL_TIMEOUT).await
+        http::send_request(&self.http_client, addr, method, path, body, CALL_TIMEOUT).await
     }
 
     /// Returns true if a process is listening at this address.

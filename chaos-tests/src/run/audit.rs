@@ -17,8 +17,9 @@ use std::process::{Command, Output};
 pub fn run_cli(backend: &dyn ProcessBackend, arguments: &[&str]) -> Result<Output> {
     let nodes: Vec<String> = backend.gateways().into_iter().map(|(_, addr)| addr).collect();
     let cli_path = backend.cli_path();
-    let output = Command::new(&cli_path).args(arguments).env("DOCENT_NODES", nodes.join(",")).output();
-    output.with_context(|| format!("cannot start {}", cli_path.display()))
+    let mut command = Command::new(&cli_path);
+    crate::credentials::direct_cli_to(&mut command, &nodes);
+    command.args(arguments).output().with_context(|| format!("cannot start {}", cli_path.display()))
 }
 
 /// Runs the CLI like [`run_cli`] and returns its standard output.

@@ -33,6 +33,8 @@ pub struct MemberProcess {
     pub(super) config: PathBuf,
     pub(super) log: PathBuf,
     pub(super) child: Option<Child>,
+    /// Arguments that follow the path of the settings file.
+    pub(super) arguments: Vec<&'static str>,
     /// The binary to run at the next start.
     pub binary: PathBuf,
     /// The client-facing address; empty for a coordinator.
@@ -62,7 +64,18 @@ impl MemberProcess {
         let config = dir.join(format!("{name}.toml"));
         std::fs::write(&config, settings)?;
         let log = dir.join(format!("{name}.log"));
-        Ok(MemberProcess { name, kind, config, log, child: None, binary, query_addr, data_dir, sandbox })
+        Ok(MemberProcess {
+            name,
+            kind,
+            config,
+            log,
+            child: None,
+            arguments: Vec::new(),
+            binary,
+            query_addr,
+            data_dir,
+            sandbox,
+        })
     }
 
     /// Starts the process. It exits when the calling *thread* does, so call this from a thread that outlives the
@@ -74,6 +87,7 @@ impl MemberProcess {
         command_line.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
         let mut command = Command::new(&command_line[0]);
         command.args(&command_line[1..]).arg(self.kind).arg("--config").arg(&self.config).stdin(Stdio::null());
+        command.args(&self.arguments);
         command.stdout(log.try_clone()?).stderr(log).env("DOCENT_PARENT_PID", std::process::id().to_string());
         if let Some(shim) = &self.sandbox.shim {
             shim.preload_into(&mut command);

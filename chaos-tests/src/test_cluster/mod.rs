@@ -39,6 +39,7 @@ pub use capabilities::{FaultFacilities, HostCapabilities};
 pub use member::{MemberProcess, MemberSandbox};
 
 use crate::client::NodeClient;
+use crate::credentials;
 use anyhow::{Context, Result, bail, ensure};
 use disk::DiskImages;
 use duplicating_proxy::DuplicatingProxy;
@@ -82,6 +83,9 @@ pub struct TestClusterOptions {
     pub zones: Vec<String>,
     /// Whether to put a [`duplicating_proxy`] in front of every node. This works only on loopback.
     pub should_duplicate_requests: bool,
+    /// Whether the nodes require keys on loopback, as they always do in a network namespace. In both cases the harness's
+    /// clients and the CLI that it runs present the bootstrap key.
+    pub require_keys: bool,
 }
 
 impl Default for TestClusterOptions {
@@ -99,6 +103,7 @@ impl Default for TestClusterOptions {
             facilities: FaultFacilities::default(),
             zones: Vec::new(),
             should_duplicate_requests: false,
+            require_keys: false,
         }
     }
 }
@@ -118,6 +123,8 @@ pub struct TestCluster {
     dir: tempfile::TempDir,
     /// The coordinators' internal addresses, as settings files list them.
     coordinator_list: String,
+    /// The bootstrap key, if the members require keys.
+    admin_key: Option<String>,
     /// The start-up options, also used for members added later.
     options: TestClusterOptions,
     /// The binary for new members.
@@ -179,6 +186,7 @@ impl TestCluster {
             duplicating_proxy: options.should_duplicate_requests.then(DuplicatingProxy::build).transpose()?,
             dir,
             coordinator_list: String::new(),
+            admin_key: None,
             options: options.clone(),
             binary: options.binary.clone().map_or_else(docent_binary, Ok)?,
             ports: PortReservations::default(),
@@ -197,6 +205,10 @@ impl TestCluster {
         run_docent(&["secret", "create", path_str(&secret)?])?;
         let coordinator_count = self.options.coordinators;
         let has_namespaces = self.network.is_some();
+        if self.options.require_keys || has_namespaces {
+            let key = run_docent(&["keys", "bootstrap", "--secret-file", path_str(&secret)?])?;
+            self.admin_key = Some(key.trim().to_owned());
+        }
         // On loopback, each coordinator needs one port and each node two.
         let ports = if has_namespaces {
             Vec::new()
@@ -277,6 +289,7 @@ impl TestCluster {
             data_dir,
             sandbox,
         };
+        credentials::register_key(addr, self.admin_key.as_deref());
         self.coordinators.push(MemberProcess::create(dir, spec)?);
         Ok(())
     }
@@ -325,7 +338,13 @@ impl TestCluster {
         );
         let spec =
             MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };
-        self.nodes.push(MemberProcess::create(self.dir.path(), spec)?);
+        let mut node = MemberProcess::create(self.dir.path(), spec)?;
+        if self.options.require_keys {
+            // This is not in the settings file, where it would clash with a `[gateway]` table in `node_settings`.
+            node.arguments = vec!["--set", "gateway.require_keys=true"];
+        }
+        credentials::register_key(&node.query_addr, self.admin_key.as_deref());
+        self.nodes.push(node);
         Ok(())
     }
 
@@ -364,6 +383,11 @@ impl TestCluster {
     /// Returns the cluster's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// Returns the bootstrap key, if the members require keys.
+    pub fn admin_key(&self) -> Option<&str> {
+        self.admin_key.as_deref()
     }
 
     /// Returns a client for the node at `index`.
@@ -437,16 +461,19 @@ impl TestCluster {
 
     /// Runs the CLI like [`TestCluster::run_cli`], but returns its output whatever the exit status.
     pub fn run_cli_unchecked(&self, arguments: &[&str]) -> Result<std::process::Output> {
-        let nodes = self.addresses().join(",");
-        Ok(Command::new(docent_binary()?).args(arguments).env("DOCENT_NODES", nodes).output()?)
+        Ok(self.cli_command(arguments)?.output()?)
+    }
+
+    /// Prepares a run of the CLI against this cluster.
+    pub fn cli_command(&self, arguments: &[&str]) -> Result<Command> {
+        let mut command = Command::new(docent_binary()?);
+        credentials::direct_cli_to(command.args(arguments), &self.addresses());
+        Ok(command)
     }
 
     /// Starts the CLI against this cluster without waiting for it.
     pub fn spawn_cli(&self, arguments: &[&str]) -> Result<Child> {
-        let nodes = self.addresses().join(",");
-        let mut command = Command::new(docent_binary()?);
-        command.args(arguments).env("DOCENT_NODES", nodes).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Ok(command.spawn()?)
+        Ok(self.cli_command(arguments)?.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
     }
 
     /// Returns the total user and system CPU time of all running members, in seconds.

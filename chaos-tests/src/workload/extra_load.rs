@@ -53,9 +53,12 @@ impl WorkloadRunner<'_> {
         if !self.wait_for_chaos() {
             return Ok(());
         }
-        let requests = "GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(PIPELINED_REQUESTS);
         while !self.read_pacer.is_stopped() {
             let Ok((_, gateway)) = self.gateway_tracker.pick(number) else { continue };
+            let key = crate::credentials::key_for(&gateway.addr);
+            let authorization = key.map(|key| format!("authorization: Bearer {key}\r\n")).unwrap_or_default();
+            let request = format!("GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n{authorization}\r\n");
+            let requests = request.repeat(PIPELINED_REQUESTS);
             // The connection ends if the node dies or evicts this client. The next iteration reconnects.
             let read = if is_slow { Self::read_slowly } else { Self::read_fast };
             let _ended = read(self, &gateway.addr, requests.as_bytes());

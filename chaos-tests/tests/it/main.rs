@@ -8,6 +8,7 @@
 )]
 
 mod anonymity;
+mod api_keys;
 mod backup;
 mod blend;
 mod blocks_in_failover;
@@ -40,6 +41,7 @@ mod metrics;
 mod migration;
 mod moves;
 mod operations;
+mod permissions;
 mod popular;
 mod proof;
 mod quorum;

@@ -13,6 +13,7 @@ pub mod import;
 pub mod imports;
 pub mod items;
 pub mod jobs;
+pub mod keys;
 pub mod member;
 pub mod models;
 pub mod placement;

@@ -1,6 +1,7 @@
 //! The connections to a cluster's nodes and the failover between them.
 
 use crate::error::{AddressError, root_cause, server_error, unreachable_error};
+use crate::options::{ClientOptions, KeyInterceptor};
 use docent_proto::v1::docent_client::DocentClient;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind};
@@ -8,6 +9,7 @@ use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
@@ -17,7 +19,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The generated gRPC client for one node. It has one method for each RPC of `docent.v1`.
-pub type GrpcClient = DocentClient<Channel>;
+pub type GrpcClient = DocentClient<InterceptedService<Channel, KeyInterceptor>>;
 
 /// Whether a request may be sent again when it is unknown whether a node executed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,11 +47,19 @@ impl ClusterClient {
     /// # Errors
     /// Fails if `addresses` is empty or one of them is malformed.
     pub fn new(addresses: &[String], timeout: Duration) -> Result<ClusterClient, AddressError> {
+        ClusterClient::with_options(addresses, ClientOptions::new(timeout))
+    }
+
+    /// Creates a client like [`ClusterClient::new`], with options such as an API key.
+    ///
+    /// # Errors
+    /// Fails if `addresses` is empty or one of them is malformed.
+    pub fn with_options(addresses: &[String], options: ClientOptions) -> Result<ClusterClient, AddressError> {
         if addresses.is_empty() {
             return Err(AddressError::NoNodes);
         }
-        let nodes = addresses.iter().map(|address| NodeConnection::new(address)).collect::<Result<_, _>>()?;
-        Ok(ClusterClient { nodes, preferred_index: AtomicUsize::new(0), timeout })
+        let nodes = addresses.iter().map(|address| NodeConnection::new(address, &options)).collect::<Result<_, _>>()?;
+        Ok(ClusterClient { nodes, preferred_index: AtomicUsize::new(0), timeout: options.timeout })
     }
 
     /// Returns the number of nodes that the client was given.
@@ -171,11 +181,12 @@ struct NodeConnection {
     /// The address as `host:port`, for messages.
     address: String,
     endpoint: Endpoint,
+    interceptor: KeyInterceptor,
     client: OnceCell<GrpcClient>,
 }
 
 impl NodeConnection {
-    fn new(address: &str) -> Result<NodeConnection, AddressError> {
+    fn new(address: &str, options: &ClientOptions) -> Result<NodeConnection, AddressError> {
         let address = address.trim().trim_end_matches('/');
         let host_and_port = address.strip_prefix("http://").unwrap_or(address);
         let is_well_formed =
@@ -190,7 +201,8 @@ impl NodeConnection {
             .tcp_nodelay(true)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .initial_stream_window_size(STREAM_WINDOW_BYTES);
-        Ok(NodeConnection { address: host_and_port.to_owned(), endpoint, client: OnceCell::new() })
+        let interceptor = KeyInterceptor(options.key.clone());
+        Ok(NodeConnection { address: host_and_port.to_owned(), endpoint, interceptor, client: OnceCell::new() })
     }
 
     /// Returns the node's client, connecting first if no earlier attempt has succeeded.
@@ -201,7 +213,7 @@ impl NodeConnection {
     async fn connect(&self) -> Result<GrpcClient, String> {
         let channel = self.endpoint.connect().await.map_err(|error| root_cause(&error))?;
         // Pages of exports can exceed tonic's default limit of 4 MiB.
-        Ok(DocentClient::new(channel)
+        Ok(DocentClient::with_interceptor(channel, self.interceptor.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
@@ -218,7 +230,9 @@ mod tests {
     fn connected_client(node_count: usize) -> ClusterClient {
         let cluster = ClusterClient::new(&vec!["127.0.0.1:1".to_owned(); node_count], TIMEOUT).unwrap();
         for node in &cluster.nodes {
-            node.client.set(DocentClient::new(node.endpoint.connect_lazy())).unwrap();
+            node.client
+                .set(DocentClient::with_interceptor(node.endpoint.connect_lazy(), KeyInterceptor(None)))
+                .unwrap();
         }
         cluster
     }

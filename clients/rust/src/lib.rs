@@ -20,6 +20,8 @@
 //! # }
 //! ```
 //!
+//! A node that does not listen on loopback requires an API key, which [`ClientOptions`] supplies.
+//!
 //! When a connection breaks during a call, the client cannot know whether the node executed it.
 //! [`ClusterClient::call_idempotent`] then sends the request to the next node. [`ClusterClient::call_at_most_once`]
 //! returns an error of kind [`ErrorKind::Unknown`] instead, and suits requests such as starting a training job.
@@ -44,8 +46,10 @@
 
 mod cluster_client;
 mod error;
+mod options;
 
 pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient};
 pub use docent_proto::v1;
 pub use docent_types::{Error, ErrorKind};
 pub use error::{AddressError, is_cluster_unreachable, server_error};
+pub use options::{ClientKey, ClientOptions, KeyInterceptor, MalformedKeyError};

@@ -3,7 +3,7 @@
 use crate::errors::{self, ErrorResponse};
 use crate::external_schemas::TrainSettings;
 use crate::limits::{self, FIELD_LIMITS, Limit, NodeLimits};
-use crate::operations::{GROUPS, OperationGroup};
+use crate::operations::{GROUPS, OperationGroup, Permission, Route};
 use crate::route::{HttpMethod, JsonType, NamedSchemas, QueryParameter, ResponseBody, ResponseSpec, RouteSpec};
 use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_REQUEST_BYTES};
 use docent_types::training::AlgorithmRegistry;
@@ -11,6 +11,7 @@ use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{self, OperationBuilder, ParameterBuilder, ParameterIn, PathsBuilder};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
+use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::tag::TagBuilder;
 use utoipa::openapi::{
     Components, ComponentsBuilder, Content, InfoBuilder, OpenApiBuilder, PathItem, Ref, RefOr, Required,
@@ -22,6 +23,9 @@ const JSON: &str = "application/json";
 
 /// The name of the default response, which describes the errors that any route can return.
 const ERROR_RESPONSE_NAME: &str = "Error";
+
+/// The name of the security scheme of API keys.
+const KEY_SCHEME_NAME: &str = "api_key";
 
 /// The field and query parameter whose limit is a setting of the node.
 const DEADLINE_FIELD: &str = "deadline_ms";
@@ -60,8 +64,10 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
         }
         tags.push(TagBuilder::new().name(group.tag).description(Some(group.description)).build());
         for route in routes {
-            let operation = describe_route(&route, node_limits, &mut schemas).tag(group.tag).build();
-            paths = paths.path(route.path, PathItem::new(openapi_method(route.method), operation));
+            let spec = route.spec();
+            let operation = describe_route(&spec, node_limits, &mut schemas).tag(group.tag);
+            let operation = add_permission(operation, route.operation().permission(), &mut schemas);
+            paths = paths.path(spec.path, PathItem::new(openapi_method(spec.method), operation.build()));
         }
     }
 
@@ -69,6 +75,7 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
     let error_response = ResponseBuilder::new().description(errors::description()).content(JSON, error_content);
     let mut components = ComponentsBuilder::new()
         .response(ERROR_RESPONSE_NAME, error_response)
+        .security_scheme(KEY_SCHEME_NAME, key_scheme())
         .schemas_from_iter(schemas)
         // Replaces the schema that the routes collected, which knows no algorithms.
         .schema(TrainSettings::name(), TrainSettings::schema_for_algorithms(algorithms))
@@ -99,8 +106,35 @@ fn field_schema<'a>(components: &'a mut Components, schema_name: &str, field: &s
     object.properties.get_mut(field)
 }
 
-fn routes_in_group(group: &OperationGroup) -> Vec<RouteSpec> {
-    group.operations.iter().flat_map(|operation| operation.routes()).map(|route| route.spec()).collect()
+fn routes_in_group(group: &OperationGroup) -> Vec<Route> {
+    group.operations.iter().flat_map(|operation| operation.routes()).copied().collect()
+}
+
+fn key_scheme() -> SecurityScheme {
+    let description = "An API key from `docent keys create`. It is optional on a loopback port, unless the node sets \
+                       `gateway.require_keys`.";
+    SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build())
+}
+
+/// Adds the roles that may use a route, each as an alternative, and the responses to a refused caller.
+fn add_permission(
+    mut operation: OperationBuilder,
+    permission: Permission,
+    schemas: &mut NamedSchemas,
+) -> OperationBuilder {
+    let Some(roles) = permission.roles else { return operation };
+    for role in roles {
+        operation = operation.security(SecurityRequirement::new(KEY_SCHEME_NAME, [role.name()]));
+    }
+    let refusals = [
+        ("401", "The API key is missing, wrong, expired or revoked".to_owned()),
+        ("403", format!("The caller is not allowed; this route needs {}", permission.describe_roles())),
+    ];
+    for (status, description) in refusals {
+        let content = json_content(&JsonType::for_type::<ErrorResponse>(), schemas);
+        operation = operation.response(status, ResponseBuilder::new().description(description).content(JSON, content));
+    }
+    operation
 }
 
 fn openapi_method(method: HttpMethod) -> path::HttpMethod {
@@ -191,6 +225,7 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
             ("users", "id") | (_, "user") => (text_schema(MAX_ID_BYTES), "Id of the user"),
             ("items", "id") | (_, "item") => (text_schema(MAX_ID_BYTES), "Id of the item"),
             (_, "event_id") => (text_schema(MAX_EVENT_ID_BYTES), "Id of the event"),
+            (_, "key_id") => (String::schema(), "Id of the API key"),
             (_, "version") => (u64::schema(), "Version of the model"),
             (_, "job") => (u64::schema(), "Id of the job"),
             (_, "name") => (text_schema(MAX_NAME_BYTES), "Name of characters from `a-z`, `0-9`, `-` and `_`"),
@@ -216,7 +251,6 @@ fn new_parameter(name: &str, schema: RefOr<Schema>, description: &str) -> Parame
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::Route;
     use crate::{events, items, recommendations, schedules, users};
     use serde::de::DeserializeOwned;
     use serde_json::Value;
@@ -258,6 +292,14 @@ mod tests {
                 document.pointer(pointer).unwrap_or_else(|| panic!("the document does not define {reference}"));
             assert!(target["description"].is_string(), "{reference} has no description");
         }
+    }
+
+    #[test]
+    fn a_route_names_its_roles_unless_it_is_public() {
+        let paths = &document_as_json()["paths"];
+        assert_eq!(paths["/v1/events"]["post"]["security"], serde_json::json!([{ "api_key": ["ingest"] }]));
+        assert!(paths["/v1/events"]["post"]["responses"]["401"].is_object());
+        assert!(paths["/healthz"]["get"]["security"].is_null());
     }
 
     #[test]

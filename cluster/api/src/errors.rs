@@ -66,11 +66,14 @@ pub fn http_status(kind: ErrorKind) -> u16 {
 const KINDS: [(ErrorKind, &str); 14] = [
     (
         ErrorKind::Invalid,
-        "The request can never succeed as it is; `field` is at fault. More specific statuses: 403 (sent by a page on \
-         another site), 405 (method), 412 (`If-Match`), 413 (more than 8 MiB), 415 (content type) or 421 (host).",
+        "The request can never succeed as it is; `field` is at fault. More specific statuses: 405 (method), 412 \
+         (`If-Match`), 413 (more than 8 MiB) or 415 (content type).",
     ),
     (ErrorKind::Unauthenticated, "The credential is missing, wrong, expired or revoked."),
-    (ErrorKind::PermissionDenied, "The credential does not allow this request."),
+    (
+        ErrorKind::PermissionDenied,
+        "The credential does not allow this request, or a page on another site sent it. 421 for a foreign host name.",
+    ),
     (ErrorKind::NotFound, "There is no such user, item, model, job or path."),
     (ErrorKind::Conflict, "The current state of the cluster does not allow it; `message` says what to do first."),
     (ErrorKind::Overloaded, "Nothing was done; send it again after `retry_after_ms`."),

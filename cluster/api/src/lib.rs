@@ -15,6 +15,8 @@
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
 //! | [`experiments`] | traffic splits, stored recommendations, outcomes |
 //! | [`cluster`] | members, shards, placement |
+//! | [`keys`] | API keys |
+//! | `permission` | the roles that may use an operation, and whether it is audited |
 //! | [`errors`] | the error body and HTTP statuses |
 //! | `request_options` | the fields and parameters that are derived from the table of request options |
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
@@ -36,12 +38,14 @@ mod ids;
 pub mod imports;
 pub mod items;
 pub mod jobs;
+pub mod keys;
 mod limits;
 mod list;
 pub mod models;
 pub mod operations;
 mod page_limit;
 mod path;
+mod permission;
 mod read_only;
 pub mod recommendations;
 mod reference;

@@ -5,37 +5,29 @@
 //! following are derived from it:
 //!
 //! - the gateway's HTTP router, and which routes accept a query string or `If-Match`;
-//! - the permission check and the `method` label of the request metrics;
+//! - the check of the caller's roles, the audit log, and the `method` label of the request metrics;
 //! - the routes that browsers may call across origins (CORS);
 //! - the OpenAPI document ([`document`](crate::document())) and `docs/api.md` ([`reference_page`](crate::reference_page)).
 //!
 //! To add an operation, add its entry to the table. The compiler then asks for a handler for each new route, and tests
-//! fail until every gRPC method is listed and `docs/api.md` is regenerated.
+//! fail until every gRPC method is listed, `docs/api.md` is regenerated, and the operation has its row in the
+//! permission matrix (`chaos-tests/tests/it/permissions.rs`).
 //!
 //! ```
-//! use docent_api::operations::{Operation, Permission, Route};
+//! use docent_api::operations::{Operation, Route};
+//! use docent_types::api_key::{Role, RoleSet};
 //!
 //! assert_eq!(Route::PostEvents.spec().path, "/v1/events");
 //! assert_eq!(Route::PostEvents.operation(), Operation::IngestEvents);
-//! assert_eq!(Operation::IngestEvents.permission(), Some(Permission::Write));
+//! assert!(Operation::IngestEvents.permission().allows(RoleSet::of(&[Role::Ingest])));
 //! ```
 
 mod table;
 
+pub use crate::permission::{AccessKind, AuditCategory, Permission};
 pub use crate::route::{HttpMethod, RouteSpec};
 pub(crate) use table::GROUPS;
 pub use table::{Operation, Route};
-
-/// A class of operations that a caller may be allowed to use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permission {
-    /// Request recommendations, and read single objects and the state of the cluster.
-    Read,
-    /// Change anything.
-    Write,
-    /// Read entire shards: listings of items and users, exports, backups and replica verification.
-    Export,
-}
 
 /// Related operations: a tag of the OpenAPI document and a section of the reference page.
 pub(crate) struct OperationGroup {
@@ -84,8 +76,8 @@ macro_rules! operations {
                 }
             }
 
-            /// Returns the permission that a caller needs, or `None` if anybody may call the operation.
-            pub const fn permission(self) -> Option<Permission> {
+            /// Returns the roles that may use the operation, and whether it is audited.
+            pub const fn permission(self) -> Permission {
                 match self {
                     $($(Operation::$operation => $permission,)+)+
                 }
@@ -161,7 +153,7 @@ mod tests {
     fn browsers_can_only_read() {
         for route in Route::ALL {
             if route.spec().is_open_to_browsers {
-                assert_eq!(route.operation().permission(), Some(Permission::Read), "{route:?}");
+                assert_eq!(route.operation().permission().kind, AccessKind::Read, "{route:?}");
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Renders the reference page `docs/api.md` from the table of operations.
 
-use crate::operations::{GROUPS, Operation, Permission};
+use crate::operations::{GROUPS, Operation};
 use crate::route::{ResponseBody, RouteSpec};
 
 const INTRODUCTION: &str = "\
@@ -13,8 +13,9 @@ Every node serves these operations on its query port. An operation's name is the
 The JSON types are described by the OpenAPI document at `/v1/openapi.json`, and the gRPC methods by
 [`docent.v1`](../proto/docent/v1/docent.proto). See the [reference](reference.md) for limits and errors.
 
-Routes marked CORS may be called by pages from the origins in `gateway.cors_origins`. There is no access control yet, so
-every client has all permissions.
+A caller's [API key](security.md) must have one of the roles that an operation needs, or `admin`. The column *audit* names
+the file of the audit log that records each call. Routes marked CORS may be called by pages from the origins in
+`gateway.cors_origins`.
 ";
 
 /// Renders all operations and their routes as Markdown.
@@ -22,7 +23,7 @@ pub fn reference_page() -> String {
     let mut page = INTRODUCTION.to_owned();
     for group in GROUPS {
         page += &format!("\n## {}\n\n", group.description);
-        page += "| operation | permission | gRPC | description |\n|---|---|---|---|\n";
+        page += "| operation | needs | audit | gRPC | description |\n|---|---|---|---|---|\n";
         for operation in group.operations {
             page += &operation_row(*operation);
         }
@@ -42,14 +43,11 @@ pub fn reference_page() -> String {
 }
 
 fn operation_row(operation: Operation) -> String {
-    let permission = match operation.permission() {
-        Some(Permission::Read) => "read",
-        Some(Permission::Write) => "write",
-        Some(Permission::Export) => "export",
-        None => "none",
-    };
+    let permission = operation.permission();
+    let roles = permission.describe_roles();
+    let audit = permission.audit.map_or("", |category| category.name());
     let rpcs = code_list(operation.rpcs().iter().copied());
-    format!("| `{}` | {permission} | {rpcs} | {} |\n", operation.name(), operation.description())
+    format!("| `{}` | {roles} | {audit} | {rpcs} | {} |\n", operation.name(), operation.description())
 }
 
 fn route_row(operation: Operation, route: &RouteSpec) -> String {

@@ -65,6 +65,7 @@ struct ClientConnections {
 struct ConnectionState {
     id: u64,
     connections: Arc<ClientConnections>,
+    peer_addr: SocketAddr,
     opened_ms: u64,
     /// When a read or write last completed.
     last_io_ms: AtomicU64,
@@ -180,19 +181,20 @@ impl LimitedListener {
                 () = tokio::time::sleep(SWEEP_INTERVAL) => continue, // Sweep even if no client connects.
             };
             match accepted {
-                Ok((socket, _)) => return self.register(socket),
+                Ok((socket, peer_addr)) => return self.register(socket, peer_addr),
                 Err(error) if is_client_error(error.kind()) => {}
                 Err(error) => self.handle_accept_error(&error).await,
             }
         }
     }
 
-    fn register(&mut self, socket: Box<dyn Socket>) -> EvictableSocket {
+    fn register(&mut self, socket: Box<dyn Socket>, peer_addr: SocketAddr) -> EvictableSocket {
         self.next_id += 1;
         let now_ms = self.connections.now_ms();
         let state = Arc::new(ConnectionState {
             id: self.next_id,
             connections: self.connections.clone(),
+            peer_addr,
             opened_ms: now_ms,
             last_io_ms: AtomicU64::new(now_ms),
             last_request_ms: AtomicU64::new(now_ms),
@@ -335,6 +337,11 @@ impl ConnectionHandle {
     /// Returns the time of the last read or write.
     pub fn last_io(&self) -> Instant {
         self.0.connections.started + Duration::from_millis(self.0.last_io_ms.load(Relaxed))
+    }
+
+    /// Returns the address from which the connection came.
+    pub fn peer_addr(&self) -> SocketAddr {
+        self.0.peer_addr
     }
 
     fn unregister(&self) {

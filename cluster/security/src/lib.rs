@@ -3,8 +3,10 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`api_key`] | the secrets of API keys, and their verification |
 //! | [`secret_file`] | files that hold one random secret |
 
+pub mod api_key;
 pub mod secret_file;
 
 /// Returns the cryptography that every TLS connection of Docent uses.

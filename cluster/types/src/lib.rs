@@ -20,6 +20,7 @@
 //! | [`merge`] | the steps of merges and erasures that span shards |
 //! | [`import`] | the registry of imports, and the updates that they make |
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
+//! | [`api_key`] | API keys and their roles |
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
 //! | [`health`] | problems that need an operator's attention |
@@ -32,6 +33,7 @@
 //! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
 pub mod anonymity;
+pub mod api_key;
 pub mod codec;
 pub mod command;
 pub mod context;

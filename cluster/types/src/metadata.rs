@@ -3,6 +3,7 @@
 //! This module holds only the data; `docent-coordinator` has the commands that change it. A watcher receives complete
 //! copies with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
 
+use crate::api_key::{ApiKey, ApiKeyId};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
@@ -54,6 +55,8 @@ pub struct ClusterMetadata {
     pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
     /// Scenarios (stored business rules), by name.
     pub scenarios: BTreeMap<String, Arc<Scenario>>,
+    /// The keys with which clients authenticate, including revoked and expired ones.
+    pub api_keys: BTreeMap<ApiKeyId, Arc<ApiKey>>,
     /// The version that a share of the users gets instead of the live one.
     pub split: Option<TrafficSplit>,
     /// The shard splits that have not ended yet, by parent.

@@ -4,6 +4,7 @@
 //! is deterministic.
 
 use docent_proto::internal::coordinator::TrainedModel;
+use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{
     ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob,
@@ -168,6 +169,22 @@ pub enum CoordinatorCommand {
     RecordImport(ImportEntry),
     /// Creates, replaces or deletes scenarios atomically.
     ChangeScenarios(ScenarioChanges),
+    /// Adds an API key.
+    CreateApiKey(ApiKey),
+    /// Revokes an API key.
+    RevokeApiKey {
+        id: ApiKeyId,
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
+        now_ms: i64,
+    },
+    /// Records when API keys were last used, in milliseconds since 1970.
+    RecordApiKeyUses(Vec<(ApiKeyId, i64)>),
+    /// Publishes the hash of the admin key that is derived from the cluster secret.
+    SetBootstrapKey {
+        hash: [u8; 32],
+        /// The proposer's wall-clock time, so that all replicas apply the same time.
+        now_ms: i64,
+    },
     /// Starts, changes or ends the traffic split.
     SetTrafficSplit(Option<TrafficSplit>),
     /// Queues the split of one shard, or of all shards of a keyspace.

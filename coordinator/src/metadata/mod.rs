@@ -10,6 +10,7 @@
 //! | `jobs` | the lifecycle of a training job |
 //! | `continuation` | the version from which a job continues, and the full runs in between |
 //! | `imports` | the import registry |
+//! | `api_keys` | the keys with which clients authenticate |
 //! | `schema` | the schema of events and attributes |
 //! | `scenarios` | named business rules |
 //! | `schedules` | recurring training |
@@ -17,6 +18,7 @@
 //! | `traffic_split` | serving a second model version to a fraction of users |
 //! | `models` | the lifecycle of a model version |
 
+mod api_keys;
 pub mod command;
 mod continuation;
 mod imports;
@@ -173,6 +175,10 @@ impl CoordinatorState {
             CoordinatorCommand::SetSchedule { schedule, now_ms } => self.set_schedule(schedule, now_ms),
             CoordinatorCommand::SetSchema(schema) => self.set_schema(schema),
             CoordinatorCommand::ChangeScenarios(changes) => self.change_scenarios(changes),
+            CoordinatorCommand::CreateApiKey(key) => self.create_api_key(key),
+            CoordinatorCommand::RevokeApiKey { id, now_ms } => self.revoke_api_key(id, now_ms),
+            CoordinatorCommand::RecordApiKeyUses(uses) => Ok(self.record_api_key_uses(&uses)),
+            CoordinatorCommand::SetBootstrapKey { hash, now_ms } => Ok(self.set_bootstrap_key(hash, now_ms)),
             CoordinatorCommand::RecordImport(import) => self.record_import(import),
             CoordinatorCommand::RemoveSchedule(name) => self.remove_schedule(&name),
             CoordinatorCommand::QueueScheduledJob { name, run, now_ms, events } => {

@@ -8,12 +8,14 @@
 //! | [`cluster`] | cluster status, readiness, placement, and the activation of models |
 //! | [`training`] | jobs, schedules and studies |
 //! | [`schema`], [`scenarios`] | the schema, and stored business rules |
+//! | [`keys`] | API keys |
 //! | [`backup`] | backup and restore of entire shards |
 //! | [`verify`] | comparison of a shard's replicas by digest |
 //! | [`recovery`] | recovery of shards that have lost their quorum |
 
 pub mod backup;
 pub mod cluster;
+pub mod keys;
 pub mod recovery;
 pub mod scenarios;
 pub mod schema;

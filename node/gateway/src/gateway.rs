@@ -1,10 +1,12 @@
 //! The [`Gateway`] handle: the state that all requests share, and the admission control that every request passes.
 
+use crate::audit::AuditLog;
+use crate::authenticator::KeyAuthenticator;
 use crate::data::freshness::FreshnessSamplers;
 use crate::data::known_items::KnownItems;
 use crate::data::recommendation_store::RecommendationOutbox;
 use crate::id_generator::IdGenerator;
-use crate::principal::{Permission, Principal};
+use crate::principal::{Principal, Role, RoleSet};
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::ShardRouter;
 use crate::routing::router::leader_cache::LeaderCache;
@@ -14,7 +16,7 @@ use crate::settings::GatewaySettings;
 use crate::transport::health::GatewayServingState;
 use crate::transport::memory_budget::MemoryBudget;
 use bytes::Bytes;
-use docent_api::operations::Operation;
+use docent_api::operations::{AccessKind, Operation};
 use docent_proto::internal::coordinator;
 use docent_runtime::{Clock, Deadline, RecentAlerts};
 use docent_types::metadata::ClusterMetadata;
@@ -77,6 +79,8 @@ pub(crate) struct GatewayInner {
     pub(crate) openapi_document: OnceLock<Bytes>,
     pub(crate) router: ShardRouter,
     pub(crate) coordinators: Arc<dyn CoordinatorClient>,
+    pub(crate) authenticator: Arc<KeyAuthenticator>,
+    pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) id_generator: IdGenerator,
     pub(crate) known_items: KnownItems,
     pub(crate) recommendation_outbox: RecommendationOutbox,
@@ -102,7 +106,8 @@ impl std::fmt::Debug for Gateway {
 }
 
 impl Gateway {
-    /// Creates the gateway of node `local_node_id`. It acts for the [anonymous](Principal::anonymous) caller.
+    /// Creates the gateway of node `local_node_id`. This handle acts for the node itself: it has all roles, and its
+    /// calls are not audited. The query port derives a handle for each request.
     pub fn new(
         (settings, algorithms): (GatewaySettings, AlgorithmRegistry),
         local_node_id: NodeId,
@@ -114,6 +119,8 @@ impl Gateway {
     ) -> Gateway {
         let settings = Arc::new(settings);
         let inner = GatewayInner {
+            authenticator: Arc::new(KeyAuthenticator::new(cluster_metadata.clone(), clock.clone())),
+            audit_log: Arc::new(AuditLog::new(local_node_id, clock.clone())),
             router: ShardRouter {
                 peer_client,
                 local_node_id,
@@ -149,13 +156,19 @@ impl Gateway {
             local_not_ready_reason: Mutex::default(),
             settings,
         };
-        Gateway { inner: Arc::new(inner), principal: Arc::new(Principal::anonymous()) }
+        Gateway { inner: Arc::new(inner), principal: Arc::new(Principal::with_roles(&[Role::Admin])) }
     }
 
     /// Returns a handle to the same gateway that acts for `principal`.
     #[must_use]
     pub fn with_principal(&self, principal: Principal) -> Gateway {
         Gateway { inner: self.inner.clone(), principal: Arc::new(principal) }
+    }
+
+    /// Returns a handle with only `role`, for a step of an authorized operation that reads more than its caller may. The
+    /// caller must not get to see what the handle returns.
+    pub(crate) fn for_internal_read(&self, role: Role) -> Gateway {
+        self.with_principal(Principal::new(self.tenant(), RoleSet::of(&[role])))
     }
 
     /// Records a shard's leader that was learned outside of any request, from the Raft status of a local replica.
@@ -226,11 +239,12 @@ impl Gateway {
     /// shut out queries, which need no quorum.
     ///
     /// # Errors
-    /// `Unauthenticated` without the permission, `Overloaded` at the concurrency limit, or the error of `work`.
+    /// `PermissionDenied` without the permission, `Unauthenticated` if the caller's key is no longer active,
+    /// `Overloaded` at the concurrency limit, or the error of `work`.
     pub(crate) async fn admit<T>(&self, operation: Operation, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.principal.authorize(operation)?;
-        let (permits, limit_setting) = match operation.permission() {
-            Some(Permission::Write) => (&self.inner.write_permits, "gateway.writes_in_flight_max"),
+        let (permits, limit_setting) = match operation.permission().kind {
+            AccessKind::Write => (&self.inner.write_permits, "gateway.writes_in_flight_max"),
             _ => (&self.inner.query_permits, "gateway.in_flight_max"),
         };
 

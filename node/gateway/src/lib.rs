@@ -7,7 +7,9 @@
 //! |---|---|
 //! | [`transport`] | HTTP and gRPC, compression, CORS, and the memory budget for clients |
 //! | [`gateway`] | the [`Gateway`] handle, admission control, and the interface to the coordinators |
-//! | [`principal`] | the tenant and permissions of a caller |
+//! | [`principal`] | the tenant and roles of a caller |
+//! | `authenticator`, `rate_limiter` | the check of API keys, with their rate limits and last uses |
+//! | [`audit`] | the audit log |
 //! | [`data`] | reads and writes of events, users and items; merges, imports and exports |
 //! | [`recommend`] | the entry points of recommendation requests, which `docent-pipeline` runs |
 //! | [`admin`] | cluster state, models, training, schema, scenarios, backups and verification |
@@ -17,11 +19,14 @@
 //! | `list_cursor` | the cursors of listings |
 
 pub mod admin;
+pub mod audit;
+mod authenticator;
 pub mod data;
 pub mod gateway;
 mod id_generator;
 mod list_cursor;
 pub mod principal;
+mod rate_limiter;
 pub mod recommend;
 mod routing;
 pub mod settings;
@@ -32,4 +37,4 @@ pub use gateway::{CoordinatorClient, Gateway};
 pub use settings::GatewaySettings;
 pub use transport::http::RenderMetrics;
 pub use transport::http::body::parse as parse_json_body;
-pub use transport::service::{connection_limits, serve, service};
+pub use transport::service::{ListenScope, connection_limits, serve, service};

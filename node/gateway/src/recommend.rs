@@ -49,6 +49,7 @@ impl Gateway {
             QuerySubject::Popular(_) => Operation::Popular,
             QuerySubject::Onboarding(_) => Operation::Onboarding,
         };
+        self.authorize_reasons(&request)?;
         let work = async {
             self.check_deadline_ms(request.deadline_ms)?;
             let deadline = self.query_deadline(request.deadline_ms);
@@ -72,6 +73,9 @@ impl Gateway {
         &self,
         requests: Vec<Result<RecommendRequest>>,
     ) -> Result<Vec<Result<RecommendResponse>>> {
+        for request in requests.iter().flatten() {
+            self.authorize_reasons(request)?;
+        }
         let work = async {
             check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
             let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
@@ -125,6 +129,14 @@ impl Gateway {
             }
         };
         self.admit(Operation::Explain, work).await
+    }
+
+    /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.
+    fn authorize_reasons(&self, request: &RecommendRequest) -> Result<()> {
+        if request.explain && matches!(request.subject, QuerySubject::User(_)) {
+            self.principal.authorize(Operation::GetReasons)?;
+        }
+        Ok(())
     }
 
     /// Returns a list without item metadata, for an export that has passed admission already.

@@ -65,8 +65,11 @@ pub struct GatewaySettings {
     pub idle_timeout_ms: u64,
     /// Maximum time a client may stall while sending a body or reading a response.
     pub stall_timeout_ms: u64,
+    /// Requires an API key even on a loopback port, as is needed behind a proxy on the same machine. On any other
+    /// address, keys are always required.
+    pub require_keys: bool,
     /// Host names that a loopback port accepts in addition to IP addresses and `localhost`, such as those that a proxy
-    /// on the same machine forwards.
+    /// on the same machine forwards. A port that requires keys accepts any name.
     pub allowed_hosts: Vec<String>,
     /// Origins whose pages may request recommendations, such as `https://shop.example`.
     pub cors_origins: Vec<String>,
@@ -97,6 +100,7 @@ impl Default for GatewaySettings {
             first_request_timeout_ms: 10_000,
             idle_timeout_ms: 90_000,
             stall_timeout_ms: 60_000,
+            require_keys: false,
             allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
         }

@@ -9,11 +9,13 @@
 //! | `connection_handler`, `memory_budget` | charge request and response bytes to a shared memory budget |
 //! | `large_body_queue` | makes large uploads take turns |
 //! | `gzip` | decompresses requests and compresses responses |
-//! | [`origin`], `cors` | reject cross-site requests, except for queries from configured origins |
+//! | `access` | authenticates the caller, checks its roles and rate limit, and audits the call |
+//! | `origin`, `cors` | reject cross-site requests, except for queries from configured origins |
 //! | [`decoded_size`] | reserves the memory of a request before it is decoded |
 //! | `http`, `grpc` | decode a request, call the gateway and encode the response |
 //! | `health`, `reflection` | the standard gRPC services |
 
+mod access;
 pub(crate) mod connection_handler;
 pub(crate) mod cors;
 pub mod decoded_size;
@@ -23,7 +25,7 @@ pub(crate) mod health;
 pub(crate) mod http;
 mod large_body_queue;
 pub(crate) mod memory_budget;
-pub mod origin;
+mod origin;
 mod reflection;
 pub(crate) mod request_count;
 pub mod service;

@@ -1,6 +1,7 @@
 //! Requests from members to the coordinator. Any coordinator accepts a request; a follower responds with `NotLeader`
 //! and a leader hint.
 
+use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
@@ -69,6 +70,10 @@ pub enum CoordinatorRequest {
     /// Records the start or the outcome of an import.
     RecordImport(ImportEntry),
     ChangeScenarios(ScenarioChanges),
+    /// Adds an API key, whose secret stays with the sender.
+    CreateApiKey(ApiKey),
+    /// Revokes an API key.
+    RevokeApiKey(ApiKeyId),
     /// Starts, changes or ends the traffic split.
     SetSplit(Option<TrafficSplit>),
 }
@@ -107,6 +112,8 @@ pub struct Heartbeat {
     pub reached_limits: Vec<String>,
     /// The event types that this node received within the last day although the schema does not declare them.
     pub undeclared_types: Vec<String>,
+    /// The last uses of API keys on this node that the cluster metadata lacks, in milliseconds since 1970.
+    pub key_uses: Vec<(ApiKeyId, i64)>,
     /// The state of the splits in which this node's replicas are the parent.
     pub splits: Vec<(ShardId, SplitReport)>,
     /// The approximate number of events or items in each shard that this node leads.

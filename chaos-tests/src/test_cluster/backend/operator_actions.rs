@@ -108,10 +108,11 @@ impl LocalBackend {
     fn run_cli(&self, arguments: &[&str]) -> Result<Output> {
         let running_nodes =
             self.members().into_iter().filter(|name| name.role == MemberKind::Node && self.is_up(*name));
-        let nodes: Vec<&str> =
-            running_nodes.filter_map(|name| Some(self.member(name).ok()?.query_addr.as_str())).collect();
+        let nodes: Vec<String> =
+            running_nodes.filter_map(|name| Some(self.member(name).ok()?.query_addr.clone())).collect();
         let mut command = Command::new(docent_binary()?);
-        Ok(command.args(["--timeout", CLI_TIMEOUT_S]).args(arguments).env("DOCENT_NODES", nodes.join(",")).output()?)
+        crate::credentials::direct_cli_to(&mut command, &nodes);
+        Ok(command.args(["--timeout", CLI_TIMEOUT_S]).args(arguments).output()?)
     }
 
     /// Runs a CLI command and classifies it as applied, rejected or indeterminate.

@@ -2,8 +2,11 @@
 //!
 //! An entry lists an operation's name, permission and gRPC methods, followed by its HTTP routes. Its doc comment and
 //! the texts of its routes are published in the OpenAPI document and in `docs/api.md`.
+//!
+//! A permission says whether the operation reads, writes or streams, which roles may use it besides `admin`, and whether
+//! it is audited. An operation lists a role if one of that role's commands needs it: for example, a restore also applies
+//! the schema. An entry without a method or a route is a part of another operation that needs a permission of its own.
 
-use super::Permission::{Export, Read, Write};
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
 use crate::document::OpenApi;
@@ -14,7 +17,9 @@ use crate::external_schemas::TrainSettings;
 use crate::imports::ListImportsResponse;
 use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
 use crate::jobs::{Job, ListJobsResponse};
+use crate::keys::{CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
+use crate::permission::{PUBLIC, read, stream, write};
 use crate::recommendations::{
     Explanation, RecommendBatchRequest, RecommendBatchResponse, RecommendRequest, RecommendResponse,
 };
@@ -26,6 +31,7 @@ use crate::users::{
     BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
 };
 use docent_types::ErrorKind::{Conflict, NotFound, Unsupported};
+use docent_types::api_key::Role::{self, Admin, Catalog, Ingest, Metrics, Operate, PersonalData, Query, Train};
 use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, DEFAULT_PAGE_LIMIT};
 use docent_types::request_options::OptionScope;
 
@@ -43,7 +49,7 @@ operations! {
         /// Stores a batch of events.
         IngestEvents {
             name: "ingest_events",
-            permission: Some(Write),
+            permission: write(&[Ingest]),
             rpcs: ["IngestEvents"],
             PostEvents: post("/v1/events", "post_events")
                 .summary("Send events")
@@ -58,7 +64,7 @@ operations! {
         /// Lists a user's events in order of id.
         ListUserEvents {
             name: "user_events",
-            permission: Some(Read),
+            permission: read(&[PersonalData]).audit_personal(),
             rpcs: ["ListUserEvents"],
             GetUserEvents: get("/v1/users/{id}/events", "get_user_events")
                 .summary("List a user's events")
@@ -69,7 +75,7 @@ operations! {
         /// Deletes events, which then no longer affect recommendations, counts or later training jobs.
         DeleteUserEvents {
             name: "delete_user_events",
-            permission: Some(Write),
+            permission: write(&[Ingest, Operate, PersonalData]),
             rpcs: ["DeleteUserEvents"],
             DeleteItemEvents: delete("/v1/users/{id}/events", "delete_item_events")
                 .summary("Delete a user's events for one item")
@@ -88,7 +94,7 @@ operations! {
         /// Creates users or replaces their attributes.
         PutUsers {
             name: "put_users",
-            permission: Some(Write),
+            permission: write(&[Ingest, PersonalData]),
             rpcs: ["PutUsers"],
             PutUsers: put("/v1/users", "put_users")
                 .summary("Write the attributes of several users")
@@ -107,7 +113,7 @@ operations! {
         /// Reads a user's attributes, consent and blocked items.
         GetUser {
             name: "get_user",
-            permission: Some(Read),
+            permission: read(&[PersonalData]).audit_personal(),
             rpcs: ["GetUser"],
             GetUser: get("/v1/users/{id}", "get_user")
                 .summary("Read a user")
@@ -126,7 +132,7 @@ operations! {
         /// Lists the users in pages.
         ListUsers {
             name: "list_users",
-            permission: Some(Export),
+            permission: read(&[Operate, PersonalData]).audit_personal(),
             rpcs: ["ListUsers"],
             ListUsers: get("/v1/users", "list_users")
                 .summary("List the users")
@@ -140,7 +146,7 @@ operations! {
         /// Changes some fields of a user.
         ChangeUser {
             name: "change_user",
-            permission: Some(Write),
+            permission: write(&[Ingest, PersonalData]),
             rpcs: ["ChangeUser"],
             PatchUser: patch("/v1/users/{id}", "patch_user")
                 .summary("Change some fields of a user")
@@ -152,13 +158,13 @@ operations! {
         /// Performs a `PUT` or `PATCH` of one user that has an `If-Match` header.
         ChangeUserIfRevision {
             name: "change_user_if",
-            permission: Some(Write),
+            permission: write(&[Ingest, PersonalData]),
             rpcs: [],
         }
         /// Erases a person under all of their ids.
         DeleteUser {
             name: "delete_user",
-            permission: Some(Write),
+            permission: write(&[PersonalData]).audit_personal(),
             rpcs: ["DeleteUser"],
             DeleteUser: delete("/v1/users/{id}", "delete_user")
                 .summary("Erase a user")
@@ -173,7 +179,7 @@ operations! {
         /// Merges an anonymous visitor into a user's account.
         MergeUser {
             name: "merge_user",
-            permission: Some(Write),
+            permission: write(&[Ingest, PersonalData]),
             rpcs: ["MergeUser"],
             MergeUser: post("/v1/users/{id}/merge", "merge_user")
                 .summary("Merge a visitor into a user")
@@ -190,10 +196,10 @@ operations! {
                      exceed a limit",
                 ),
         }
-        /// Sets a user's consent flags.
+        /// Sets a user's consent flags. A `PUT` or a change of a user that includes consent needs this permission too.
         SetConsent {
             name: "set_consent",
-            permission: Some(Write),
+            permission: write(&[PersonalData]).audit_personal(),
             rpcs: ["SetConsent"],
             PutConsent: put("/v1/users/{id}/consent", "put_consent")
                 .summary("Write a user's consent")
@@ -204,7 +210,7 @@ operations! {
         /// Replaces the list of items that are never recommended to a user.
         SetBlocks {
             name: "set_blocks",
-            permission: Some(Write),
+            permission: write(&[Ingest, PersonalData]),
             rpcs: ["SetBlocks"],
             PutBlocks: put("/v1/users/{id}/blocks", "put_blocks")
                 .summary("Replace a user's blocked items")
@@ -217,7 +223,7 @@ operations! {
         /// Creates items or replaces their metadata.
         PutItems {
             name: "put_items",
-            permission: Some(Write),
+            permission: write(&[Catalog]),
             rpcs: ["PutItems"],
             PutItems: put("/v1/items", "put_items")
                 .summary("Write the metadata of several items")
@@ -239,7 +245,7 @@ operations! {
         /// Changes some fields of existing items.
         ChangeItems {
             name: "change_items",
-            permission: Some(Write),
+            permission: write(&[Catalog]),
             rpcs: [],
             PatchItems: patch("/v1/items", "patch_items")
                 .summary("Change some fields of several items")
@@ -256,13 +262,13 @@ operations! {
         /// Performs a `PUT`, `PATCH` or `DELETE` of one item that has an `If-Match` header.
         WriteItemIfRevision {
             name: "write_item_if",
-            permission: Some(Write),
+            permission: write(&[Catalog]),
             rpcs: [],
         }
         /// Reads an item's metadata and status.
         GetItem {
             name: "get_item",
-            permission: Some(Read),
+            permission: read(&[Catalog]),
             rpcs: ["GetItem"],
             GetItem: get("/v1/items/{id}", "get_item")
                 .summary("Read an item")
@@ -273,7 +279,7 @@ operations! {
         /// Lists the items in pages.
         ListItems {
             name: "list_items",
-            permission: Some(Export),
+            permission: read(&[Catalog]),
             rpcs: ["ListItems"],
             ListItems: get("/v1/items", "list_items")
                 .summary("List the items")
@@ -287,7 +293,7 @@ operations! {
         /// Deletes an item.
         DeleteItem {
             name: "delete_item",
-            permission: Some(Write),
+            permission: write(&[Catalog]),
             rpcs: ["DeleteItem"],
             DeleteItem: delete("/v1/items/{id}", "delete_item")
                 .summary("Delete an item")
@@ -299,7 +305,7 @@ operations! {
         /// Hides an item from all recommendations, or makes it visible again.
         TakeDownItem {
             name: "take_down_item",
-            permission: Some(Write),
+            permission: write(&[Catalog]),
             rpcs: ["TakeDownItem"],
             TakeDownItem: post("/v1/items/{id}:take-down", "take_down_item")
                 .summary("Take an item down")
@@ -317,7 +323,7 @@ operations! {
         /// Recommends items for a user, a basket or a session, or ranks a given list.
         Recommend {
             name: "recommend",
-            permission: Some(Read),
+            permission: read(&[Query]),
             rpcs: ["Recommend"],
             Recommend: post("/v1/recommend", "recommend")
                 .summary("Recommend items to a user or a basket, or rank a list")
@@ -335,7 +341,7 @@ operations! {
         /// Serves several recommendation requests in one call.
         RecommendBatch {
             name: "recommend_batch",
-            permission: Some(Read),
+            permission: read(&[Query]),
             rpcs: ["RecommendBatch"],
             RecommendBatch: post("/v1/recommend:batch", "recommend_batch")
                 .summary("Send several recommendation requests in one call")
@@ -346,7 +352,7 @@ operations! {
         /// Explains why an item is or is not recommended to a user.
         Explain {
             name: "explain",
-            permission: Some(Read),
+            permission: read(&[PersonalData]).audit_personal(),
             rpcs: ["Explain"],
             Explain: get("/v1/explain/{user}/{item}", "explain")
                 .summary("Explain why an item is or is not in a list")
@@ -356,10 +362,13 @@ operations! {
                 .returns::<Explanation>("The outcome for the item in the list that these parameters produce")
                 .error(NotFound, "There is no such item or scenario"),
         }
+        /// Adds reasons to a user's recommendations, for a request that sets `explain`. They name items from the user's
+        /// history.
+        GetReasons { name: "get_reasons", permission: read(&[PersonalData]).audit_personal(), rpcs: [], }
         /// Lists the items that are most similar to an item.
         Similar {
             name: "similar",
-            permission: Some(Read),
+            permission: read(&[Query]),
             rpcs: ["Similar"],
             GetSimilarItems: get("/v1/items/{id}/similar", "get_similar_items")
                 .summary("List the items most similar to an item")
@@ -371,7 +380,7 @@ operations! {
         /// Lists items to ask a new user about.
         Onboarding {
             name: "onboarding",
-            permission: Some(Read),
+            permission: read(&[Query]),
             rpcs: ["Onboarding"],
             GetOnboardingItems: get("/v1/onboarding", "get_onboarding_items")
                 .summary("List items to ask a new user about")
@@ -383,7 +392,7 @@ operations! {
         /// Lists the most popular items.
         Popular {
             name: "popular",
-            permission: Some(Read),
+            permission: read(&[Query]),
             rpcs: ["Popular"],
             GetPopularItems: get("/v1/popular", "get_popular_items")
                 .summary("List the most popular items")
@@ -403,7 +412,7 @@ operations! {
         /// Lists all scenarios.
         ListScenarios {
             name: "list_scenarios",
-            permission: Some(Read),
+            permission: read(&[Catalog, Operate, PersonalData]),
             rpcs: ["ListScenarios"],
             ListScenarios: get("/v1/scenarios", "list_scenarios")
                 .summary("List the scenarios")
@@ -412,7 +421,7 @@ operations! {
         /// Reads one scenario.
         GetScenario {
             name: "get_scenario",
-            permission: Some(Read),
+            permission: read(&[Catalog]),
             rpcs: [],
             GetScenario: get("/v1/scenarios/{name}", "get_scenario")
                 .summary("Read a scenario")
@@ -422,7 +431,7 @@ operations! {
         /// Creates, replaces or removes scenarios.
         ChangeScenarios {
             name: "change_scenarios",
-            permission: Some(Write),
+            permission: write(&[Catalog, Operate]).audit_admin(),
             rpcs: ["ChangeScenarios"],
             PutScenario: put("/v1/scenarios/{name}", "put_scenario")
                 .summary("Create or replace a scenario")
@@ -441,14 +450,14 @@ operations! {
         /// Reads the schema.
         GetSchema {
             name: "get_schema",
-            permission: Some(Read),
+            permission: read(&[Ingest, Query, Catalog, Train, Operate, PersonalData]),
             rpcs: ["GetSchema"],
             GetSchema: get("/v1/schema", "get_schema").summary("Read the schema").returns::<Schema>("The schema"),
         }
         /// Replaces the schema.
         ApplySchema {
             name: "apply_schema",
-            permission: Some(Write),
+            permission: write(&[Catalog, Operate]).audit_admin(),
             rpcs: ["ApplySchema"],
             PutSchema: put("/v1/schema", "put_schema")
                 .summary("Replace the schema")
@@ -463,8 +472,42 @@ operations! {
         /// Previews a schema change that has `dry_run` set. It reads all events to count those that are affected.
         ApplySchemaDryRun {
             name: "apply_schema_dry_run",
-            permission: Some(Export),
+            permission: read(&[Catalog, Operate]).audit_admin(),
             rpcs: [],
+        }
+    }
+
+    group "keys", "API keys" {
+        /// Creates an API key.
+        CreateKey {
+            name: "create_key",
+            permission: write(&[Admin]).audit_admin(),
+            rpcs: ["CreateKey"],
+            CreateKey: post("/v1/keys", "create_key")
+                .summary("Create an API key")
+                .description("The secret is returned only this once. The key works on this node when the call returns.")
+                .body::<CreateKeyRequest>()
+                .returns::<CreateKeyResponse>("The key and its secret")
+                .error(Conflict, "There are already 500 active keys"),
+        }
+        /// Lists the API keys without their secrets.
+        ListKeys {
+            name: "list_keys",
+            permission: read(&[Admin]).audit_admin(),
+            rpcs: ["ListKeys"],
+            ListKeys: get("/v1/keys", "list_keys").summary("List the API keys").returns::<ListKeysResponse>("The keys"),
+        }
+        /// Revokes an API key.
+        RevokeKey {
+            name: "revoke_key",
+            permission: write(&[Admin]).audit_admin(),
+            rpcs: ["RevokeKey"],
+            RevokeKey: delete("/v1/keys/{key_id}", "revoke_key")
+                .summary("Revoke an API key")
+                .description("Within two seconds, every node that reaches the coordinators refuses the key.")
+                .returns::<RevokeKeyResponse>("The key is revoked")
+                .error(NotFound, "There is no such key")
+                .error(Conflict, "The bootstrap key cannot be revoked"),
         }
     }
 
@@ -472,7 +515,7 @@ operations! {
         /// Lists the training jobs with their progress.
         ListJobs {
             name: "list_jobs",
-            permission: Some(Read),
+            permission: read(&[Train, Operate]),
             rpcs: ["ListJobs"],
             GetJobs: get("/v1/jobs", "get_jobs")
                 .summary("List the training jobs")
@@ -482,7 +525,7 @@ operations! {
         /// Reads a training job with its progress.
         GetJob {
             name: "get_job",
-            permission: Some(Read),
+            permission: read(&[Train, Operate]),
             rpcs: ["GetJob"],
             GetJob: get("/v1/jobs/{job}", "get_job")
                 .summary("Read a training job")
@@ -492,7 +535,7 @@ operations! {
         /// Queues a training job.
         StartTraining {
             name: "start_training",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["StartTraining"],
             StartTraining: post("/v1/jobs", "start_training")
                 .summary("Queue a training job")
@@ -506,7 +549,7 @@ operations! {
         /// Cancels a queued or running job.
         CancelJob {
             name: "cancel_job",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["CancelJob"],
             CancelJob: post("/v1/jobs/{job}:cancel", "cancel_job")
                 .summary("Cancel a training job")
@@ -520,7 +563,7 @@ operations! {
         /// Lists the training schedules.
         ListSchedules {
             name: "list_schedules",
-            permission: Some(Read),
+            permission: read(&[Train, Operate, PersonalData]),
             rpcs: ["ListSchedules"],
             GetSchedules: get("/v1/schedules", "get_schedules")
                 .summary("List the schedules")
@@ -529,7 +572,7 @@ operations! {
         /// Creates or replaces a training schedule.
         SetSchedule {
             name: "set_schedule",
-            permission: Some(Write),
+            permission: write(&[Train, Operate]).audit_admin(),
             rpcs: ["SetSchedule"],
             PutSchedule: put("/v1/schedules/{name}", "put_schedule")
                 .summary("Create or replace a schedule")
@@ -542,7 +585,7 @@ operations! {
         /// Removes a training schedule.
         RemoveSchedule {
             name: "remove_schedule",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["RemoveSchedule"],
             DeleteSchedule: delete("/v1/schedules/{name}", "delete_schedule")
                 .summary("Remove a schedule")
@@ -555,7 +598,7 @@ operations! {
         /// Lists the studies with their trials.
         ListStudies {
             name: "list_studies",
-            permission: Some(Read),
+            permission: read(&[Train, Operate, PersonalData]),
             rpcs: ["ListStudies"],
             GetStudies: get("/v1/studies", "get_studies")
                 .summary("List the studies")
@@ -564,7 +607,7 @@ operations! {
         /// Starts a hyperparameter search.
         StartStudy {
             name: "start_study",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["StartStudy"],
             StartStudy: put("/v1/studies/{name}", "start_study")
                 .summary("Start a study")
@@ -578,7 +621,7 @@ operations! {
         /// Removes a study and cancels its running trial.
         RemoveStudy {
             name: "remove_study",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["RemoveStudy"],
             DeleteStudy: delete("/v1/studies/{name}", "delete_study")
                 .summary("Remove a study")
@@ -592,7 +635,7 @@ operations! {
         /// Lists the model versions with their metrics.
         ListModels {
             name: "list_models",
-            permission: Some(Read),
+            permission: read(&[Train, Operate, PersonalData]),
             rpcs: ["ListModels"],
             GetModels: get("/v1/models", "get_models")
                 .summary("List the model versions")
@@ -601,7 +644,7 @@ operations! {
         /// Makes a model version live.
         ActivateModel {
             name: "activate_model",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["ActivateModel"],
             ActivateModel: post("/v1/models/{version}:activate", "activate_model")
                 .summary("Make a version live")
@@ -613,7 +656,7 @@ operations! {
         /// Makes the previously live version live again.
         RollbackModel {
             name: "rollback_model",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["RollbackModel"],
             RollbackModel: post("/v1/models:rollback", "roll_back_model")
                 .summary("Roll back to the previous live version")
@@ -626,7 +669,7 @@ operations! {
         /// Serves a percentage of the users with a version other than the live one.
         SetSplit {
             name: "set_split",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["SetSplit"],
             PutSplit: put("/v1/split", "put_split")
                 .summary("Assign a percentage of the users to a version")
@@ -639,7 +682,7 @@ operations! {
         /// Ends the traffic split.
         EndSplit {
             name: "end_split",
-            permission: Some(Write),
+            permission: write(&[Train]).audit_admin(),
             rpcs: ["EndSplit"],
             DeleteSplit: delete("/v1/split", "delete_split")
                 .summary("End the split")
@@ -648,7 +691,7 @@ operations! {
         /// Lists the recommendations that a user received, with the events attributed to them.
         GetRecommendationHistory {
             name: "recommendation_history",
-            permission: Some(Read),
+            permission: read(&[PersonalData]).audit_personal(),
             rpcs: ["GetRecommendationHistory"],
             GetRecommendationHistory: get("/v1/users/{id}/recommendations/history", "get_recommendation_history")
                 .summary("List a user's stored recommendations")
@@ -659,7 +702,7 @@ operations! {
         /// Reports click and purchase rates by model version and scenario.
         GetOutcomes {
             name: "get_outcomes",
-            permission: Some(Read),
+            permission: read(&[Train]),
             rpcs: ["GetOutcomes"],
             GetOutcomes: get("/v1/outcomes", "get_outcomes")
                 .summary("Read clicks and purchases per impression")
@@ -672,66 +715,108 @@ operations! {
         /// Lists the most recent imports.
         ListImports {
             name: "list_imports",
-            permission: Some(Read),
+            permission: read(&[Ingest, Catalog, Operate]),
             rpcs: ["ListImports"],
             GetImports: get("/v1/imports", "get_imports")
                 .summary("List the most recent imports")
                 .returns::<ListImportsResponse>("The imports"),
         }
         /// Records the start, the end or the undoing of an import.
-        RecordImport { name: "record_import", permission: Some(Write), rpcs: ["RecordImport"], }
+        RecordImport { name: "record_import", permission: write(&[Ingest, Catalog, Operate]), rpcs: ["RecordImport"], }
         /// Stores exported events.
-        ImportEvents { name: "import_events", permission: Some(Write), rpcs: ["ImportEvents"], }
+        ImportEvents { name: "import_events", permission: write(&[Ingest]), rpcs: ["ImportEvents"], }
         /// Stores exported users with their consent, blocks and aliases.
-        ImportUsers { name: "import_users", permission: Some(Write), rpcs: ["ImportUsers"], }
+        ImportUsers { name: "import_users", permission: write(&[Ingest]), rpcs: ["ImportUsers"], }
         /// Stores exported items with their take-down status.
-        ImportItems { name: "import_items", permission: Some(Write), rpcs: ["ImportItems"], }
+        ImportItems { name: "import_items", permission: write(&[Catalog]), rpcs: ["ImportItems"], }
         /// Applies the erasures of another cluster.
-        ImportErasures { name: "import_erasures", permission: Some(Write), rpcs: ["ImportErasures"], }
+        ImportErasures {
+            name: "import_erasures",
+            permission: write(&[Operate, PersonalData]).audit_personal(),
+            rpcs: ["ImportErasures"],
+        }
         /// Creates items or changes the given fields.
-        ImportItemUpdates { name: "import_item_updates", permission: Some(Write), rpcs: ["ImportItemUpdates"], }
+        ImportItemUpdates { name: "import_item_updates", permission: write(&[Catalog]), rpcs: ["ImportItemUpdates"], }
         /// Creates users or changes the given attributes.
-        ImportUserUpdates { name: "import_user_updates", permission: Some(Write), rpcs: ["ImportUserUpdates"], }
+        ImportUserUpdates { name: "import_user_updates", permission: write(&[Ingest]), rpcs: ["ImportUserUpdates"], }
         /// Reverts an import's changes to items.
-        UndoItemImport { name: "undo_item_import", permission: Some(Write), rpcs: ["UndoItemImport"], }
+        UndoItemImport {
+            name: "undo_item_import",
+            permission: write(&[Catalog, Operate]).audit_admin(),
+            rpcs: ["UndoItemImport"],
+        }
     }
 
     group "exports", "Streams of all stored data, backups and restores" {
         /// Pins a consistent state of all user shards for exports and backups.
-        CreateSnapshot { name: "create_snapshot", permission: Some(Export), rpcs: ["CreateSnapshot"], }
+        CreateSnapshot {
+            name: "create_snapshot",
+            permission: read(&[Train, Operate, PersonalData]),
+            rpcs: ["CreateSnapshot"],
+        }
         /// Releases a snapshot.
-        ReleaseSnapshot { name: "release_snapshot", permission: Some(Export), rpcs: ["ReleaseSnapshot"], }
+        ReleaseSnapshot {
+            name: "release_snapshot",
+            permission: read(&[Train, Operate, PersonalData]),
+            rpcs: ["ReleaseSnapshot"],
+        }
         /// Streams all events, or those of one import.
-        ExportEvents { name: "export_events", permission: Some(Export), rpcs: ["ExportEvents"], }
+        ExportEvents {
+            name: "export_events",
+            permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
+            rpcs: ["ExportEvents"],
+        }
         /// Streams all users.
-        ExportUsers { name: "export_users", permission: Some(Export), rpcs: ["ExportUsers"], }
+        ExportUsers {
+            name: "export_users",
+            permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
+            rpcs: ["ExportUsers"],
+        }
         /// Streams all items.
-        ExportItems { name: "export_items", permission: Some(Export), rpcs: ["ExportItems"], }
+        ExportItems {
+            name: "export_items",
+            permission: stream(&[Catalog, Train, Operate, PersonalData]),
+            rpcs: ["ExportItems"],
+        }
         /// Streams the tombstones of erased users.
-        ExportErasures { name: "export_erasures", permission: Some(Export), rpcs: ["ExportErasures"], }
+        ExportErasures {
+            name: "export_erasures",
+            permission: stream(&[Operate, PersonalData]).audit_personal(),
+            rpcs: ["ExportErasures"],
+        }
         /// Streams the user or item vectors of a model version.
-        ExportVectors { name: "export_vectors", permission: Some(Export), rpcs: ["ExportVectors"], }
+        ExportVectors {
+            name: "export_vectors",
+            permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
+            rpcs: ["ExportVectors"],
+        }
         /// Streams the top items of every user that the live model knows.
         ExportRecommendations {
             name: "export_recommendations",
-            permission: Some(Export),
+            permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
             rpcs: ["ExportRecommendations"],
         }
-        /// Describes the shards and the placement key, which a backup records.
-        DescribePlacement { name: "describe_placement", permission: Some(Read), rpcs: ["DescribePlacement"], }
+        /// Describes the shards, which a backup records.
+        DescribePlacement {
+            name: "describe_placement",
+            permission: read(&[Ingest, Catalog, Train, Operate, PersonalData]),
+            rpcs: ["DescribePlacement"],
+        }
+        /// Adds the placement key to the description of the shards, for a request that sets `with_key`.
+        GetPlacementKey { name: "get_placement_key", permission: read(&[Operate]).audit_admin(), rpcs: [], }
         /// Streams the complete state of one shard.
-        BackupShard { name: "backup_shard", permission: Some(Export), rpcs: ["BackupShard"], }
+        BackupShard { name: "backup_shard", permission: stream(&[Operate]).audit_admin(), rpcs: ["BackupShard"], }
         /// Reports how far the restore of a shard has progressed.
-        GetRestoreStatus { name: "get_restore_status", permission: Some(Read), rpcs: ["GetRestoreStatus"], }
+        GetRestoreStatus { name: "get_restore_status", permission: read(&[Operate]), rpcs: ["GetRestoreStatus"], }
         /// Writes one chunk of a backup into an empty shard.
-        RestoreShard { name: "restore_shard", permission: Some(Write), rpcs: ["RestoreShard"], }
+        RestoreShard { name: "restore_shard", permission: write(&[Operate]).audit_admin(), rpcs: ["RestoreShard"], }
     }
 
     group "cluster", "Members, shards and health" {
         /// Reads the members, shards and health problems of the cluster.
         GetCluster {
             name: "get_cluster",
-            permission: Some(Read),
+            permission: read(&[Operate]),
             rpcs: ["GetCluster"],
             GetCluster: get("/v1/cluster", "get_cluster")
                 .summary("Read the state of the cluster")
@@ -740,7 +825,7 @@ operations! {
         /// Drains, resumes or removes a node, or moves a replica.
         ChangePlacement {
             name: "change_placement",
-            permission: Some(Write),
+            permission: write(&[Operate]).audit_admin(),
             rpcs: ["ChangePlacement"],
             ChangePlacement: post("/v1/placement", "change_placement")
                 .summary("Drain, resume or remove a node, move a replica, or split shards")
@@ -750,24 +835,26 @@ operations! {
                 .error(Conflict, "The current placement does not allow it"),
         }
         /// Compares the state digests of each shard's replicas.
-        VerifyShards { name: "verify_shards", permission: Some(Export), rpcs: ["VerifyShards"], }
+        VerifyShards { name: "verify_shards", permission: stream(&[Operate]).audit_admin(), rpcs: ["VerifyShards"], }
         /// Reports where the log of each replica ends.
-        InspectReplicas { name: "inspect_replicas", permission: Some(Read), rpcs: ["InspectReplicas"], }
+        InspectReplicas { name: "inspect_replicas", permission: read(&[Operate]), rpcs: ["InspectReplicas"], }
         /// Restarts a shard that has lost its quorum from one surviving replica.
-        RecoverShard { name: "recover_shard", permission: Some(Write), rpcs: ["RecoverShard"], }
+        RecoverShard { name: "recover_shard", permission: write(&[Operate]).audit_admin(), rpcs: ["RecoverShard"], }
         /// Returns the OpenAPI document.
         GetOpenApi {
             name: "get_openapi",
-            permission: None,
+            permission: read(&Role::ALL),
             rpcs: [],
             GetOpenApi: get("/v1/openapi.json", "get_openapi")
                 .summary("Read the OpenAPI document")
                 .returns::<OpenApi>("The document"),
         }
-        /// Serves liveness and readiness probes, and the metrics.
-        Monitor {
-            name: "monitor",
-            permission: None,
+        /// Describes the gRPC services through server reflection.
+        Reflect { name: "reflect", permission: stream(&Role::ALL), rpcs: [], }
+        /// Serves liveness and readiness probes, and the gRPC health service.
+        CheckHealth {
+            name: "check_health",
+            permission: PUBLIC,
             rpcs: [],
             GetHealth: get("/healthz", "get_health")
                 .summary("Check whether the process is running")
@@ -775,7 +862,13 @@ operations! {
             GetReadiness: get("/readyz", "get_readiness")
                 .summary("Check whether the node can serve all requests")
                 .returns_text(200, "The node is ready, and another node may be stopped")
-                .returns_text(503, "The node is not ready or is draining; the body says why"),
+                .returns_text(503, "The node is not ready or is draining; a key for `operate` or `metrics` learns why"),
+        }
+        /// Serves the Prometheus metrics.
+        GetMetrics {
+            name: "get_metrics",
+            permission: read(&[Metrics]),
+            rpcs: [],
             GetMetrics: get("/metrics", "get_metrics")
                 .summary("Read the metrics")
                 .returns_text(200, "Metrics in the Prometheus text format"),

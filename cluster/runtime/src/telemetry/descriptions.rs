@@ -17,6 +17,12 @@ use MetricKind::{Counter, Gauge, Histogram};
 
 /// The name, type and help text of every metric, sorted by name.
 pub const METRICS: &[(&str, MetricKind, &str)] = &[
+    (
+        "docent_audit_records_dropped_total",
+        Counter,
+        "Audit records that were only counted, by the file that lacks them.",
+    ),
+    ("docent_audit_write_errors_total", Counter, "Failed attempts to write the audit log."),
     ("docent_cluster_coordinators_alive", Gauge, "Number of coordinators that the leading coordinator can reach."),
     ("docent_cluster_live_version", Gauge, "Version of the live model, or 0 if there is none."),
     ("docent_cluster_metadata_index", Gauge, "Log index of this coordinator's latest cluster metadata."),

@@ -3,6 +3,7 @@
 use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use crate::data::export::ExportReadPoint;
 use crate::gateway::Gateway;
+use crate::principal::Role;
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::Deadline;
@@ -113,7 +114,7 @@ impl Gateway {
     /// Counts the events that the two schemas interpret differently, for at most [`DRY_RUN_SCAN_TIMEOUT`].
     async fn count_affected_events(&self, old: &Schema, new: &Schema) -> Result<SchemaChangeEffect> {
         let deadline = Deadline::after(DRY_RUN_SCAN_TIMEOUT);
-        let mut pages = self.export_events(None, ExportReadPoint::Latest).await?;
+        let mut pages = self.for_internal_read(Role::Train).export_events(None, ExportReadPoint::Latest).await?;
         let mut effect = SchemaChangeEffect::default();
         // An export groups events by user, so counting the changes of user counts distinct users.
         let mut previous_user: Option<UserId> = None;

@@ -110,6 +110,7 @@ impl Gateway {
     /// Writes the change without validating its size. A replacement lists both the old and the new attributes, so it
     /// can exceed the limits of a user. The shard validates the resulting user instead.
     async fn write_user_if_revision(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
+        self.authorize_consent_change(&change)?;
         let command_for = |target: &UserId| {
             if *target != user_id {
                 let message = "a conditional write is not possible under an alias; use the account that \

@@ -44,7 +44,7 @@ impl Gateway {
     /// Frees the disk space and memory that a snapshot holds. Shards that do not respond free theirs when it expires.
     ///
     /// # Errors
-    /// `Unauthenticated` without the permission to export.
+    /// `PermissionDenied` without the permission to export.
     pub async fn release_snapshot(&self, snapshot_id: u64) -> Result<()> {
         self.principal.authorize(Operation::ReleaseSnapshot)?;
         self.clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;

@@ -360,6 +360,7 @@ impl Gateway {
     /// `Invalid` if the change is malformed or would give the user too many attributes or blocks; any error from the
     /// shard.
     pub async fn change_user(&self, user_id: UserId, change: UserChange) -> Result<()> {
+        self.authorize_consent_change(&change)?;
         let work = async {
             change.validate()?;
             check_attributes(&self.current_schema().attributes.users, assigned_attributes(&change.attributes))?;
@@ -369,6 +370,14 @@ impl Gateway {
             self.write_person(&user_id, apply).await
         };
         self.admit(Operation::ChangeUser, work).await
+    }
+
+    /// Checks the permission to set consent, if `change` does that.
+    pub(crate) fn authorize_consent_change(&self, change: &UserChange) -> Result<()> {
+        if change.collect.is_some() || change.recommend.is_some() || change.train.is_some() {
+            self.principal.authorize(Operation::SetConsent)?;
+        }
+        Ok(())
     }
 
     /// Writes to a user, or to the account if the id is an alias. `command_for` builds the command for either id.

@@ -13,6 +13,7 @@ use docent_runtime::ConnectionHandle;
 use docent_runtime::listener::BusyGuard;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use hyper::body::{Frame, Incoming, SizeHint};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -50,6 +51,7 @@ impl ConnectionHandler {
         let ConnectionHandler { routes, memory_budget, connection, large_body_queue } = self;
         let resources = Arc::new(RequestResources {
             reservation: memory_budget.reserve_for_request_body(&connection),
+            peer_addr: connection.peer_addr(),
             busy_guard: OnceLock::new(),
             overdraft: OnceLock::new(),
         });
@@ -112,6 +114,8 @@ fn estimate_header_bytes(headers: &HeaderMap) -> usize {
 /// The resources that a request holds until its response is ready.
 pub(crate) struct RequestResources {
     pub(crate) reservation: MemoryReservation,
+    /// The address from which the request's connection came.
+    pub(crate) peer_addr: SocketAddr,
     /// Protects the connection from eviction. It is set once the whole body has arrived.
     busy_guard: OnceLock<BusyGuard>,
     /// The permit to exceed the memory budget. It is set if the decoded request did not fit into the budget and is not

@@ -59,7 +59,7 @@ pub(crate) fn layer(policy: Arc<CorsPolicy>) -> CorsLayer {
     // The open routes use only `GET` and `POST`, which need no `Access-Control-Allow-Methods`.
     CorsLayer::new()
         .allow_origin(allow_origin)
-        .allow_headers([header::CONTENT_TYPE, header::CONTENT_ENCODING])
+        .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::CONTENT_ENCODING])
         .expose_headers([header::RETRY_AFTER])
         .max_age(PREFLIGHT_MAX_AGE)
         .vary([header::ORIGIN])

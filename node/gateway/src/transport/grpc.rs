@@ -3,6 +3,7 @@
 mod backup;
 mod convert;
 mod error_kind_header;
+mod keys;
 
 pub(crate) use error_kind_header::add_error_kind;
 
@@ -26,8 +27,10 @@ use tonic::{Request, Response, Status};
 /// Number of events in a page if the request's `n` is 0.
 const DEFAULT_EVENTS_PAGE_SIZE: u32 = 100;
 
+/// The service for one call.
 #[derive(Clone, Debug)]
 pub(crate) struct GrpcService {
+    /// The handle that acts for the caller.
     pub(crate) gateway: Gateway,
 }
 
@@ -287,6 +290,18 @@ impl Docent for GrpcService {
 
     async fn list_scenarios(&self, _request: Request<v1::ListScenariosRequest>) -> GrpcResult<v1::Scenarios> {
         to_grpc_response(self.gateway.list_scenarios().await, v1::Scenarios::from_iter)
+    }
+
+    async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> GrpcResult<v1::CreateKeyResponse> {
+        keys::create(&self.gateway, request.into_inner()).await
+    }
+
+    async fn list_keys(&self, _request: Request<v1::ListKeysRequest>) -> GrpcResult<v1::ListKeysResponse> {
+        keys::list(&self.gateway).await
+    }
+
+    async fn revoke_key(&self, request: Request<v1::RevokeKeyRequest>) -> GrpcResult<v1::RevokeKeyResponse> {
+        keys::revoke(&self.gateway, request.into_inner()).await
     }
 
     async fn get_cluster(&self, _request: Request<v1::GetClusterRequest>) -> GrpcResult<v1::Cluster> {

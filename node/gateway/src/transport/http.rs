@@ -11,7 +11,7 @@
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `recommend` | handlers for recommendations |
 //! | `admin` | handlers for the cluster, models, jobs, imports and health |
-//! | `experiments`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
+//! | `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
 
 mod admin;
 pub(crate) mod body;
@@ -19,6 +19,7 @@ mod data;
 pub(crate) mod error;
 mod experiments;
 mod json;
+mod keys;
 mod listing;
 mod preconditions;
 mod query;
@@ -31,14 +32,16 @@ mod schema;
 mod study;
 
 use crate::gateway::Gateway;
+use crate::transport::access::take_caller_gateway;
 use crate::transport::origin::is_grpc;
 use axum::Router;
-use axum::extract::Request;
 use axum::extract::rejection::PathRejection;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, MethodRouter, on};
+use axum::routing::{MethodFilter, MethodRouter};
 use docent_api::operations::{HttpMethod, Route};
 use docent_types::{Error, ErrorKind};
 use error::HttpError;
@@ -48,9 +51,10 @@ use std::sync::Arc;
 /// Renders the process's metrics in the Prometheus text format.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// State shared by the handlers.
+/// The state of a handler, which is built for each request.
 #[derive(Clone)]
 struct HttpState {
+    /// The handle that acts for the caller.
     gateway: Gateway,
     render_metrics: RenderMetrics,
 }
@@ -59,7 +63,7 @@ type JsonResult<T> = Result<axum::Json<T>, HttpError>;
 type PathSegment<T = String> = Result<axum::extract::Path<T>, PathRejection>;
 
 /// Builds the router for all routes in the table of operations.
-pub(crate) fn router(gateway: Gateway, render_metrics: RenderMetrics) -> Router {
+pub(crate) fn router(render_metrics: RenderMetrics) -> Router {
     let mut router = Router::new();
     let mut registered = BTreeSet::new();
     for route in Route::ALL {
@@ -79,14 +83,21 @@ pub(crate) fn router(gateway: Gateway, render_metrics: RenderMetrics) -> Router 
         }
         router = router.route(path, service);
     }
-    router
-        .fallback(not_found)
-        .method_not_allowed_fallback(method_not_allowed)
-        .with_state(HttpState { gateway, render_metrics })
+    router.fallback(not_found).method_not_allowed_fallback(method_not_allowed).with_state(render_metrics)
+}
+
+/// Routes `method` to `handler`, whose state acts for the caller of each request.
+fn on<T: 'static>(method: MethodFilter, handler: impl Handler<T, HttpState>) -> MethodRouter<RenderMetrics> {
+    axum::routing::on(method, move |State(render_metrics): State<RenderMetrics>, mut request: Request| async move {
+        match take_caller_gateway(&mut request) {
+            Ok(gateway) => handler.call(request, HttpState { gateway, render_metrics }).await,
+            Err(error) => HttpError::from(error).into_response(),
+        }
+    })
 }
 
 /// Returns the handler of a route.
-fn handler(route: Route, method: MethodFilter) -> MethodRouter<HttpState> {
+fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
     match route {
         Route::PostEvents => on(method, data::post_events),
         Route::GetUserEvents => on(method, data::get_events),
@@ -128,6 +139,10 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<HttpState> {
         Route::DeleteScenario => on(method, scenario::remove),
         Route::GetSchema => on(method, schema::get),
         Route::PutSchema => on(method, schema::put),
+
+        Route::CreateKey => on(method, keys::create),
+        Route::ListKeys => on(method, keys::list),
+        Route::RevokeKey => on(method, keys::revoke),
 
         Route::GetJobs => on(method, listing::jobs),
         Route::GetJob => on(method, admin::job),
@@ -171,7 +186,7 @@ fn method_filter(method: HttpMethod) -> MethodFilter {
 /// Removes an action that follows a parameter, as in `/v1/items/{id}:restore`.
 ///
 /// In axum a parameter extends to the end of its segment, so the handler receives `i7:restore` and splits it.
-fn path_without_action(path: &str) -> &str {
+pub(crate) fn path_without_action(path: &str) -> &str {
     match path.rsplit_once(':') {
         Some((object_path, _action)) if object_path.ends_with('}') => object_path,
         _ => path,

@@ -1,7 +1,8 @@
 //! Protects the query port from cross-site requests.
 //!
-//! The port requires no credentials, and a browser on the same machine can reach even a loopback port. Without these
-//! checks, any web page could write through that browser.
+//! A loopback port may require no key, and a browser on the same machine can reach it. Without these checks, any web
+//! page could write through that browser. The origin is checked even if a request has a key, because a proxy may have
+//! added the key to whatever a browser sent.
 //!
 //! - Browsers identify cross-site requests. They send `Origin` with every one that is not a `GET`, and newer browsers
 //!   also send `Sec-Fetch-Site`.
@@ -24,10 +25,10 @@ use std::sync::Arc;
 
 /// The host names by which clients may address the port.
 #[derive(Clone, Debug)]
-pub enum AllowedHosts {
-    /// The port listens on loopback. It accepts IP addresses, `localhost` and the listed names.
+pub(crate) enum AllowedHosts {
+    /// The port requires no key. It accepts IP addresses, `localhost` and the listed names.
     Local(Arc<[String]>),
-    /// The port is reachable from other machines, under any name.
+    /// The port requires keys, which a page does not get by rebinding a name, so it accepts any name.
     Any,
 }
 
@@ -113,7 +114,7 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 fn forbidden(header_name: &str, message: &str) -> Error {
-    Error { field: Some(header_name.to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) }
+    Error { field: Some(header_name.to_owned()), ..Error::new(ErrorKind::PermissionDenied, message) }
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub(crate) async fn serve_and_count_rejections(serve: impl Future<Output = Respo
 }
 
 /// JSON errors carry their kind as an extension of the response, and gRPC errors in a header.
-fn error_kind(response: &Response) -> Option<ErrorKind> {
+pub(crate) fn error_kind(response: &Response) -> Option<ErrorKind> {
     if let Some(kind) = response.extensions().get::<ErrorKind>() {
         return Some(*kind);
     }

@@ -2,6 +2,7 @@
 
 use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
+use crate::transport::access::{self, AccessPolicy};
 use crate::transport::connection_handler::ConnectionHandler;
 use crate::transport::cors::{self, CorsPolicy};
 use crate::transport::decoded_size;
@@ -12,8 +13,13 @@ use crate::transport::large_body_queue::LargeBodyQueue;
 use crate::transport::origin::{self, AllowedHosts, OriginPolicy};
 use crate::transport::reflection;
 use crate::transport::request_count;
+use axum::body::Body;
+use axum::extract::Request;
 use axum::middleware;
-use docent_proto::v1::docent_server::DocentServer;
+use axum::response::Response;
+use axum::routing::any;
+use docent_proto::convert::error::to_status;
+use docent_proto::v1::docent_server::{DocentServer, SERVICE_NAME};
 use docent_runtime::listener::{ConnectionLimits, EvictableSocket};
 use docent_runtime::{LimitedListener, OnExit, Supervisor};
 use docent_types::limits::MAX_REQUEST_BYTES;
@@ -23,6 +29,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::service::Routes;
+use tower::ServiceExt;
 
 /// The maximum size of a response. Responses may be larger than requests, because a page of an export holds whatever a
 /// shard sent.
@@ -42,25 +49,54 @@ const KEEPALIVE: Duration = Duration::from_secs(20);
 /// Interval between checks for stalled clients.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Who can reach a query port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListenScope {
+    /// Only processes on this machine can. They need no key unless `gateway.require_keys` is set.
+    Loopback,
+    /// Other machines can, so every client needs a key.
+    Network,
+}
+
 /// Builds the router for both protocols. `render_metrics` produces the body of `/metrics`.
-pub fn service(gateway: Gateway, render_metrics: RenderMetrics, hosts: AllowedHosts) -> axum::Router {
-    let grpc = DocentServer::new(GrpcService { gateway: gateway.clone() })
-        .max_decoding_message_size(MAX_REQUEST_BYTES)
-        .max_encoding_message_size(MAX_RESPONSE_BYTES);
-    let cors_policy = CorsPolicy::new(&gateway.settings().cors_origins).map(Arc::new);
+pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenScope) -> axum::Router {
+    let settings = gateway.settings();
+    let are_keys_required = scope == ListenScope::Network || settings.require_keys;
+    let hosts =
+        if are_keys_required { AllowedHosts::Any } else { AllowedHosts::Local(settings.allowed_hosts.clone().into()) };
+    let cors_policy = CorsPolicy::new(&settings.cors_origins).map(Arc::new);
     let origin_policy = OriginPolicy { hosts, cors: cors_policy.clone() };
-    let router = Routes::from(http::router(gateway.clone(), render_metrics).merge(reflection::router(gateway.clone())))
-        .add_service(grpc)
+    let access_policy = Arc::new(AccessPolicy::new(gateway.clone(), are_keys_required));
+
+    let routes = http::router(render_metrics)
+        .route(&format!("/{SERVICE_NAME}/{{*method}}"), any(serve_grpc))
+        .merge(reflection::router(gateway.clone()));
+    // A request passes the layers from the last to the first. Access control thus precedes every read of its body.
+    let router = Routes::from(routes)
         .add_service(health::service(gateway))
         .into_axum_router()
         .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
         .layer(middleware::map_response(add_error_kind))
-        .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin));
+        .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin))
+        .layer(middleware::from_fn_with_state(access_policy, access::control_access));
     // CORS is the outermost layer, so that an allowed page can also read why its request was rejected.
     match cors_policy {
         Some(policy) => router.layer(cors::layer(policy)),
         None => router,
     }
+}
+
+/// Serves a call of `docent.v1.Docent` with a service that acts for its caller.
+async fn serve_grpc(mut request: Request) -> Response {
+    let gateway = match access::take_caller_gateway(&mut request) {
+        Ok(gateway) => gateway,
+        Err(error) => return to_status(error).into_http(),
+    };
+    let server = DocentServer::new(GrpcService { gateway })
+        .max_decoding_message_size(MAX_REQUEST_BYTES)
+        .max_encoding_message_size(MAX_RESPONSE_BYTES);
+    let Ok(response) = server.oneshot(request).await;
+    response.map(Body::new)
 }
 
 /// Returns the limits of a query port that can afford at most `connections_max` connections.
@@ -76,11 +112,7 @@ pub fn connection_limits(settings: &GatewaySettings, connections_max: usize) -> 
 pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedListener, supervisor: &Supervisor) {
     let memory_budget = gateway.inner.memory_budget.clone();
     let is_loopback = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
-    let hosts = if is_loopback {
-        AllowedHosts::Local(gateway.settings().allowed_hosts.clone().into())
-    } else {
-        AllowedHosts::Any
-    };
+    let scope = if is_loopback { ListenScope::Loopback } else { ListenScope::Network };
     let http = connection_builder(&gateway.inner.settings);
 
     // Health watches and reflection streams never end by themselves, and would block a graceful shutdown.
@@ -92,7 +124,7 @@ pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedL
         Ok(())
     });
 
-    let routes = service(gateway, render_metrics, hosts);
+    let routes = service(gateway, render_metrics, scope);
     let large_body_queue = LargeBodyQueue::default();
     let client_supervisor = supervisor.clone();
     let client_budget = memory_budget.clone();

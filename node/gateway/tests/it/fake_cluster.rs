@@ -228,6 +228,14 @@ impl FakeCluster {
     pub(crate) fn gateway_with(&self, settings: GatewaySettings) -> Gateway {
         // The sender is dropped, so the gateway keeps the cluster metadata as it is now.
         let (_, metadata) = watch::channel(Arc::new(self.state().metadata.clone()));
+        self.gateway_watching(settings, metadata)
+    }
+
+    pub(crate) fn gateway_watching(
+        &self,
+        settings: GatewaySettings,
+        metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Gateway {
         let client = Arc::new(self.clone());
         Gateway::new(
             (settings, fake_algorithms()),

@@ -1,7 +1,7 @@
 //! Tests the gRPC API through the query port's router.
 
 use crate::fake_cluster::*;
-use docent_gateway::transport::origin::AllowedHosts;
+use docent_gateway::ListenScope;
 use docent_proto::convert::error::{KIND_KEY, from_status};
 use docent_proto::v1;
 use docent_proto::v1::docent_client::DocentClient;
@@ -9,7 +9,7 @@ use docent_types::ErrorKind;
 use std::sync::Arc;
 
 fn client(fake: &FakeCluster) -> DocentClient<axum::Router> {
-    DocentClient::new(docent_gateway::service(fake.gateway(), Arc::new(String::new), AllowedHosts::Any))
+    DocentClient::new(docent_gateway::service(fake.gateway(), Arc::new(String::new), ListenScope::Loopback))
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use crate::fake_cluster::*;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use docent_gateway::transport::origin::AllowedHosts;
+use docent_gateway::ListenScope;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_types::*;
 use serde_json::Value;
@@ -12,7 +12,8 @@ use tower::ServiceExt;
 
 /// Sends a request, and fails the test if the response does not match the OpenAPI document.
 pub(crate) async fn send(gateway: &Gateway, method: &str, path: &str, body: impl Into<Body>) -> (StatusCode, Value) {
-    let router = docent_gateway::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), AllowedHosts::Any);
+    let router =
+        docent_gateway::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), ListenScope::Loopback);
     let request = Request::builder().method(method).uri(path).body(body.into()).unwrap();
     let response = router.oneshot(request).await.unwrap();
     let status = response.status();

@@ -3,7 +3,7 @@
 use crate::fake_cluster::*;
 use crate::http::send;
 use docent_gateway::Gateway;
-use docent_gateway::principal::{Permission, Principal};
+use docent_gateway::principal::{Principal, Role, RoleSet};
 use docent_proto::internal::shard::ShardRequest;
 use docent_types::listing::PageRequest;
 use docent_types::metadata::TrainingJob;
@@ -108,7 +108,7 @@ async fn bad_limits_and_damaged_or_foreign_cursors_are_rejected() {
     }
 
     let request = PageRequest { limit: None, cursor: Some(cursor.to_owned()) };
-    let other_tenant = Principal { tenant: TenantId::new("other").unwrap(), ..Principal::anonymous() };
+    let other_tenant = Principal::new(TenantId::new("other").unwrap(), RoleSet::of(&[Role::Admin]));
     fake.state().metadata.cluster.as_mut().unwrap().placement_key = [8; 16];
     let other_cluster = fake.gateway();
     for foreign in [gateway.with_principal(other_tenant), other_cluster] {
@@ -117,14 +117,14 @@ async fn bad_limits_and_damaged_or_foreign_cursors_are_rejected() {
 }
 
 #[tokio::test]
-async fn reading_whole_shards_needs_the_export_permission() {
-    let principal = Principal { permissions: vec![Permission::Read, Permission::Write], ..Principal::anonymous() };
+async fn reading_whole_shards_needs_another_role_than_serving_a_shop() {
+    let principal = Principal::with_roles(&[Role::Ingest, Role::Query]);
     let gateway = FakeCluster::new().gateway().with_principal(principal);
     for path in ["/v1/users", "/v1/items"] {
-        assert_eq!(send(&gateway, "GET", path, "").await.0, 401, "{path}");
+        assert_eq!(send(&gateway, "GET", path, "").await.0, 403, "{path}");
     }
     let dry_run = gateway.apply_schema(SchemaSpec::default(), true).await;
-    assert_eq!(dry_run.unwrap_err().kind, ErrorKind::Unauthenticated);
+    assert_eq!(dry_run.unwrap_err().kind, ErrorKind::PermissionDenied);
 }
 
 #[tokio::test]

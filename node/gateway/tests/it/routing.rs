@@ -1,7 +1,7 @@
 //! Tests how the gateway finds leaders and replicas, retries requests and passes on back pressure.
 
 use crate::fake_cluster::*;
-use docent_gateway::principal::{Permission, Principal};
+use docent_gateway::principal::{Principal, Role, RoleSet};
 use docent_proto::internal::shard::ShardRequest;
 use docent_types::item::Item;
 use docent_types::query::Degradation;
@@ -200,14 +200,10 @@ async fn stuck_writes_overload_other_writes_but_not_queries() {
 async fn a_request_uses_its_callers_tenant_and_permissions() {
     let fake = FakeCluster::new();
     let tenant = TenantId::new("shop").unwrap();
-    let reader =
-        Principal { tenant: tenant.clone(), subject: "front page".to_owned(), permissions: vec![Permission::Read] };
+    let reader = Principal::new(tenant.clone(), RoleSet::of(&[Role::PersonalData]));
     let gateway = fake.gateway().with_principal(reader);
-    let errors = [
-        gateway.delete_user(user_id("ann")).await.err(),
-        gateway.export_users(docent_gateway::data::export::ExportReadPoint::OwnSnapshot).await.err(),
-    ];
-    assert_eq!(errors.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::Unauthenticated); 2]);
+    let errors = [gateway.put_items(Vec::new()).await.err(), gateway.verify_shards(Vec::new(), 0).await.err()];
+    assert_eq!(errors.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::PermissionDenied); 2]);
     gateway.get_user(user_id("ann")).await.unwrap();
     let is_read =
         |request: &ShardRequest| matches!(request, ShardRequest::GetUser { tenant: used, .. } if *used == tenant);

@@ -6,6 +6,7 @@ use crate::admin::verify::ShardVerification;
 use crate::data::export::ExportReadPoint;
 use crate::data::snapshot::UserSnapshot;
 use crate::gateway::Gateway;
+use docent_api::operations::Operation;
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::{metadata, parse_shard_id};
 use docent_proto::internal::shard::{RestoreStatus, StateDigest};
@@ -80,6 +81,9 @@ pub(super) async fn describe_placement(
     gateway: &Gateway,
     request: v1::DescribePlacementRequest,
 ) -> GrpcResult<v1::Placement> {
+    if request.with_key {
+        gateway.principal.authorize(Operation::GetPlacementKey).map_err(to_status)?;
+    }
     to_grpc_response(gateway.describe_placement().await, |cluster_metadata| {
         encode_placement(&cluster_metadata, request.with_key)
     })

@@ -4,6 +4,7 @@ use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::principal::Role;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -11,6 +12,7 @@ use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Clust
 use docent_api::imports::ListImportsResponse;
 use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
+use docent_api::operations::Operation;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::Error;
 use docent_types::training::RawSettings;
@@ -91,13 +93,14 @@ pub(super) async fn cancel_job(State(app): State<HttpState>, path: PathSegment, 
 }
 
 /// Serves the OpenAPI document. It is large, so it is built once and off the async threads.
-pub(super) async fn openapi(State(app): State<HttpState>) -> Response {
+pub(super) async fn openapi(State(app): State<HttpState>) -> Result<Response, HttpError> {
+    app.gateway.principal.authorize(Operation::GetOpenApi)?;
     let inner = &app.gateway.inner;
     let limits = inner.settings.node_limits();
     let build =
         || docent_api::document(&inner.algorithms, limits).to_json().expect("the document is serializable").into();
     let document = block_in_place_if(true, || inner.openapi_document.get_or_init(build).clone());
-    ([(header::CONTENT_TYPE, "application/json")], document).into_response()
+    Ok(([(header::CONTENT_TYPE, "application/json")], document).into_response())
 }
 
 /// Reports that the process is running.
@@ -105,14 +108,19 @@ pub(super) async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// Reports whether the node can serve all requests, so that a rolling restart may stop the next node.
+/// Reports whether the node can serve all requests, so that a rolling restart may stop the next node. Anybody may
+/// ask, but the reason describes the cluster and is given only to those who may monitor it.
 pub(super) async fn readyz(State(app): State<HttpState>) -> (StatusCode, String) {
+    let roles = app.gateway.principal.roles;
+    let may_see_reason = roles.grants(Role::Operate) || roles.grants(Role::Metrics);
     match app.gateway.not_ready_reason().await {
         None => (StatusCode::OK, "ready\n".to_owned()),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        Some(reason) if may_see_reason => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        Some(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
     }
 }
 
-pub(super) async fn metrics(State(app): State<HttpState>) -> String {
-    (app.render_metrics)()
+pub(super) async fn metrics(State(app): State<HttpState>) -> Result<String, HttpError> {
+    app.gateway.principal.authorize(Operation::GetMetrics)?;
+    Ok((app.render_metrics)())
 }

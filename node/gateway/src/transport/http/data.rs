@@ -8,6 +8,7 @@ use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use crate::data::attribute_check::check_changed_attributes;
 use crate::data::conditional_write::{DesiredUserState, ItemWrite};
 use crate::data::events::EventInput;
+use crate::principal::Role;
 use axum::extract::State;
 use axum::http::HeaderName;
 use docent_api::Empty;
@@ -107,7 +108,8 @@ pub(super) async fn put_user(
     body.check_matches_path(user_id.as_str())?;
     let profile = UserProfile { user_id: user_id.clone(), attributes: body.attributes.into_texts() };
     profile.validate()?;
-    let read_stored = async { Ok(app.gateway.get_user(user_id.clone()).await?.attributes) };
+    let read_stored =
+        async { Ok(app.gateway.for_internal_read(Role::PersonalData).get_user(user_id.clone()).await?.attributes) };
     check_changed_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes, read_stored).await?;
     let blocks = body.blocks.map(|blocks| parse_item_ids("blocks", blocks)).transpose()?;
     if let Some(revision) = revision {

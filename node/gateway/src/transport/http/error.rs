@@ -43,6 +43,9 @@ impl IntoResponse for HttpError {
         let mut response = (self.status, axum::Json(ErrorResponse { error: self.error.into() })).into_response();
         // The request counter reads the kind from the extensions.
         response.extensions_mut().insert(kind);
+        if self.status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
         if let Some(ms) = retry_after_ms {
             // `Retry-After` is in whole seconds.
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));

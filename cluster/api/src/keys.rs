@@ -1,0 +1,126 @@
+//! API keys, with which clients authenticate.
+
+use docent_types::api_key::{self, ApiKeySpec, RoleSet};
+use docent_types::{Error, Result};
+use jiff::{Span, SpanRelativeTo};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Body of `POST /v1/keys`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"roles": ["ingest", "query"], "name": "shop", "expires_in": "90d", "rate_limit": 500})))]
+pub struct CreateKeyRequest {
+    /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`.
+    pub roles: Vec<String>,
+    /// A label for listings and the audit log, of characters from `a-z`, `0-9`, `-` and `_`. Default: the roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Lifetime of the key, such as `12h` or `90d`; from one second to 3,660 days. Default: it never expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_in: Option<String>,
+    /// Requests per second that each node accepts with this key, 1 to 1,000,000. Default: no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_limit: Option<u32>,
+}
+
+impl CreateKeyRequest {
+    /// Parses the roles and the lifetime.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field.
+    pub fn into_spec(self) -> Result<ApiKeySpec> {
+        Ok(ApiKeySpec {
+            name: self.name,
+            roles: RoleSet::parse(&self.roles)?,
+            expires_in_ms: self.expires_in.as_deref().map(parse_lifetime_ms).transpose()?,
+            rate_limit: self.rate_limit,
+        })
+    }
+}
+
+/// Parses a lifetime such as `90d` into milliseconds. A day has 24 hours.
+///
+/// # Errors
+/// `Invalid` for the field `expires_in`.
+pub fn parse_lifetime_ms(text: &str) -> Result<u64> {
+    let invalid = || Error::invalid("expires_in", "this is not a lifetime; write it as 30m, 12h, 90d or 2w");
+    let span: Span = text.parse().map_err(|_| invalid())?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| invalid())?;
+    u64::try_from(duration.as_millis()).map_err(|_| invalid())
+}
+
+/// An API key without its secret. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ApiKey {
+    /// The public part of the key: 16 hexadecimal digits.
+    pub id: String,
+    pub name: String,
+    pub roles: Vec<String>,
+    /// One of `active`, `expired` and `revoked`.
+    pub state: String,
+    pub created_ms: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revoked_ms: Option<i64>,
+    /// The last use on any node, accurate to ten minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_used_ms: Option<i64>,
+    /// Requests per second that each node accepts with this key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_limit: Option<u32>,
+}
+
+impl ApiKey {
+    /// Describes a stored key as it is at `now_ms`.
+    pub fn new(key: &api_key::ApiKey, now_ms: i64) -> ApiKey {
+        ApiKey {
+            id: key.id.to_string(),
+            name: key.name.clone(),
+            roles: key.roles.names(),
+            state: key.state(now_ms).name().to_owned(),
+            created_ms: key.created_ms,
+            expires_ms: key.expires_ms,
+            revoked_ms: key.revoked_ms,
+            last_used_ms: key.last_used_ms,
+            rate_limit: key.rate_limit,
+        }
+    }
+}
+
+/// A new key with its secret.
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct CreateKeyResponse {
+    pub key: ApiKey,
+    /// The text to send as `Authorization: Bearer`. It is shown only this once.
+    pub secret: String,
+}
+
+/// All keys.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ListKeysResponse {
+    /// Keys, oldest first.
+    pub keys: Vec<ApiKey>,
+}
+
+/// The result of a revocation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RevokeKeyResponse {
+    /// Nodes that the coordinators cannot reach. If one is running, it accepts the key until it reconnects.
+    pub unreachable_nodes: Vec<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lifetime_may_be_given_in_days() {
+        assert_eq!(parse_lifetime_ms("90d"), Ok(90 * 86_400_000));
+        assert_eq!(parse_lifetime_ms("1h 30m"), Ok(5_400_000));
+        for wrong in ["", "6", "soon", "-6h", "1mo"] {
+            assert!(parse_lifetime_ms(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Who may use an operation, and how its use is limited and audited. The table of operations declares one
+//! [`Permission`] for each operation.
+
+use docent_types::api_key::{Role, RoleSet};
+
+/// What an operation does, which determines the limits that apply to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessKind {
+    /// It changes nothing, and has one response.
+    Read,
+    /// It changes something, and counts towards `gateway.writes_in_flight_max`.
+    Write,
+    /// It changes nothing, and its gRPC method streams responses until they end or the caller's key does.
+    Stream,
+}
+
+/// A file of the audit log. Each is rotated by itself, so that many records of one kind cannot displace the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditCategory {
+    /// Changes of the cluster, its keys, its models and its configuration, and backups.
+    Administration,
+    /// Reads of what is stored about people, changes of their consent, and erasures.
+    PersonalData,
+    /// Requests that were refused because of their key or their origin. Every operation can cause these.
+    Refusals,
+}
+
+impl AuditCategory {
+    /// Returns the name of the category's file, without its extension.
+    pub fn name(self) -> &'static str {
+        match self {
+            AuditCategory::Administration => "administration",
+            AuditCategory::PersonalData => "personal-data",
+            AuditCategory::Refusals => "refusals",
+        }
+    }
+}
+
+/// The access rules of one operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permission {
+    pub kind: AccessKind,
+    /// A caller needs any one of these roles, or `admin`. `None` means that the operation needs no key.
+    pub roles: Option<&'static [Role]>,
+    /// The file of the audit log that records each call, if any.
+    pub audit: Option<AuditCategory>,
+}
+
+/// Anybody may call the operation, even without a key.
+pub(crate) const PUBLIC: Permission = Permission { kind: AccessKind::Read, roles: None, audit: None };
+
+pub(crate) const fn read(roles: &'static [Role]) -> Permission {
+    Permission { kind: AccessKind::Read, roles: Some(roles), audit: None }
+}
+
+pub(crate) const fn write(roles: &'static [Role]) -> Permission {
+    Permission { kind: AccessKind::Write, ..read(roles) }
+}
+
+pub(crate) const fn stream(roles: &'static [Role]) -> Permission {
+    Permission { kind: AccessKind::Stream, ..read(roles) }
+}
+
+impl Permission {
+    /// Records each call as an administrative one.
+    pub(crate) const fn audit_admin(self) -> Permission {
+        Permission { audit: Some(AuditCategory::Administration), ..self }
+    }
+
+    /// Records each call as an access to personal data.
+    pub(crate) const fn audit_personal(self) -> Permission {
+        Permission { audit: Some(AuditCategory::PersonalData), ..self }
+    }
+
+    /// Returns true if a caller with these roles may use the operation.
+    pub fn allows(self, held: RoleSet) -> bool {
+        self.roles.is_none_or(|roles| roles.iter().any(|role| held.grants(*role)))
+    }
+
+    /// Describes what a caller needs, as in "the role ingest or catalog".
+    pub fn describe_roles(self) -> String {
+        let Some(roles) = self.roles else { return "no key".to_owned() };
+        let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
+        match names.as_slice() {
+            _ if roles == Role::ALL => "any role".to_owned(),
+            [others @ .., last] if !others.is_empty() => format!("the role {} or {last}", others.join(", ")),
+            _ => format!("the role {}", names.concat()),
+        }
+    }
+}

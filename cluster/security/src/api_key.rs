@@ -1,0 +1,224 @@
+//! Generates the secrets of API keys, and verifies them against a member's copy of the cluster metadata.
+//!
+//! A key is written as `docent_sk_ID_SECRET`, with 16 and 64 hexadecimal digits. The prefix lets secret scanners find
+//! a leaked key, and distinguishes it from other kinds of credentials. The metadata holds a BLAKE3 hash that is keyed
+//! with the secret. The secret has 256 random bits, so a slow password hash would add nothing.
+
+use crate::secret_file::{SECRET_BYTES, SecretBytes};
+use docent_runtime::entropy;
+use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyState, Role};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{Error, ErrorKind, Result};
+use std::fmt;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+/// The text with which every secret key begins.
+pub const API_KEY_PREFIX: &str = "docent_sk_";
+
+/// A whole key, as its holder presents it.
+pub struct ApiKeySecret {
+    id: ApiKeyId,
+    secret: SecretBytes,
+}
+
+impl fmt::Debug for ApiKeySecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ApiKeySecret").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl ApiKeySecret {
+    /// Generates a key with a random id.
+    ///
+    /// # Errors
+    /// `Internal` if the operating system provides no randomness.
+    pub fn generate() -> Result<ApiKeySecret> {
+        let to_error = |error| Error::new(ErrorKind::Internal, format!("cannot generate a key: {error}"));
+        let id = u64::from_le_bytes(entropy::bytes().map_err(to_error)?);
+        let secret = Zeroizing::new(entropy::bytes().map_err(to_error)?);
+        // The id 0 belongs to the bootstrap key.
+        Ok(ApiKeySecret { id: ApiKeyId(id.max(1)), secret })
+    }
+
+    /// Derives the bootstrap key, which reveals nothing about the cluster secret.
+    pub fn bootstrap(cluster_secret: &[u8; SECRET_BYTES]) -> ApiKeySecret {
+        let secret = blake3::derive_key("docent 2026-12 bootstrap admin key", cluster_secret);
+        ApiKeySecret { id: ApiKeyId::BOOTSTRAP, secret: Zeroizing::new(secret) }
+    }
+
+    /// Parses the text of a key, without verifying it.
+    pub fn parse(text: &str) -> Option<ApiKeySecret> {
+        let (id, secret) = text.strip_prefix(API_KEY_PREFIX)?.split_once('_')?;
+        // `blake3::Hash` serves only as a hexadecimal codec for 32 bytes.
+        let secret = blake3::Hash::from_hex(secret).ok()?;
+        Some(ApiKeySecret { id: id.parse().ok()?, secret: Zeroizing::new(secret.into()) })
+    }
+
+    /// Returns the public part of the key.
+    pub fn id(&self) -> ApiKeyId {
+        self.id
+    }
+
+    /// Returns the hash that the cluster metadata stores.
+    pub fn hash(&self) -> [u8; 32] {
+        blake3::keyed_hash(&self.secret, &self.id.0.to_be_bytes()).into()
+    }
+
+    /// Returns the text of the key, which must be shown only to its owner.
+    pub fn reveal(&self) -> String {
+        format!("{API_KEY_PREFIX}{}_{}", self.id, blake3::Hash::from_bytes(*self.secret))
+    }
+}
+
+/// The reason why a request was not authenticated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyRejection {
+    /// The request has no `Authorization` header.
+    Missing,
+    /// The header does not hold a key.
+    Malformed,
+    /// The cluster has no key with this id and secret.
+    Unknown,
+    /// The secret is correct, but the key has expired.
+    Expired(Arc<ApiKey>),
+    /// The secret is correct, but the key has been revoked.
+    Revoked(Arc<ApiKey>),
+}
+
+impl KeyRejection {
+    /// Returns the reason as the audit log names it.
+    pub fn name(&self) -> &'static str {
+        match self {
+            KeyRejection::Missing => "missing_key",
+            KeyRejection::Malformed => "malformed_key",
+            KeyRejection::Unknown => "unknown_key",
+            KeyRejection::Expired(_) => "expired_key",
+            KeyRejection::Revoked(_) => "revoked_key",
+        }
+    }
+
+    /// Returns the key, if the caller has proved that it holds it.
+    pub fn key(&self) -> Option<&Arc<ApiKey>> {
+        match self {
+            KeyRejection::Expired(key) | KeyRejection::Revoked(key) => Some(key),
+            _ => None,
+        }
+    }
+}
+
+impl From<KeyRejection> for Error {
+    fn from(rejection: KeyRejection) -> Error {
+        let message = match rejection {
+            KeyRejection::Missing => "this request needs an API key; send it as `Authorization: Bearer KEY`".to_owned(),
+            KeyRejection::Malformed => {
+                format!(
+                    "the Authorization header holds no API key; send `Bearer {API_KEY_PREFIX}...` with the whole key"
+                )
+            }
+            KeyRejection::Unknown => "the API key is wrong, or belongs to another cluster".to_owned(),
+            KeyRejection::Expired(key) => format!("API key {} ({}) has expired; use a new one", key.id, key.name),
+            KeyRejection::Revoked(key) => format!("API key {} ({}) was revoked; use a new one", key.id, key.name),
+        };
+        Error::new(ErrorKind::Unauthenticated, message)
+    }
+}
+
+/// Returns the active key that the value of an `Authorization` header proves.
+pub fn authenticate(
+    metadata: &ClusterMetadata,
+    authorization: Option<&[u8]>,
+    now_ms: i64,
+) -> Result<Arc<ApiKey>, KeyRejection> {
+    let authorization = authorization.ok_or(KeyRejection::Missing)?;
+    let presented = bearer_token(authorization).and_then(ApiKeySecret::parse).ok_or(KeyRejection::Malformed)?;
+    find_active_key(metadata, presented.id, &presented.hash(), now_ms)
+}
+
+/// Returns the key with this id and hash, if it is active. A request that outlasts its authentication calls this again.
+pub fn find_active_key(
+    metadata: &ClusterMetadata,
+    id: ApiKeyId,
+    hash: &[u8; 32],
+    now_ms: i64,
+) -> Result<Arc<ApiKey>, KeyRejection> {
+    let key = metadata.api_keys.get(&id).ok_or(KeyRejection::Unknown)?;
+    // `blake3::Hash` compares in constant time.
+    if blake3::Hash::from_bytes(key.hash) != *hash {
+        return Err(KeyRejection::Unknown);
+    }
+    match key.state(now_ms) {
+        ApiKeyState::Active => Ok(key.clone()),
+        ApiKeyState::Expired => Err(KeyRejection::Expired(key.clone())),
+        ApiKeyState::Revoked => Err(KeyRejection::Revoked(key.clone())),
+    }
+}
+
+/// Checks that the value of an `Authorization` header proves a key that may read the metrics of an internal port.
+///
+/// # Errors
+/// `Unauthenticated` without an active key, and `PermissionDenied` if the key lacks the role `metrics`.
+pub fn authorize_metrics(metadata: &ClusterMetadata, authorization: Option<&[u8]>, now_ms: i64) -> Result<()> {
+    let key = authenticate(metadata, authorization, now_ms)?;
+    if key.roles.grants(Role::Metrics) {
+        return Ok(());
+    }
+    let message = format!("API key {} ({}) may not read the metrics, which needs the role metrics", key.id, key.name);
+    Err(Error::new(ErrorKind::PermissionDenied, message))
+}
+
+/// Returns the token of a `Bearer` credential (RFC 6750). The name of the scheme is not case-sensitive.
+pub fn bearer_token(authorization: &[u8]) -> Option<&str> {
+    let (scheme, token) = std::str::from_utf8(authorization).ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::api_key::{ApiKeySpec, RoleSet};
+
+    fn metadata_with(secret: &ApiKeySecret) -> ClusterMetadata {
+        let spec = ApiKeySpec { roles: RoleSet::of(&[Role::Query]), expires_in_ms: Some(5_000), ..Default::default() };
+        let key = spec.into_key(secret.id(), secret.hash(), 0).unwrap();
+        ClusterMetadata { api_keys: [(key.id, Arc::new(key))].into(), ..ClusterMetadata::default() }
+    }
+
+    #[test]
+    fn only_the_whole_key_is_accepted_and_only_until_it_expires() {
+        let secret = ApiKeySecret::generate().unwrap();
+        let metadata = metadata_with(&secret);
+        let outcome = |header: &str, now_ms| match authenticate(&metadata, Some(header.as_bytes()), now_ms) {
+            Ok(_) => "ok",
+            Err(rejection) => rejection.name(),
+        };
+        let text = secret.reveal();
+        assert_eq!(outcome(&format!("bearer {text}"), 4_999), "ok");
+        assert_eq!(outcome(&format!("Bearer {text}"), 5_000), "expired_key");
+
+        let stored_hash = blake3::Hash::from_bytes(secret.hash());
+        assert_eq!(outcome(&format!("Bearer {API_KEY_PREFIX}{}_{stored_hash}", secret.id()), 0), "unknown_key");
+        assert_eq!(outcome(&format!("Bearer {}", ApiKeySecret::generate().unwrap().reveal()), 0), "unknown_key");
+        for header in ["", "Bearer ", &text, &format!("Basic {text}"), &format!("Bearer {text}0")] {
+            assert_eq!(outcome(header, 0), "malformed_key");
+        }
+        assert!(!format!("{secret:?}").contains(&text[text.len() - 16..]));
+    }
+
+    #[test]
+    fn reading_metrics_needs_a_key_with_that_role() {
+        let secret = ApiKeySecret::generate().unwrap();
+        let metadata = metadata_with(&secret);
+        let header = format!("Bearer {}", secret.reveal());
+        assert_eq!(authorize_metrics(&metadata, None, 0).unwrap_err().kind, ErrorKind::Unauthenticated);
+        let error = authorize_metrics(&metadata, Some(header.as_bytes()), 0).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::PermissionDenied);
+    }
+
+    #[test]
+    fn the_bootstrap_key_follows_the_cluster_secret() {
+        let text = ApiKeySecret::bootstrap(&[1; 32]).reveal();
+        assert_eq!(text, ApiKeySecret::bootstrap(&[1; 32]).reveal());
+        assert_ne!(text, ApiKeySecret::bootstrap(&[2; 32]).reveal());
+    }
+}

@@ -1,0 +1,300 @@
+//! API keys and their roles, as the cluster metadata stores them. `docent-security` generates and verifies the secrets.
+
+use crate::schedule::check_name;
+use crate::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The most keys that the cluster metadata holds. A new key displaces the oldest revoked or expired one.
+pub const MAX_API_KEYS: usize = 500;
+/// The highest rate limit, in requests per second.
+pub const MAX_RATE_LIMIT: u32 = 1_000_000;
+/// A key's last use is recorded only if the recorded one is at least this old, which bounds the writes that it causes.
+pub const LAST_USE_RESOLUTION_MS: i64 = 10 * 60 * 1_000;
+/// The name of the admin key that is derived from the cluster secret.
+pub const BOOTSTRAP_KEY_NAME: &str = "bootstrap";
+
+const MIN_LIFETIME_MS: u64 = 1_000;
+const MAX_LIFETIME_MS: u64 = 3_660 * 24 * 3_600 * 1_000;
+
+/// A group of operations that a key may use. The table of operations lists the roles of each operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Sends events and users' attributes, and merges users.
+    Ingest,
+    /// Requests recommendations.
+    Query,
+    /// Manages items, scenarios and the schema.
+    Catalog,
+    /// Trains, evaluates and activates models.
+    Train,
+    /// Manages nodes, shards and backups.
+    Operate,
+    /// Reads the Prometheus metrics.
+    Metrics,
+    /// Reads what is stored about a person, changes their consent and erases them.
+    PersonalData,
+    /// Has all other roles, and manages keys.
+    Admin,
+}
+
+impl Role {
+    /// All roles. Their positions are the bits of a stored [`RoleSet`], so a new role must come last.
+    pub const ALL: [Role; 8] = [
+        Role::Ingest,
+        Role::Query,
+        Role::Catalog,
+        Role::Train,
+        Role::Operate,
+        Role::Metrics,
+        Role::PersonalData,
+        Role::Admin,
+    ];
+
+    /// Returns the name that the API and the command line use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Ingest => "ingest",
+            Role::Query => "query",
+            Role::Catalog => "catalog",
+            Role::Train => "train",
+            Role::Operate => "operate",
+            Role::Metrics => "metrics",
+            Role::PersonalData => "personal-data",
+            Role::Admin => "admin",
+        }
+    }
+
+    fn bit(self) -> u16 {
+        1 << self as u16
+    }
+}
+
+impl FromStr for Role {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Role> {
+        Role::ALL.into_iter().find(|role| role.name() == name).ok_or_else(|| {
+            let known_names = Role::ALL.map(Role::name).join(", ");
+            Error::invalid("roles", format!("there is no role {name:.20}; the roles are {known_names}"))
+        })
+    }
+}
+
+/// A set of roles.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoleSet(u16);
+
+impl RoleSet {
+    /// Creates the set of the given roles.
+    pub fn of(roles: &[Role]) -> RoleSet {
+        RoleSet(roles.iter().fold(0, |bits, role| bits | role.bit()))
+    }
+
+    /// Parses the names of roles.
+    ///
+    /// # Errors
+    /// `Invalid` for an unknown name.
+    pub fn parse(names: &[String]) -> Result<RoleSet> {
+        let roles = names.iter().map(|name| name.parse()).collect::<Result<Vec<Role>>>()?;
+        Ok(RoleSet::of(&roles))
+    }
+
+    /// Returns true if the set holds `role`, or holds [`Role::Admin`], which includes all others.
+    pub fn grants(self, role: Role) -> bool {
+        self.0 & (role.bit() | Role::Admin.bit()) != 0
+    }
+
+    /// Returns the names of the roles in the set.
+    pub fn names(self) -> Vec<String> {
+        let members = Role::ALL.into_iter().filter(|role| self.0 & role.bit() != 0);
+        members.map(|role| role.name().to_owned()).collect()
+    }
+}
+
+/// The public part of a key, written as 16 hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ApiKeyId(pub u64);
+
+impl ApiKeyId {
+    /// The id of the admin key that is derived from the cluster secret.
+    pub const BOOTSTRAP: ApiKeyId = ApiKeyId(0);
+}
+
+impl fmt::Display for ApiKeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for ApiKeyId {
+    type Err = Error;
+
+    /// The error does not quote the text, which may be a whole key that was given by mistake.
+    fn from_str(text: &str) -> Result<ApiKeyId> {
+        let is_well_formed = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        match u64::from_str_radix(text, 16) {
+            Ok(id) if is_well_formed => Ok(ApiKeyId(id)),
+            _ => Err(Error::invalid("key_id", "a key's id has 16 hexadecimal digits; `docent keys list` shows it")),
+        }
+    }
+}
+
+/// What an operator asks for when creating a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApiKeySpec {
+    /// Defaults to the names of the roles.
+    pub name: Option<String>,
+    pub roles: RoleSet,
+    /// From one second to 3,660 days. Without it, the key never expires.
+    pub expires_in_ms: Option<u64>,
+    /// Requests per second on each node, from 1 to [`MAX_RATE_LIMIT`].
+    pub rate_limit: Option<u32>,
+}
+
+impl ApiKeySpec {
+    /// Builds the record of a key that is created at `now_ms`.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field.
+    pub fn into_key(self, id: ApiKeyId, hash: [u8; 32], now_ms: i64) -> Result<ApiKey> {
+        if self.expires_in_ms.is_some_and(|ms| !(MIN_LIFETIME_MS..=MAX_LIFETIME_MS).contains(&ms)) {
+            return Err(Error::invalid("expires_in", "a key's lifetime must be from one second to 3,660 days"));
+        }
+        let key = ApiKey {
+            id,
+            name: self.name.unwrap_or_else(|| self.roles.names().join("-")),
+            roles: self.roles,
+            hash,
+            created_ms: now_ms,
+            expires_ms: self.expires_in_ms.map(|ms| now_ms.saturating_add_unsigned(ms)),
+            rate_limit: self.rate_limit,
+            revoked_ms: None,
+            last_used_ms: None,
+        };
+        key.validate()?;
+        Ok(key)
+    }
+}
+
+/// A key as the cluster metadata stores it. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiKey {
+    pub id: ApiKeyId,
+    /// A label for the audit log. Several keys may share it, as the old and the new one do during a rotation.
+    pub name: String,
+    pub roles: RoleSet,
+    /// The keyed hash of the secret, which itself is stored nowhere.
+    pub hash: [u8; 32],
+    pub created_ms: i64,
+    pub expires_ms: Option<i64>,
+    /// Requests per second on each node.
+    pub rate_limit: Option<u32>,
+    pub revoked_ms: Option<i64>,
+    /// The last use on any node. A later use within [`LAST_USE_RESOLUTION_MS`] of it is not recorded.
+    pub last_used_ms: Option<i64>,
+}
+
+/// Whether a key is accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApiKeyState {
+    Active,
+    Expired,
+    Revoked,
+}
+
+impl ApiKeyState {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            ApiKeyState::Active => "active",
+            ApiKeyState::Expired => "expired",
+            ApiKeyState::Revoked => "revoked",
+        }
+    }
+}
+
+impl ApiKey {
+    /// Builds the record of the admin key that is derived from the cluster secret.
+    pub fn bootstrap(hash: [u8; 32], now_ms: i64) -> ApiKey {
+        ApiKey {
+            id: ApiKeyId::BOOTSTRAP,
+            name: BOOTSTRAP_KEY_NAME.to_owned(),
+            roles: RoleSet::of(&[Role::Admin]),
+            hash,
+            created_ms: now_ms,
+            expires_ms: None,
+            rate_limit: None,
+            revoked_ms: None,
+            last_used_ms: None,
+        }
+    }
+
+    /// Checks a key that an operator creates.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field.
+    pub fn validate(&self) -> Result<()> {
+        if self.roles == RoleSet::default() {
+            return Err(Error::invalid("roles", "a key needs at least one role"));
+        }
+        check_name(&self.name)?;
+        if self.id == ApiKeyId::BOOTSTRAP || self.name == BOOTSTRAP_KEY_NAME {
+            let message = "the name bootstrap belongs to the key that is derived from the cluster secret";
+            return Err(Error::invalid("name", message));
+        }
+        if self.rate_limit.is_some_and(|limit| !(1..=MAX_RATE_LIMIT).contains(&limit)) {
+            let message = format!("rate_limit must be 1 to {MAX_RATE_LIMIT} requests per second");
+            return Err(Error::invalid("rate_limit", message));
+        }
+        Ok(())
+    }
+
+    /// Returns the key's state at `now_ms`.
+    pub fn state(&self, now_ms: i64) -> ApiKeyState {
+        if self.revoked_ms.is_some() {
+            ApiKeyState::Revoked
+        } else if self.expires_ms.is_some_and(|expires_ms| now_ms >= expires_ms) {
+            ApiKeyState::Expired
+        } else {
+            ApiKeyState::Active
+        }
+    }
+
+    /// Returns true if a use at `used_ms` is late enough to replace the recorded one.
+    pub fn should_record_use(&self, used_ms: i64) -> bool {
+        self.last_used_ms.is_none_or(|recorded_ms| used_ms.saturating_sub(recorded_ms) >= LAST_USE_RESOLUTION_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_admin_grants_other_roles() {
+        for held in Role::ALL {
+            assert_eq!(held.name().parse(), Ok(held));
+            for needed in Role::ALL {
+                assert_eq!(RoleSet::of(&[held]).grants(needed), held == needed || held == Role::Admin);
+            }
+        }
+    }
+
+    #[test]
+    fn an_invalid_key_is_rejected_with_its_field() {
+        let valid = ApiKeySpec { roles: RoleSet::of(&Role::ALL), ..ApiKeySpec::default() };
+        assert!(valid.clone().into_key(ApiKeyId(1), [0; 32], 0).is_ok());
+        for (spec, field) in [
+            (ApiKeySpec::default(), "roles"),
+            (ApiKeySpec { name: Some("Front Page".to_owned()), ..valid.clone() }, "name"),
+            (ApiKeySpec { name: Some(BOOTSTRAP_KEY_NAME.to_owned()), ..valid.clone() }, "name"),
+            (ApiKeySpec { expires_in_ms: Some(0), ..valid.clone() }, "expires_in"),
+            (ApiKeySpec { expires_in_ms: Some(u64::MAX), ..valid.clone() }, "expires_in"),
+            (ApiKeySpec { rate_limit: Some(0), ..valid.clone() }, "rate_limit"),
+        ] {
+            assert_eq!(spec.into_key(ApiKeyId(1), [0; 32], 0).unwrap_err().field.as_deref(), Some(field));
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! A rate limiter that uses the generic cell rate algorithm (ITU-T I.371), which is equivalent to a token bucket.
+
+use std::time::Duration;
+
+/// The state of one rate limit. It starts with its whole burst available.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RateLimiter {
+    /// The monotonic time at which the whole burst is available again.
+    refilled_at: Duration,
+}
+
+impl RateLimiter {
+    /// Admits one event at the monotonic time `now`, or returns how long to wait until one is admitted.
+    ///
+    /// It admits `per_second` events per second on average, and up to `burst` at once.
+    pub(crate) fn try_acquire(&mut self, now: Duration, per_second: u32, burst: u32) -> Result<(), Duration> {
+        let interval = Duration::from_secs(1) / per_second.max(1);
+        let refilled_at = self.refilled_at.max(now) + interval;
+        let wait = refilled_at.saturating_sub(now + interval * burst);
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        self.refilled_at = refilled_at;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_is_admitted_at_once_and_the_next_event_after_the_returned_wait() {
+        let mut limiter = RateLimiter::default();
+        let start = Duration::from_secs(100);
+        for _ in 0..4 {
+            assert_eq!(limiter.try_acquire(start, 10, 4), Ok(()));
+        }
+        let wait = limiter.try_acquire(start, 10, 4).unwrap_err();
+        assert_eq!(wait, Duration::from_millis(100));
+        assert_eq!(limiter.try_acquire(start + wait, 10, 4), Ok(()));
+        assert!(limiter.try_acquire(start + wait, 10, 4).is_err());
+    }
+}

@@ -1,0 +1,288 @@
+//! Access control for everything on the query port: authenticates the caller, applies its rate limit, checks its roles
+//! and writes the audit record.
+//!
+//! This happens before a request's body is read, and also for unknown paths and methods. The HTTP handlers and the gRPC
+//! service hold no [`Gateway`] of their own. They get a handle that acts for the caller from [`take_caller_gateway`],
+//! so a request that has not passed [`control_access`] cannot be served.
+
+use crate::audit::AuditRecord;
+use crate::gateway::Gateway;
+use crate::principal::{Principal, RoleSet};
+use crate::transport::connection_handler::RequestResources;
+use crate::transport::http::error::HttpError;
+use crate::transport::http::path_without_action;
+use crate::transport::origin::is_grpc;
+use crate::transport::request_count;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::{HeaderMap, HeaderValue, Method, Version, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use docent_api::operations::{AccessKind, AuditCategory, Operation, Route};
+use docent_proto::convert::error::to_status;
+use docent_proto::v1::docent_server::SERVICE_NAME;
+use docent_security::api_key::KeyRejection;
+use docent_types::api_key::ApiKey;
+use docent_types::{Error, ErrorKind, Result};
+use hyper::body::Frame;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// The methods of the standard gRPC services, by path.
+const STANDARD_GRPC_METHODS: [(&str, Operation); 4] = [
+    ("/grpc.health.v1.Health/Check", Operation::CheckHealth),
+    ("/grpc.health.v1.Health/Watch", Operation::CheckHealth),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Operation::Reflect),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Operation::Reflect),
+];
+
+/// The configuration of [`control_access`].
+pub(crate) struct AccessPolicy {
+    /// The node's own handle, from which the callers' handles are derived.
+    gateway: Gateway,
+    are_keys_required: bool,
+    /// The operation of each HTTP method and path template.
+    http_operations: BTreeMap<(&'static str, &'static str), Operation>,
+    /// The operation of each gRPC path.
+    grpc_operations: BTreeMap<String, Operation>,
+}
+
+/// A request that is not served.
+struct Refusal {
+    error: Error,
+    /// The result in the audit log.
+    result: &'static str,
+    /// The caller's key, if it has proved that it holds one.
+    key: Option<Arc<ApiKey>>,
+}
+
+impl From<KeyRejection> for Refusal {
+    fn from(rejection: KeyRejection) -> Refusal {
+        Refusal { result: rejection.name(), key: rejection.key().cloned(), error: rejection.into() }
+    }
+}
+
+impl AccessPolicy {
+    /// Creates the policy of a port. Unless `are_keys_required`, a request without a key has the roles of `gateway`.
+    pub(crate) fn new(gateway: Gateway, are_keys_required: bool) -> AccessPolicy {
+        let mut http_operations = BTreeMap::new();
+        for route in Route::ALL {
+            let spec = route.spec();
+            let earlier =
+                http_operations.insert((spec.method.as_str(), path_without_action(spec.path)), route.operation());
+            assert!(
+                earlier.is_none_or(|earlier| earlier.permission() == route.operation().permission()),
+                "actions on the same object share one handler, so they must have the same permission: {route:?}"
+            );
+        }
+
+        let mut grpc_operations = BTreeMap::new();
+        for (path, operation) in STANDARD_GRPC_METHODS {
+            grpc_operations.insert(path.to_owned(), operation);
+        }
+        for operation in Operation::ALL {
+            for method in operation.rpcs() {
+                grpc_operations.insert(format!("/{SERVICE_NAME}/{method}"), *operation);
+            }
+        }
+        AccessPolicy { gateway, are_keys_required, http_operations, grpc_operations }
+    }
+
+    /// Returns the operation that the router has chosen, or `None` for an unknown path or method.
+    fn find_operation(&self, request: &Request) -> Option<Operation> {
+        if let Some(operation) = self.grpc_operations.get(request.uri().path()) {
+            return Some(*operation);
+        }
+        let template = request.extensions().get::<MatchedPath>()?.as_str();
+        // The router serves `HEAD` with the handler of `GET`.
+        let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
+        self.http_operations.get(&(method, template)).copied()
+    }
+
+    /// Identifies the caller, and decides whether it may use `operation` now.
+    fn admit_caller(&self, headers: &HeaderMap, operation: Option<Operation>) -> Result<Principal, Refusal> {
+        let authenticator = &self.gateway.inner.authenticator;
+        let tenant = self.gateway.tenant();
+        let is_public = operation.is_some_and(|operation| operation.permission().roles.is_none());
+        let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+
+        let principal = match authenticator.authenticate(authorization) {
+            Ok(key) => Principal::for_key(tenant, key, authenticator.clone()),
+            Err(KeyRejection::Missing) if !self.are_keys_required => {
+                Principal::new(tenant, self.gateway.principal.roles)
+            }
+            // A health check must not fail because the key of its client has expired.
+            Err(_) if is_public => Principal::new(tenant, RoleSet::default()),
+            Err(rejection) => return Err(rejection.into()),
+        };
+        if is_public {
+            return Ok(principal);
+        }
+
+        if let Some(key) = principal.key()
+            && let Err(error) = authenticator.record_request(key)
+        {
+            return Err(Refusal { error, result: "rate_limited", key: Some(key.clone()) });
+        }
+        if let Some(operation) = operation
+            && let Err(error) = principal.check_roles(operation)
+        {
+            return Err(Refusal { result: error.kind.name(), error, key: principal.key().cloned() });
+        }
+        Ok(principal)
+    }
+}
+
+/// The extension that carries the caller's handle to the handler of its request.
+#[derive(Clone)]
+struct CallerGateway(Gateway);
+
+/// Returns the handle that acts for the caller of `request`.
+///
+/// # Errors
+/// `Internal` if the request has not passed [`control_access`].
+pub(crate) fn take_caller_gateway(request: &mut Request) -> Result<Gateway> {
+    match request.extensions_mut().remove::<CallerGateway>() {
+        Some(CallerGateway(gateway)) => Ok(gateway),
+        None => Err(Error::new(ErrorKind::Internal, "the request reached its handler without access control")),
+    }
+}
+
+/// Middleware that serves a request only if its caller may make it.
+pub(crate) async fn control_access(
+    State(policy): State<Arc<AccessPolicy>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let operation = policy.find_operation(&request);
+    let peer = request.extensions().get::<Arc<RequestResources>>().map(|resources| resources.peer_addr);
+    let principal = match policy.admit_caller(request.headers(), operation) {
+        Ok(principal) => principal,
+        Err(Refusal { error, result, key }) => {
+            let record = AuditRecord { key, operation, result, peer, target_key: None };
+            policy.gateway.inner.audit_log.record(AuditCategory::Refusals, record);
+            if let Some(operation) = operation {
+                request_count::count_request(operation.name(), error.kind.name());
+            }
+            return refusal_response(&request, error);
+        }
+    };
+
+    let caller = policy.gateway.with_principal(principal);
+    request.extensions_mut().insert(CallerGateway(caller.clone()));
+    let is_stream = operation.is_some_and(|operation| operation.permission().kind == AccessKind::Stream);
+    let mut call = AuditedCall { caller: &caller, operation, peer, outcome: CallOutcome::Abandoned };
+    let response = next.run(request).await;
+    call.outcome = request_count::error_kind(&response).map_or(CallOutcome::Succeeded, CallOutcome::Failed);
+    drop(call);
+
+    if is_stream && is_grpc(response.headers()) {
+        return response.map(|body| Body::new(KeyCheckedStream { body, caller, operation, peer }));
+    }
+    response
+}
+
+fn refusal_response(request: &Request, error: Error) -> Response {
+    if is_grpc(request.headers()) {
+        return to_status(error).into_http();
+    }
+    let mut response = HttpError::from(error).into_response();
+    // An HTTP/1 connection cannot be reused while a body is unread, and a client's pool has to know that.
+    if request.version() < Version::HTTP_2 && !request.body().is_end_stream() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// How a call ended.
+#[derive(Clone, Copy)]
+enum CallOutcome {
+    Succeeded,
+    Failed(ErrorKind),
+    /// The client disconnected or cancelled the call. A write may have been applied nevertheless.
+    Abandoned,
+}
+
+/// A call in progress. Its audit record is written when it is dropped, so that a client cannot avoid the record by
+/// disconnecting before the response.
+struct AuditedCall<'a> {
+    caller: &'a Gateway,
+    /// The operation of the route or gRPC method.
+    operation: Option<Operation>,
+    peer: Option<SocketAddr>,
+    outcome: CallOutcome,
+}
+
+impl Drop for AuditedCall<'_> {
+    fn drop(&mut self) {
+        let principal = &self.caller.principal;
+        let operation = principal.audited_operation().or(self.operation);
+        let category = match self.outcome {
+            CallOutcome::Failed(ErrorKind::Unauthenticated | ErrorKind::PermissionDenied) => {
+                Some(AuditCategory::Refusals)
+            }
+            _ => operation.and_then(|operation| operation.permission().audit),
+        };
+        let Some(category) = category else { return };
+
+        let result = match self.outcome {
+            CallOutcome::Succeeded => "ok",
+            CallOutcome::Failed(kind) => kind.name(),
+            CallOutcome::Abandoned => "abandoned",
+        };
+        let record = AuditRecord {
+            key: principal.key().cloned(),
+            operation,
+            result,
+            peer: self.peer,
+            target_key: principal.audited_target_key(),
+        };
+        self.caller.inner.audit_log.record(category, record);
+    }
+}
+
+/// The body of a gRPC stream. It ends with an error in place of the first message after the caller's key has been
+/// revoked or has expired.
+struct KeyCheckedStream {
+    body: Body,
+    caller: Gateway,
+    operation: Option<Operation>,
+    peer: Option<SocketAddr>,
+}
+
+impl KeyCheckedStream {
+    /// Drops the rest of the stream, and returns the trailers that tell the client why.
+    fn end_with_refusal(&mut self, Refusal { error, result, key }: Refusal) -> Result<Frame<Bytes>, axum::Error> {
+        self.body = Body::empty();
+        let record = AuditRecord { key, operation: self.operation, result, peer: self.peer, target_key: None };
+        self.caller.inner.audit_log.record(AuditCategory::Refusals, record);
+
+        let mut trailers = HeaderMap::new();
+        to_status(error).add_header(&mut trailers).map_err(axum::Error::new)?;
+        Ok(Frame::trailers(trailers))
+    }
+}
+
+impl HttpBody for KeyCheckedStream {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let has_messages = matches!(&frame, Some(Ok(frame)) if frame.is_data());
+        if has_messages && let Err(rejection) = self.caller.principal.check_credential() {
+            return Poll::Ready(Some(self.end_with_refusal(rejection.into())));
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

@@ -1,0 +1,118 @@
+//! Tests access control where timing or the content of a request matters. The permission matrix, which covers every
+//! operation, runs on real processes.
+
+use crate::fake_cluster::*;
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::http::Request;
+use docent_gateway::ListenScope;
+use docent_security::api_key::ApiKeySecret;
+use docent_types::api_key::{ApiKeySpec, Role, RoleSet};
+use docent_types::metadata::ClusterMetadata;
+use futures::{FutureExt, stream};
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tower::ServiceExt;
+
+/// A query port that knows one key.
+struct PortWithKey {
+    router: Router,
+    authorization: String,
+    metadata: watch::Sender<Arc<ClusterMetadata>>,
+}
+
+impl PortWithKey {
+    fn new(scope: ListenScope, roles: &[Role]) -> PortWithKey {
+        let fake = FakeCluster::new();
+        let secret = ApiKeySecret::generate().unwrap();
+        let spec = ApiKeySpec { roles: RoleSet::of(roles), ..ApiKeySpec::default() };
+        let key = spec.into_key(secret.id(), secret.hash(), 0).unwrap();
+        fake.state().metadata.api_keys.insert(key.id, Arc::new(key));
+
+        let (metadata, receiver) = watch::channel(Arc::new(fake.state().metadata.clone()));
+        let gateway = fake.gateway_watching(settings(), receiver);
+        gateway.drain();
+        let router = docent_gateway::service(gateway, Arc::new(String::new), scope);
+        PortWithKey { router, authorization: format!("Bearer {}", secret.reveal()), metadata }
+    }
+
+    fn revoke_key(&self) {
+        self.metadata.send_modify(|metadata| {
+            for key in Arc::make_mut(metadata).api_keys.values_mut() {
+                Arc::make_mut(key).revoked_ms = Some(0);
+            }
+        });
+    }
+
+    /// Sends a request, and returns the status and the body. `request_line` is a method and a path.
+    async fn send(&self, authorization: Option<&str>, request_line: &str, body: impl Into<Body>) -> (u16, Bytes) {
+        let (method, path) = request_line.split_once(' ').unwrap();
+        let mut request = Request::builder().method(method).uri(path);
+        if let Some(authorization) = authorization {
+            request = request.header("authorization", authorization);
+        }
+        let response = self.router.clone().oneshot(request.body(body.into()).unwrap()).await.unwrap();
+        (response.status().as_u16(), axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap())
+    }
+
+    async fn status_with_key(&self, request_line: &str, body: impl Into<Body>) -> u16 {
+        self.send(Some(&self.authorization), request_line, body).await.0
+    }
+}
+
+fn endless_body() -> Body {
+    Body::from_stream(stream::pending::<Result<Bytes, Infallible>>())
+}
+
+#[tokio::test]
+async fn a_network_port_refuses_a_request_without_reading_its_body() {
+    let port = PortWithKey::new(ListenScope::Network, &[Role::Query]);
+    assert_eq!(port.send(None, "POST /v1/events", endless_body()).now_or_never().unwrap().0, 401);
+    assert_eq!(port.status_with_key("POST /v1/events", endless_body()).now_or_never(), Some(403));
+}
+
+#[tokio::test]
+async fn a_loopback_port_needs_no_key_but_checks_a_presented_one() {
+    let port = PortWithKey::new(ListenScope::Loopback, &[Role::Query]);
+    assert_eq!(port.send(None, "GET /v1/users/ann", "").await.0, 200);
+    assert_eq!(port.status_with_key("GET /v1/users/ann", "").await, 403);
+    assert_eq!(port.send(Some("Bearer wrong"), "GET /v1/popular", "").await.0, 401);
+}
+
+#[tokio::test]
+async fn a_body_that_arrives_after_the_revocation_is_not_served() {
+    let port = PortWithKey::new(ListenScope::Network, &[Role::Query]);
+    let (sender, receiver) = futures::channel::oneshot::channel::<Bytes>();
+    let mut call = Box::pin(port.status_with_key("POST /v1/recommend", Body::from_stream(stream::once(receiver))));
+    assert_eq!((&mut call).now_or_never(), None);
+    port.revoke_key();
+    sender.send(Bytes::from_static(br#"{"user_id":"ann"}"#)).unwrap();
+    assert_eq!(call.await, 401);
+}
+
+#[tokio::test]
+async fn reasons_and_consent_need_the_role_for_personal_data_wherever_they_appear() {
+    let shop = PortWithKey::new(ListenScope::Network, &[Role::Query, Role::Ingest]);
+    let trusted = PortWithKey::new(ListenScope::Network, &[Role::Query, Role::PersonalData]);
+    for (request_line, body) in [
+        ("GET /v1/users/ann/recommendations?explain=true", ""),
+        ("POST /v1/recommend", r#"{"user_id":"ann","explain":true}"#),
+        ("POST /v1/recommend:batch", r#"{"queries":[{"user_id":"ann"},{"user_id":"ann","explain":true}]}"#),
+    ] {
+        assert_eq!(shop.status_with_key(request_line, body).await, 403, "{request_line}");
+        assert_eq!(trusted.status_with_key(request_line, body).await, 200, "{request_line}");
+    }
+    assert_eq!(shop.status_with_key("POST /v1/recommend", r#"{"item_ids":["i1"],"explain":true}"#).await, 200);
+
+    let consent = r#"{"consent":{"collect":true,"recommend":true,"train":true}}"#;
+    assert_eq!(shop.status_with_key("PUT /v1/users/ann", consent).await, 403);
+    assert_eq!(shop.status_with_key("PATCH /v1/users/ann", consent).await, 403);
+}
+
+#[tokio::test]
+async fn a_stranger_learns_that_a_node_is_not_ready_but_not_why() {
+    let port = PortWithKey::new(ListenScope::Network, &[Role::Operate]);
+    assert_eq!(port.send(None, "GET /readyz", "").await, (503, "not ready\n".into()));
+    assert_eq!(port.send(Some(&port.authorization), "GET /readyz", "").await, (503, "draining\n".into()));
+}

@@ -1,9 +1,9 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    backup, completions, demo, evaluate, export, features, generate, import, imports, items, jobs, keys, member,
-    models, placement, recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up, users,
-    verify,
+    backup, completions, data_key, demo, evaluate, export, features, generate, import, imports, items, jobs, keys,
+    member, models, placement, recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up,
+    users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -52,6 +52,9 @@ enum CliCommand {
     /// Create the cluster secret
     #[command(subcommand)]
     Secret(secret::SecretCommand),
+    /// Create the data key, under which nodes store user ids as pseudonyms
+    #[command(subcommand)]
+    DataKey(data_key::DataKeyCommand),
     /// Create join tokens for nodes
     #[command(subcommand)]
     Token(secret::TokenCommand),
@@ -184,6 +187,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Node(args) => member::run_node(&args).await,
         CliCommand::Secret(command) => secret::run_secret(&command),
         CliCommand::Token(command) => secret::run_token(flags, &command),
+        CliCommand::DataKey(command) => data_key::run(flags, &command),
         CliCommand::Status(args) => status::run(flags, &args).await,
         CliCommand::Keys(command) => keys::run(flags, &command).await,
         CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,

@@ -51,11 +51,12 @@ fn parse_line(bytes: &[u8]) -> Result<v1::Erasure, String> {
     })
 }
 
-/// Sends the marks of a file to the cluster and returns their number. A dry run only reads the file.
+/// Sends the marks of a file to the cluster and returns their number. A dry run only reads the file. `data_key` is the
+/// fingerprint that the export names.
 ///
 /// # Errors
 /// An invalid line aborts the import, because continuing could bring back that user's erased data.
-pub async fn import(cluster: &ClusterClient, path: &Path, is_dry_run: bool) -> Result<u64> {
+pub async fn import(cluster: &ClusterClient, path: &Path, data_key: &str, is_dry_run: bool) -> Result<u64> {
     let mut lines = InputFile::open_or_empty(path)?.lines()?;
     let mut count = 0;
     let mut batch = Vec::new();
@@ -75,18 +76,35 @@ pub async fn import(cluster: &ClusterClient, path: &Path, is_dry_run: bool) -> R
             batch.push(mark);
         }
         if batch.len() == BATCH_SIZE {
-            send(cluster, std::mem::take(&mut batch)).await?;
+            send(cluster, data_key, std::mem::take(&mut batch)).await?;
         }
     }
     if !batch.is_empty() {
-        send(cluster, batch).await?;
+        send(cluster, data_key, batch).await?;
     }
     Ok(count)
 }
 
-async fn send(cluster: &ClusterClient, erasures: Vec<v1::Erasure>) -> Result<()> {
+/// Returns true if the file exists and holds at least one line.
+pub fn has_any(path: &Path) -> bool {
+    std::fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0)
+}
+
+/// Asks the cluster whether it has the data key with this fingerprint, by importing no erasures under it.
+///
+/// # Errors
+/// `Conflict` if it has another key.
+pub async fn check_data_key(cluster: &ClusterClient, data_key: &str) -> docent_types::Result<()> {
+    let page = v1::ErasurePage { erasures: Vec::new(), data_key_fingerprint: data_key.to_owned() };
+    cluster.call_idempotent(GrpcClient::import_erasures, page).await.map(drop)
+}
+
+async fn send(cluster: &ClusterClient, data_key: &str, erasures: Vec<v1::Erasure>) -> Result<()> {
     cluster
-        .call_idempotent(GrpcClient::import_erasures, v1::ErasurePage { erasures })
+        .call_idempotent(
+            GrpcClient::import_erasures,
+            v1::ErasurePage { erasures, data_key_fingerprint: data_key.to_owned() },
+        )
         .await
         .map_err(|error| CliError::from(error).with_hint("no users or events were imported; run the import again"))?;
     Ok(())

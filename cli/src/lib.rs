@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`cli`], [`global_flags`], `help` | the dispatch of commands, the flags that all of them accept, and the help page |
 //! | [`commands`] | one file for each command |
+//! | [`export_manifest`] | the file in which a full export names its data key |
 //! | [`error`] | error messages, hints and exit codes |
 //! | [`output`], `job_progress`, `model_summary` | tables, JSON output, progress reports and the result of a job |
 //! | `model_versions` | listing and activating model versions |
@@ -29,6 +30,7 @@ pub mod cli;
 pub mod commands;
 pub mod erasures;
 pub mod error;
+pub mod export_manifest;
 pub mod generate;
 pub mod global_flags;
 mod help;

@@ -113,7 +113,7 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
         let _ = writeln!(text, "{name:width$} = {{ {} }}", event_type_fields(event_type).join(", "));
     }
     text.push_str(
-        "\n# What attributes hold: text, tags, number, time, flag, place or \"vector N\". Other values are refused. \
+        "\n# What attributes hold: text, tags, number, time, flag, place, user or \"vector N\". Other values are refused. \
          Undeclared attributes hold any text.\n",
     );
     for (table, attributes) in [("item_attributes", &spec.item_attributes), ("user_attributes", &spec.user_attributes)]

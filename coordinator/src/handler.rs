@@ -192,6 +192,7 @@ impl CoordinatorHandler {
             internal_addr: join.internal_addr,
             query_addr: join.query_addr,
             zone: join.zone,
+            data_key_fingerprint: join.data_key_fingerprint,
         });
         match self.propose(command, deadline).await? {
             CommandOutput::Joined { cluster, node } => {
@@ -595,6 +596,7 @@ mod tests {
             internal_addr: "n1:7001".into(),
             query_addr: "[::1]:7002".into(),
             zone: "a".into(),
+            data_key_fingerprint: Default::default(),
         };
         assert!(check_join(&join).is_ok());
         let invalid_field = |join: JoinRequest| check_join(&join).unwrap_err().field.unwrap();

@@ -7,6 +7,7 @@
 //! | [`settings`] | the node's configuration file |
 //! | [`startup`] | startup and graceful shutdown |
 //! | [`identity`] | the node's id, stored in its data directory |
+//! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | [`membership`] | joining the cluster, watching the cluster metadata, and heartbeats |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
@@ -37,6 +38,7 @@
 //! | [`training`] | training snapshots, the worker's input and transport, and the job runner |
 
 pub mod backup;
+mod data_key;
 pub mod digest;
 mod disk_monitor;
 pub mod export;

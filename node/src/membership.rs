@@ -15,6 +15,7 @@ use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::PlacementChange;
+use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -210,9 +211,10 @@ pub async fn join(
     settings: &NodeSettings,
     coordinators: &RemoteCoordinators,
     identity: &mut NodeIdentity,
+    data_key_fingerprint: DataKeyFingerprint,
     timeout: Duration,
 ) -> Result<JoinOutcome> {
-    let request = CoordinatorRequest::Join(join_request(settings, &identity.record)?);
+    let request = CoordinatorRequest::Join(join_request(settings, &identity.record, data_key_fingerprint)?);
     match coordinators.call(&request, Deadline::after(timeout)).await {
         Ok(CoordinatorResponse::Joined { cluster, node }) => {
             identity.record_join(cluster, node)?;
@@ -229,7 +231,11 @@ pub async fn join(
     }
 }
 
-fn join_request(settings: &NodeSettings, record: &IdentityRecord) -> Result<JoinRequest> {
+fn join_request(
+    settings: &NodeSettings,
+    record: &IdentityRecord,
+    data_key_fingerprint: DataKeyFingerprint,
+) -> Result<JoinRequest> {
     let token = match (&settings.token_file, record.member) {
         (_, Some(_)) => String::new(),
         (Some(path), None) => read_token(path)?,
@@ -246,6 +252,7 @@ fn join_request(settings: &NodeSettings, record: &IdentityRecord) -> Result<Join
         internal_addr: settings.advertise_internal.clone().unwrap_or_else(|| settings.internal_listen.clone()),
         query_addr: settings.advertise_query.clone().unwrap_or_else(|| settings.query_listen.clone()),
         zone: settings.zone.clone(),
+        data_key_fingerprint,
     })
 }
 

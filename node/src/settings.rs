@@ -11,6 +11,9 @@ use std::path::PathBuf;
 pub struct NodeSettings {
     /// Directory for all of this node's state; created with mode 0700.
     pub data_dir: PathBuf,
+    /// A file with mode 0600 outside `data_dir` that holds the data key from `docent data-key create`. It is required,
+    /// and the same on every node.
+    pub data_key_file: Option<PathBuf>,
     /// Listen address for other members, `host:port`.
     pub internal_listen: String,
     /// Listen address for gRPC and HTTP clients, `host:port`.
@@ -146,6 +149,7 @@ impl Default for NodeSettings {
     fn default() -> Self {
         NodeSettings {
             data_dir: PathBuf::from("docent-data"),
+            data_key_file: None,
             internal_listen: "127.0.0.1:7601".to_owned(),
             query_listen: "127.0.0.1:7501".to_owned(),
             advertise_internal: None,

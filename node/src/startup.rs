@@ -44,6 +44,7 @@ use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{
     BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, RecentAlerts, StorageEngineKind, Supervisor,
 };
+use docent_security::data_key::DataKey;
 use docent_serving::models::LoadedModels;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
@@ -96,6 +97,7 @@ pub struct Node {
 /// Dependencies shared by a node's components during startup.
 struct NodeDependencies {
     settings: Arc<NodeSettings>,
+    data_key: DataKey,
     supervisor: Supervisor,
     platform: Platform,
     background: BackgroundRuntime,
@@ -147,6 +149,7 @@ impl Node {
     ) -> Result<Node> {
         settings.validate()?;
         let settings = Arc::new(settings);
+        let data_key = crate::data_key::load(&settings, &*platform.disk)?;
 
         // Bind the ports first, so that a port in use is reported before anything is written or joined.
         let listener = listen(&platform, "internal_listen", &settings.internal_listen).await?;
@@ -180,11 +183,13 @@ impl Node {
         disk_monitor::check_identity(dir, &identity, &storage.journal)?;
 
         let join_timeout = if identity.record.member.is_some() { REJOIN_TIMEOUT } else { FIRST_JOIN_TIMEOUT };
-        let joined = membership::join(&settings, &coordinators, &mut identity, join_timeout).await?;
+        let joined =
+            membership::join(&settings, &coordinators, &mut identity, data_key.fingerprint(), join_timeout).await?;
         tracing::info!(node = %joined.node_id, "member of the cluster");
 
         let dependencies = NodeDependencies {
             settings,
+            data_key,
             supervisor,
             platform,
             background,
@@ -195,6 +200,7 @@ impl Node {
             has_reached_coordinators: joined.has_reached_coordinators,
         };
         let cluster_metadata = dependencies.watch_cluster_metadata().await?;
+        dependencies.record_data_key(&cluster_metadata.borrow())?;
         dependencies.build_node(joined.node_id, storage, cluster_metadata, internal_listener, query_listener, metrics)
     }
 
@@ -254,6 +260,11 @@ impl NodeDependencies {
         Ok(receiver)
     }
 
+    fn record_data_key(&self, metadata: &ClusterMetadata) -> Result<()> {
+        let dir = &self.settings.data_dir;
+        crate::data_key::record(&self.data_key, metadata.data_key_fingerprint, dir, &*self.platform.disk)
+    }
+
     /// Builds the node's services, starts serving on both ports, and spawns the background tasks.
     fn build_node(
         self,
@@ -283,6 +294,7 @@ impl NodeDependencies {
         let gateway = Gateway::new(
             (self.gateway_settings(), algorithm_registry()),
             node_id,
+            self.data_key.clone(),
             shared.peer_client.clone(),
             shared.cluster_metadata.clone(),
             Arc::new(self.coordinators.clone()),

@@ -111,6 +111,11 @@ impl QuerySender {
 
 /// Gives every item one of 10,000 prices, a brand and a stock flag, independently of each other and of popularity.
 fn add_item_attributes(cluster: &TestCluster) -> Result<()> {
+    let (_, mut schema) = cluster.client(0).get("/v1/schema")?;
+    schema["item_attributes"]["seller"] = json!("user");
+    let (status, body) = cluster.client(0).put("/v1/schema", &schema)?;
+    ensure!(status == 200, "cannot declare the attribute of exclude_own: {body}");
+
     let exported = cluster.run_cli(&["export", "items"])?;
     let rare_item_stride = exported.lines().count().div_ceil(10);
     let mut changes = Vec::new();

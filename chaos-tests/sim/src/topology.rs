@@ -152,7 +152,7 @@ pub struct ClusterCredentials {
 }
 
 impl ClusterCredentials {
-    /// Generates a secret, and a join token for each node.
+    /// Writes a secret, the data key, and a join token for each node.
     ///
     /// # Errors
     /// Fails if the files cannot be written.
@@ -163,6 +163,10 @@ impl ClusterCredentials {
         let mut credentials = ClusterCredentials { dir, admin_key: String::new() };
         let secret = ClusterSecret::create(&credentials.secret_path())?;
         credentials.admin_key = secret.bootstrap_key().reveal();
+        // The key is fixed, because the slots of users follow it.
+        let mut data_key_file =
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(credentials.data_key_path())?;
+        data_key_file.write_all("42".repeat(32).as_bytes())?;
         for number in 1..=topology.nodes {
             credentials.write_token(MemberName::node(number), &secret)?;
         }
@@ -187,6 +191,10 @@ impl ClusterCredentials {
 
     fn secret_path(&self) -> PathBuf {
         self.dir.join("secret")
+    }
+
+    fn data_key_path(&self) -> PathBuf {
+        self.dir.join("data.key")
     }
 
     fn token_path(&self, node: MemberName) -> PathBuf {
@@ -273,6 +281,7 @@ pub fn node_settings(
     };
     let settings = json!({
         "data_dir": format!("/sim/{member}"),
+        "data_key_file": credentials.data_key_path(),
         "zone": zone,
         "internal_listen": internal_addr(host),
         "query_listen": query_addr(host),

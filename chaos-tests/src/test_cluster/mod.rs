@@ -70,6 +70,8 @@ pub struct TestClusterOptions {
     pub item_shards: usize,
     /// The key of the slot hash. It is fixed so that clusters of different sizes map ids to the same slots.
     pub placement_key: String,
+    /// The nodes' data key in hexadecimal. It is fixed too, because a user's slot follows the user's pseudonym.
+    pub data_key: String,
     /// Extra lines appended to every node's settings file.
     pub node_settings: String,
     /// Extra lines appended to every coordinator's settings file.
@@ -97,6 +99,7 @@ impl Default for TestClusterOptions {
             user_shards: 8,
             item_shards: 4,
             placement_key: "000102030405060708090a0b0c0d0e0f".to_owned(),
+            data_key: "42".repeat(32),
             node_settings: String::new(),
             coordinator_settings: String::new(),
             binary: None,
@@ -203,6 +206,8 @@ impl TestCluster {
     fn prepare(&mut self) -> Result<()> {
         let secret = self.dir.path().join("secret");
         run_docent(&["secret", "create", path_str(&secret)?])?;
+        std::fs::write(self.data_key_file(), &self.options.data_key)?;
+        std::fs::set_permissions(self.data_key_file(), std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         let coordinator_count = self.options.coordinators;
         let has_namespaces = self.network.is_some();
         if self.options.require_keys || has_namespaces {
@@ -316,6 +321,7 @@ impl TestCluster {
         let name = format!("node-{}", index + 1);
         let (host, data_dir, sandbox) = self.create_sandbox(&name)?;
         let token = self.write_token(&name)?;
+        let data_key_file = self.data_key_file();
         let zones = &self.options.zones;
         let zone = zone.or_else(|| zones.get(index % zones.len().max(1)).map(String::as_str));
         let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();
@@ -327,6 +333,7 @@ impl TestCluster {
         };
         let settings = format!(
             "data_dir = {data_dir:?}\n\
+             data_key_file = {data_key_file:?}\n\
              internal_listen = \"{internal}\"\n\
              {advertised}query_listen = \"{query_addr}\"\n\
              coordinators = [{}]\n\
@@ -388,6 +395,11 @@ impl TestCluster {
     /// Returns the bootstrap key, if the members require keys.
     pub fn admin_key(&self) -> Option<&str> {
         self.admin_key.as_deref()
+    }
+
+    /// Returns the file from which every node reads the data key.
+    pub fn data_key_file(&self) -> PathBuf {
+        self.dir.path().join("data.key")
     }
 
     /// Returns a client for the node at `index`.

@@ -30,6 +30,9 @@ fn likes(user: usize) -> Vec<String> {
 
 fn start_shop() -> TestCluster {
     let cluster = start_cluster();
+    let mut schema = must(cluster.client(0).get("/v1/schema"));
+    schema["item_attributes"] = json!({ "seller": "user" });
+    must(cluster.client(0).put("/v1/schema", &schema));
     let item = |at: usize| {
         let id = format!("i{at}");
         let attributes = json!({ "price": price(&id), "brand": brand(&id), "seller": format!("u{}", at % 3) });

@@ -44,6 +44,7 @@ mod operations;
 mod permissions;
 mod popular;
 mod proof;
+mod pseudonyms;
 mod quorum;
 mod readme;
 mod recovery;

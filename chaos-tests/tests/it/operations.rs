@@ -31,7 +31,10 @@ const SKIPPED: &[(&str, &str)] = &[
         "docent recover --coordinator coordinator.toml --accept-loss",
         "needs two lost coordinators; coordinator/tests/it/replaced.rs tests that recovery",
     ),
-    ("docent up --from-backup backups/nightly", "starts a second cluster; backup.rs tests restoring"),
+    (
+        "docent up --from-backup backups/nightly --data-key-file data.key",
+        "starts a second cluster; backup.rs tests restoring",
+    ),
     ("docent backup restore backups/nightly", "tests/it/backup.rs restores into one and five nodes"),
 ];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

@@ -320,6 +320,7 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
             .unwrap();
         }
         copy_secret(&dir.join("secret"), &etc.join("secret")).unwrap();
+        copy_secret(&dir.join("data.key"), &etc.join("data.key")).unwrap();
         copy_secret(&dir.join(format!("token-{machine}")), &etc.join("token")).unwrap();
         nodes.push(shell.start(&adapt_to_machine(node, machine, dir), &format!("node-{machine}.log")).unwrap());
         coordinators.push(

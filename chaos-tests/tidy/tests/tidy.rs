@@ -54,7 +54,22 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-coordinator", &["types", "placement", "runtime", "security", "proto", "rpc", "raft", "journal", "meta"]),
-    ("docent", &["types", "api", "placement", "runtime", "security", "proto", "rpc", "ingest", "client", "coordinator", "node"]),
+    (
+        "docent",
+        &[
+            "types",
+            "api",
+            "placement",
+            "runtime",
+            "security",
+            "proto",
+            "rpc",
+            "ingest",
+            "client",
+            "coordinator",
+            "node",
+        ],
+    ),
     ("docent-trial", &[]),
     ("docent-tidy", &[]),
     (

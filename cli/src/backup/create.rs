@@ -83,6 +83,7 @@ pub async fn create_backup(
         created_ms,
         placement_key: placement.placement_key,
         placement_key_fingerprint: placement.placement_key_fingerprint,
+        data_key_fingerprint: placement.data_key_fingerprint,
         live_model: placement.live_model.map(to_manifest_model),
         schema: schema::to_toml(&schema),
         scenarios,

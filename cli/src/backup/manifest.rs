@@ -37,6 +37,8 @@ pub struct BackupManifest {
     pub placement_key: String,
     /// Lets two clusters check that they have the same placement key.
     pub placement_key_fingerprint: String,
+    /// Names the data key of the pseudonyms in the records. The key itself is in no backup.
+    pub data_key_fingerprint: String,
     /// The model that was live. Its parts are not in the backup: train after a restore.
     pub live_model: Option<ManifestModel>,
     /// The schema at backup time, as `docent schema show` prints it.
@@ -303,6 +305,7 @@ pub(crate) mod tests {
             created_ms: 1,
             placement_key: "00".repeat(16),
             placement_key_fingerprint: "p".into(),
+            data_key_fingerprint: "0".repeat(16),
             live_model: None,
             scenarios: String::new(),
             schedules: "[]".into(),

@@ -69,7 +69,7 @@ impl ByteProgress {
 ///
 /// # Errors
 /// Fails before sending anything if a file is corrupt, or if the cluster has other data, other shards or another
-/// placement key.
+/// placement key or data key.
 pub async fn restore_backup(
     cluster: &ClusterClient,
     dir: &Path,
@@ -141,11 +141,21 @@ fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspac
     can_reach_by_splits(&ranges, &manifest.slot_ranges(keyspace))
 }
 
-/// Checks that the cluster has the backup's placement key and suitable shards, and returns those shards.
+/// Checks that the cluster has the backup's keys and suitable shards, and returns those shards.
 async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<Vec<v1::Shard>> {
     let target = cluster
         .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: false })
         .await?;
+    if target.data_key_fingerprint != manifest.data_key_fingerprint {
+        let message = format!(
+            "the backup needs data key {}, but the cluster has data key {}; nothing was sent",
+            manifest.data_key_fingerprint, target.data_key_fingerprint
+        );
+        return Err(CliError::failed(message).with_hint(
+            "start a new cluster whose data_key_file holds the key of the cluster that was backed up, or a local one \
+             with `docent up --from-backup DIR --data-key-file FILE`",
+        ));
+    }
     let hint = "start a new cluster with the coordinator settings that `docent backup show DIR --settings` prints, \
                 or a local one with `docent up --from-backup DIR`";
     if target.placement_key_fingerprint != manifest.placement_key_fingerprint {

@@ -87,7 +87,7 @@ fn backup_json(path: &Path, manifest: &manifest::BackupManifest, damage: Option<
         "path": path.display().to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
         "created_ms": manifest.created_ms, "records": manifest.total_records(), "bytes": manifest.total_bytes(),
         "live_model": manifest.live_model.as_ref().map(|model| model.version),
-        "omissions": manifest.omissions,
+        "omissions": manifest.omissions, "data_key_fingerprint": manifest.data_key_fingerprint,
         "shards": shards.collect::<Vec<_>>(), "error": damage.map(ToString::to_string),
     })
 }

@@ -76,6 +76,7 @@ impl Drop for DemoDirectory {
         if self.is_temporary {
             // A failure only leaves files in the system's temporary directory.
             let _ = std::fs::remove_dir_all(&self.dir);
+            let _ = std::fs::remove_file(crate::local::data_key::default_path(&self.dir));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `docent export all|events|items|users|vectors|recommendations`.
 
 use crate::error::{CliError, Result};
+use crate::export_manifest::ExportManifest;
 use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -38,6 +39,10 @@ pub struct ExportArgs {
     /// Output file, written atomically [default: stdout]. For `all`, the directory to create
     #[arg(long, global = true, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// Write pseudonyms instead of user, session and event ids; without the role for personal data, an export always
+    /// does
+    #[arg(long, global = true)]
+    pseudonymous: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -80,14 +85,30 @@ enum VectorKeyspace {
     Items,
 }
 
+/// The cluster that is exported, and the form in which it is read.
+#[derive(Clone, Copy)]
+struct ExportSource<'a> {
+    cluster: &'a ClusterClient,
+    /// Without a snapshot, each call takes its own.
+    snapshot: Option<&'a v1::Snapshot>,
+    is_pseudonymous: bool,
+}
+
+impl ExportSource<'_> {
+    fn request(self) -> v1::ExportRequest {
+        v1::ExportRequest { snapshot: self.snapshot.cloned(), pseudonymous: self.is_pseudonymous }
+    }
+}
+
 /// Runs `docent export`. The number of lines written is reported on stderr.
 pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
+    let source = ExportSource { cluster: &cluster, snapshot: None, is_pseudonymous: args.pseudonymous };
     if matches!(args.command, ExportCommand::All) {
         let Some(dir) = &args.out else {
             return Err(CliError::usage("`export all` needs --out DIR, the directory to create"));
         };
-        return export_all(&cluster, dir).await;
+        return export_all(source, dir).await;
     }
     let mut target = OutputFile::open(args.out.as_deref())?;
     let lines = match &args.command {
@@ -96,14 +117,14 @@ pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
         ExportCommand::Events { format } => {
             let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
             let format = format.unwrap_or(if is_csv { EventFileFormat::Csv } else { EventFileFormat::Jsonl });
-            export_events(&cluster, None, format, &mut target).await?
+            export_events(source, format, &mut target).await?
         }
-        ExportCommand::Items => export_items(&cluster, &mut target).await?,
-        ExportCommand::Users => export_users(&cluster, None, &mut target).await?,
+        ExportCommand::Items => export_items(source, &mut target).await?,
+        ExportCommand::Users => export_users(source, &mut target).await?,
         ExportCommand::Vectors { keyspace, version } => {
-            export_vectors(&cluster, *keyspace, *version, &mut target).await?
+            export_vectors(source, *keyspace, *version, &mut target).await?
         }
-        ExportCommand::Recommendations { n } => export_recommendations(&cluster, *n, &mut target).await?,
+        ExportCommand::Recommendations { n } => export_recommendations(source, *n, &mut target).await?,
     };
     finish_output(target, lines)
 }
@@ -116,7 +137,8 @@ fn finish_output(target: OutputFile, lines: u64) -> Result<()> {
 }
 
 /// Writes a full export into a new directory.
-async fn export_all(cluster: &ClusterClient, dir: &Path) -> Result<()> {
+async fn export_all(source: ExportSource<'_>, dir: &Path) -> Result<()> {
+    let cluster = source.cluster;
     std::fs::create_dir(dir).map_err(|error| {
         CliError::io("create", dir, &error)
             .with_hint("name a directory that does not exist yet, so that two exports are never mixed")
@@ -130,28 +152,36 @@ async fn export_all(cluster: &ClusterClient, dir: &Path) -> Result<()> {
     {
         std::fs::write(dir.join(name), text).map_err(|error| CliError::io("write", &dir.join(name), &error))?;
     }
-    with_snapshot(cluster, async |snapshot| export_data_files(cluster, snapshot, dir).await).await
+    with_snapshot(cluster, async |snapshot| {
+        let manifest = ExportManifest {
+            data_key_fingerprint: snapshot.data_key_fingerprint.clone(),
+            is_pseudonymous: source.is_pseudonymous || snapshot.is_pseudonymous,
+        };
+        manifest.write(dir)?;
+        export_data_files(ExportSource { snapshot: Some(snapshot), ..source }, dir).await
+    })
+    .await
 }
 
 /// Writes the files of events, items, erasures and users.
 ///
 /// Items come after events, so that every item that an event refers to is included. Users come last, because `import
 /// all` rejects a directory without them. An interrupted export therefore cannot be mistaken for a complete one.
-async fn export_data_files(cluster: &ClusterClient, snapshot: &v1::Snapshot, dir: &Path) -> Result<()> {
+async fn export_data_files(source: ExportSource<'_>, dir: &Path) -> Result<()> {
     let mut target = OutputFile::open(Some(&dir.join(EVENTS_FILE)))?;
-    let lines = export_events(cluster, Some(snapshot), EventFileFormat::Jsonl, &mut target).await?;
+    let lines = export_events(source, EventFileFormat::Jsonl, &mut target).await?;
     finish_output(target, lines)?;
 
     let mut target = OutputFile::open(Some(&dir.join(ITEMS_FILE)))?;
-    let lines = export_items(cluster, &mut target).await?;
+    let lines = export_items(source, &mut target).await?;
     finish_output(target, lines)?;
 
     let mut target = OutputFile::open(Some(&dir.join(ERASURES_FILE)))?;
-    let lines = export_erasure_marks(cluster, snapshot, &mut target).await?;
+    let lines = export_erasure_marks(source, &mut target).await?;
     finish_output(target, lines)?;
 
     let mut target = OutputFile::open(Some(&dir.join(USERS_FILE)))?;
-    let lines = export_users(cluster, Some(snapshot), &mut target).await?;
+    let lines = export_users(source, &mut target).await?;
     finish_output(target, lines)
 }
 
@@ -168,14 +198,10 @@ async fn for_each_page<P>(mut stream: Streaming<P>, mut write_page: impl FnMut(P
     Ok(lines)
 }
 
-async fn export_events(
-    cluster: &ClusterClient,
-    snapshot: Option<&v1::Snapshot>,
-    format: EventFileFormat,
-    target: &mut OutputFile,
-) -> Result<u64> {
-    let request = v1::ExportEventsRequest { import: 0, snapshot: snapshot.cloned() };
-    let stream = cluster.call_idempotent(GrpcClient::export_events, request).await?;
+async fn export_events(source: ExportSource<'_>, format: EventFileFormat, target: &mut OutputFile) -> Result<u64> {
+    let request =
+        v1::ExportEventsRequest { import: 0, snapshot: source.snapshot.cloned(), pseudonymous: source.is_pseudonymous };
+    let stream = source.cluster.call_idempotent(GrpcClient::export_events, request).await?;
     let mut writer = EventWriter::new(format);
     let count = for_each_page(stream, |page: v1::EventPage| {
         target.write(|out| page.events.iter().try_for_each(|event| writer.write(out, event)))?;
@@ -186,9 +212,9 @@ async fn export_events(
     Ok(count)
 }
 
-async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Result<u64> {
-    let declared = schema::fetch_attribute_types(cluster).await?.items;
-    let stream = cluster.call_idempotent(GrpcClient::export_items, v1::ExportRequest::default()).await?;
+async fn export_items(source: ExportSource<'_>, target: &mut OutputFile) -> Result<u64> {
+    let declared = schema::fetch_attribute_types(source.cluster).await?.items;
+    let stream = source.cluster.call_idempotent(GrpcClient::export_items, source.request()).await?;
     for_each_page(stream, |page: v1::ItemPage| {
         target.write(|out| {
             page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item, &declared)))
@@ -198,13 +224,8 @@ async fn export_items(cluster: &ClusterClient, target: &mut OutputFile) -> Resul
     .await
 }
 
-async fn export_erasure_marks(
-    cluster: &ClusterClient,
-    snapshot: &v1::Snapshot,
-    target: &mut OutputFile,
-) -> Result<u64> {
-    let request = v1::ExportRequest { snapshot: Some(snapshot.clone()) };
-    let stream = cluster.call_idempotent(GrpcClient::export_erasures, request).await?;
+async fn export_erasure_marks(source: ExportSource<'_>, target: &mut OutputFile) -> Result<u64> {
+    let stream = source.cluster.call_idempotent(GrpcClient::export_erasures, source.request()).await?;
     for_each_page(stream, |page: v1::ErasurePage| {
         target
             .write(|out| page.erasures.iter().try_for_each(|mark| writeln!(out, "{}", erasures::format_line(mark))))?;
@@ -213,14 +234,9 @@ async fn export_erasure_marks(
     .await
 }
 
-async fn export_users(
-    cluster: &ClusterClient,
-    snapshot: Option<&v1::Snapshot>,
-    target: &mut OutputFile,
-) -> Result<u64> {
-    let request = v1::ExportRequest { snapshot: snapshot.cloned() };
-    let declared = schema::fetch_attribute_types(cluster).await?.users;
-    let stream = cluster.call_idempotent(GrpcClient::export_users, request).await?;
+async fn export_users(source: ExportSource<'_>, target: &mut OutputFile) -> Result<u64> {
+    let declared = schema::fetch_attribute_types(source.cluster).await?.users;
+    let stream = source.cluster.call_idempotent(GrpcClient::export_users, source.request()).await?;
     for_each_page(stream, |page: v1::UserPage| {
         target.write(|out| {
             for user in &page.users {
@@ -235,7 +251,7 @@ async fn export_users(
 }
 
 async fn export_vectors(
-    cluster: &ClusterClient,
+    source: ExportSource<'_>,
     keyspace: VectorKeyspace,
     version: u64,
     target: &mut OutputFile,
@@ -244,8 +260,9 @@ async fn export_vectors(
         VectorKeyspace::Users => "users",
         VectorKeyspace::Items => "items",
     };
-    let request = v1::ExportVectorsRequest { keyspace: keyspace.to_owned(), version };
-    let stream = cluster.call_idempotent(GrpcClient::export_vectors, request).await?;
+    let request =
+        v1::ExportVectorsRequest { keyspace: keyspace.to_owned(), version, pseudonymous: source.is_pseudonymous };
+    let stream = source.cluster.call_idempotent(GrpcClient::export_vectors, request).await?;
     let mut exported_version = None;
     let lines = for_each_page(stream, |page: v1::VectorPage| {
         // A file must hold the vectors of one version, even if another is activated during the export.
@@ -287,9 +304,14 @@ fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<f32>> {
     Ok(values.iter().map(|value| f32::from_le_bytes(*value)).collect())
 }
 
-async fn export_recommendations(cluster: &ClusterClient, n: u32, target: &mut OutputFile) -> Result<u64> {
-    let stream =
-        cluster.call_idempotent(GrpcClient::export_recommendations, v1::ExportRecommendationsRequest { n }).await?;
+async fn export_recommendations(source: ExportSource<'_>, n: u32, target: &mut OutputFile) -> Result<u64> {
+    let stream = source
+        .cluster
+        .call_idempotent(
+            GrpcClient::export_recommendations,
+            v1::ExportRecommendationsRequest { n, pseudonymous: source.is_pseudonymous },
+        )
+        .await?;
     for_each_page(stream, |page: v1::RecommendationPage| {
         for user in &page.users {
             let line = format_recommendation_line(user)?;

@@ -239,7 +239,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let placement_key = Some("0123456789abcdef0123456789abcdef".to_owned());
         let requested = RequestedTopology { placement_key, ..RequestedTopology::default() };
-        let layout = LocalClusterLayout::prepare(dir.path(), &requested).unwrap();
+        let layout = LocalClusterLayout::prepare(&dir.path().join("cluster"), &requested).unwrap();
         for member in layout.members() {
             let args = MemberArgs { config: layout.config_path(member), set: Vec::new() };
             match member.kind {

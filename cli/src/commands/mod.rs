@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod completions;
+pub mod data_key;
 pub mod demo;
 mod diversity_metrics;
 pub mod evaluate;

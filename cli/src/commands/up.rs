@@ -38,7 +38,11 @@ pub struct UpArgs {
     /// Key of the slot hash, 32 hexadecimal digits; the same key maps ids to the same slots [default: random]
     #[arg(long, value_name = "HEX")]
     placement_key: Option<String>,
-    /// Use a backup's placement key and shards, in preparation for `docent backup restore DIR`
+    /// File that holds an existing data key [default: the data directory's name with .key added; created for a new
+    /// cluster]
+    #[arg(long, value_name = "FILE")]
+    data_key_file: Option<PathBuf>,
+    /// Use a backup's placement key and shards and require its data key, in preparation for `docent backup restore DIR`
     #[arg(long, value_name = "DIR", conflicts_with = "placement_key")]
     from_backup: Option<PathBuf>,
     /// Time limit for the cluster to become ready
@@ -54,6 +58,7 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
         base_port: args.base_port,
         replication: args.replication,
         placement_key: args.placement_key.clone(),
+        data_key_file: args.data_key_file.clone(),
         ..RequestedTopology::default()
     };
     if let Some(dir) = &args.from_backup {
@@ -63,11 +68,16 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
         requested.user_shards = u16::try_from(users).ok();
         requested.item_shards = u16::try_from(items).ok();
         requested.placement_key = Some(manifest.placement_key);
+        requested.data_key_fingerprint = Some(manifest.data_key_fingerprint);
     }
     let mut signals = ShutdownSignals::listen()?;
     let layout = LocalClusterLayout::prepare(&args.data_dir, &requested)?;
     let description = if layout.is_new { "a new cluster" } else { "the cluster" };
     output::print_note(format!("starting {description} in {}", layout.dir.display()));
+    output::print_note(format!(
+        "its data key is {}; the data cannot be read without it",
+        layout.data_key_file.display()
+    ));
     let mut children = MemberProcesses::start(&layout)?;
     let timeout = Duration::from_secs(args.wait_timeout);
     // The result is `None` if a signal arrives before the cluster is ready.

@@ -16,7 +16,13 @@ use docent_types::{Error, ErrorKind};
 #[derive(Debug, clap::Subcommand)]
 pub enum UsersCommand {
     /// List the users in a fixed but arbitrary order, without erased users and aliases
-    List(PageFlags),
+    List {
+        #[command(flatten)]
+        page_flags: PageFlags,
+        /// Show pseudonyms instead of user ids; without the role for personal data, a listing always does
+        #[arg(long)]
+        pseudonymous: bool,
+    },
     /// Show the data stored about a user
     Get {
         /// The user's id
@@ -109,7 +115,9 @@ impl ConsentSwitch {
 pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
     match command {
-        UsersCommand::List(page_flags) => list_users(flags, &cluster, page_flags).await?,
+        UsersCommand::List { page_flags, pseudonymous } => {
+            list_users(flags, &cluster, page_flags, *pseudonymous).await?
+        }
         UsersCommand::Get { user } => {
             let user = fetch_user(&cluster, user).await?;
             print_user(flags, &cluster, &user).await?;
@@ -167,11 +175,17 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
     Ok(())
 }
 
-async fn list_users(flags: &GlobalFlags, cluster: &ClusterClient, page_flags: &PageFlags) -> Result<()> {
+async fn list_users(
+    flags: &GlobalFlags,
+    cluster: &ClusterClient,
+    page_flags: &PageFlags,
+    pseudonymous: bool,
+) -> Result<()> {
     let page = page_flags
         .fetch(async |limit, cursor| {
-            let response =
-                cluster.call_idempotent(GrpcClient::list_users, v1::ListUsersRequest { limit, cursor }).await?;
+            let response = cluster
+                .call_idempotent(GrpcClient::list_users, v1::ListUsersRequest { limit, cursor, pseudonymous })
+                .await?;
             Ok((response.users, response.next_cursor))
         })
         .await?;

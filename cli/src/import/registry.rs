@@ -112,7 +112,7 @@ pub struct ImportedEventSource {
 impl ImportedEventSource {
     /// Opens the events of import `number`. `total` is their approximate count, for the progress bar.
     pub async fn open(cluster: &ClusterClient, number: u32, total: u64) -> Result<ImportedEventSource> {
-        let request = v1::ExportEventsRequest { import: number, snapshot: None };
+        let request = v1::ExportEventsRequest { import: number, snapshot: None, pseudonymous: true };
         let stream = cluster.call_idempotent(GrpcClient::export_events, request).await?;
         Ok(ImportedEventSource {
             name: format!("import {number}"),

@@ -139,6 +139,8 @@ fn spawn_process(
         .arg(member.kind.subcommand())
         .arg("--config")
         .arg(layout.config_path(member))
+        // A coordinator ignores the variables of nodes.
+        .env("DOCENT_NODE__DATA_KEY_FILE", &layout.data_key_file)
         .env(PARENT_PID_ENV, std::process::id().to_string())
         .current_dir(&layout.dir)
         .stdin(Stdio::null())

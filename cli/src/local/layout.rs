@@ -1,6 +1,7 @@
 //! The directory of a local cluster.
 //!
 //! ```text
+//! DIR.key                     the data key (mode 0600), unless another file is given
 //! DIR/cluster.toml            the topology; marks the directory as a local cluster's
 //! DIR/secret                  signs the join tokens (mode 0600)
 //! DIR/.lock                   locked by the running `docent up`
@@ -12,6 +13,7 @@
 //! The settings files are written only once, so the operator can edit them.
 
 use crate::error::{CliError, Result};
+use crate::local::data_key::LocalDataKey;
 use docent_coordinator::secret::ClusterSecret;
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -54,6 +56,12 @@ pub struct LocalTopology {
     /// The number of item shards, or `None` for the coordinator's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub item_shards: Option<u16>,
+    /// Names the data key, so that no other is ever created or used for this cluster's data.
+    #[serde(default)]
+    pub data_key_fingerprint: String,
+    /// The file of the data key, if it is not the default one beside the directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_key_file: Option<PathBuf>,
 }
 
 /// The topology requested on the command line. An absent value falls back to the directory's, then to the default.
@@ -73,11 +81,15 @@ pub struct RequestedTopology {
     pub user_shards: Option<u16>,
     /// The number of item shards of a new cluster, or `None` for the coordinator's default.
     pub item_shards: Option<u16>,
+    /// An existing data key file to use instead of the one beside the directory.
+    pub data_key_file: Option<PathBuf>,
+    /// Names the data key that the cluster must have to restore a backup.
+    pub data_key_fingerprint: Option<String>,
 }
 
 impl RequestedTopology {
-    /// Fills in the defaults for a new cluster and validates the result.
-    fn resolve(&self) -> Result<LocalTopology> {
+    /// Fills in the defaults for a new cluster in `dir`, validates the result, and then finds or creates its data key.
+    fn resolve(&self, dir: &Path) -> Result<LocalTopology> {
         let nodes = self.nodes.unwrap_or(3);
         let coordinators = self.coordinators.unwrap_or(3);
         let base_port = self.base_port.unwrap_or(7_500);
@@ -100,6 +112,7 @@ impl RequestedTopology {
         {
             return Err(CliError::usage(format!("--placement-key {key:?}: must be 32 hexadecimal digits")));
         }
+        let data_key = LocalDataKey::open(dir, self.data_key_file.as_deref(), self.data_key_fingerprint.as_deref())?;
         Ok(LocalTopology {
             format: TOPOLOGY_FORMAT_VERSION,
             nodes,
@@ -109,6 +122,8 @@ impl RequestedTopology {
             placement_key: self.placement_key.clone(),
             user_shards: self.user_shards,
             item_shards: self.item_shards,
+            data_key_fingerprint: data_key.fingerprint,
+            data_key_file: self.data_key_file.is_some().then_some(data_key.path),
         })
     }
 
@@ -134,6 +149,9 @@ impl RequestedTopology {
         }
         if self.placement_key.is_some() && self.placement_key != existing.placement_key {
             return Some("its own placement key, not another --placement-key".to_owned());
+        }
+        if self.data_key_fingerprint.as_ref().is_some_and(|required| *required != existing.data_key_fingerprint) {
+            return Some("another data key than the backup's".to_owned());
         }
         None
     }
@@ -178,6 +196,8 @@ pub struct LocalClusterLayout {
     /// The absolute path.
     pub dir: PathBuf,
     pub topology: LocalTopology,
+    /// The absolute path of the data key, which may have moved since the nodes' settings were written.
+    pub data_key_file: PathBuf,
     /// Whether this process created the cluster.
     pub is_new: bool,
     /// Keeps a second `docent up` from using the directory.
@@ -188,7 +208,8 @@ impl LocalClusterLayout {
     /// Creates a cluster in `given_dir`, or opens the one that is there, and locks the directory.
     ///
     /// # Errors
-    /// Fails if the directory is locked, has unrelated content, or holds a cluster with a different topology.
+    /// Fails if the directory is locked, has unrelated content, or holds a cluster with a different topology,
+    /// and if the data key is missing or wrong.
     pub fn prepare(given_dir: &Path, requested: &RequestedTopology) -> Result<LocalClusterLayout> {
         create_private_dir(given_dir).map_err(|error| CliError::io("use", given_dir, &error))?;
         let dir = given_dir.canonicalize().map_err(|error| CliError::io("use", given_dir, &error))?;
@@ -205,9 +226,11 @@ impl LocalClusterLayout {
                 requested.check_matches(&dir, &topology)?;
                 topology
             }
-            None => requested.resolve()?,
+            None => requested.resolve(&dir)?,
         };
-        let layout = LocalClusterLayout { dir, topology, is_new, _lock: lock };
+        let given_path = requested.data_key_file.as_deref().or(topology.data_key_file.as_deref());
+        let data_key_file = LocalDataKey::open(&dir, given_path, Some(&topology.data_key_fingerprint))?.path;
+        let layout = LocalClusterLayout { dir, topology, data_key_file, is_new, _lock: lock };
         layout.write_missing_files()?;
         Ok(layout)
     }
@@ -268,6 +291,7 @@ impl LocalClusterLayout {
         let dir = self.member_dir(LocalMember { kind: LocalMemberKind::Node, number });
         Table::from_iter([
             ("data_dir".to_owned(), path_value(&dir.join("data"))),
+            ("data_key_file".to_owned(), path_value(&self.data_key_file)),
             ("internal_listen".to_owned(), Value::from(self.node_internal_addr(number))),
             ("query_listen".to_owned(), Value::from(self.query_addr(number))),
             ("coordinators".to_owned(), self.coordinator_addrs()),
@@ -426,18 +450,36 @@ mod tests {
 
     #[test]
     fn an_existing_cluster_is_reopened_with_the_same_tokens() {
-        let dir = tempfile::tempdir().unwrap();
-        let token_file = dir.path().join("node-2/token");
-        drop(prepare_two_nodes(dir.path()));
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("cluster");
+        let token_file = dir.join("node-2/token");
+        drop(prepare_two_nodes(&dir));
         let token = std::fs::read_to_string(&token_file).unwrap();
-        assert!(!prepare_two_nodes(dir.path()).is_new);
+        assert!(!prepare_two_nodes(&dir).is_new);
         assert_eq!(std::fs::read_to_string(&token_file).unwrap(), token);
+    }
+
+    #[test]
+    fn existing_data_never_gets_a_new_data_key() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("cluster");
+        let key_file = prepare_two_nodes(&dir).data_key_file;
+        assert!(key_file.ends_with("cluster.key"));
+        let moved = root.path().join("moved");
+        std::fs::rename(&key_file, &moved).unwrap();
+        assert!(error_message(&dir, &RequestedTopology::default()).contains("cluster.key does not exist"));
+        assert!(!key_file.exists());
+
+        docent_security::data_key::DataKey::create(&key_file).unwrap();
+        assert!(error_message(&dir, &RequestedTopology::default()).contains("holds data key"));
+        let requested = RequestedTopology { data_key_file: Some(moved), ..RequestedTopology::default() };
+        assert!(LocalClusterLayout::prepare(&dir, &requested).unwrap().data_key_file.ends_with("moved"));
     }
 
     #[test]
     fn only_the_owner_can_read_the_secret_tokens_and_settings() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = prepare_two_nodes(dir.path());
+        let layout = prepare_two_nodes(&dir.path().join("cluster"));
         for file in ["secret", "node-1/token", "node-1/config.toml", "coordinator-3/config.toml"] {
             assert_eq!(std::fs::metadata(layout.dir.join(file)).unwrap().permissions().mode() & 0o077, 0, "{file}");
         }
@@ -446,14 +488,15 @@ mod tests {
     #[test]
     fn a_directory_with_another_cluster_is_rejected_with_a_hint() {
         let root = tempfile::tempdir().unwrap();
-        drop(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).unwrap());
+        let dir = root.path().join("cluster");
+        drop(LocalClusterLayout::prepare(&dir, &RequestedTopology::default()).unwrap());
         for requested in [
             RequestedTopology { nodes: Some(4), ..RequestedTopology::default() },
             RequestedTopology { coordinators: Some(1), ..RequestedTopology::default() },
             RequestedTopology { base_port: Some(9_000), ..RequestedTopology::default() },
             RequestedTopology { placement_key: Some("0".repeat(32)), ..RequestedTopology::default() },
         ] {
-            assert!(error_message(root.path(), &requested).contains("--data-dir"), "{requested:?}");
+            assert!(error_message(&dir, &requested).contains("--data-dir"), "{requested:?}");
         }
     }
 
@@ -468,6 +511,7 @@ mod tests {
     #[test]
     fn invalid_topologies_are_usage_errors_and_leave_no_topology_file() {
         let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("cluster");
         for (requested, flag) in [
             (RequestedTopology { nodes: Some(0), ..RequestedTopology::default() }, "--nodes 0"),
             (RequestedTopology { coordinators: Some(10), ..RequestedTopology::default() }, "--coordinators 10"),
@@ -478,9 +522,9 @@ mod tests {
                 "--placement-key",
             ),
         ] {
-            assert!(error_message(root.path(), &requested).contains(flag), "{flag}");
+            assert!(error_message(&dir, &requested).contains(flag), "{flag}");
         }
-        assert!(!root.path().join(TOPOLOGY_FILE).exists());
-        assert!(LocalClusterLayout::prepare(root.path(), &RequestedTopology::default()).is_ok());
+        assert!(!dir.join(TOPOLOGY_FILE).exists());
+        assert!(LocalClusterLayout::prepare(&dir, &RequestedTopology::default()).is_ok());
     }
 }

@@ -3,9 +3,11 @@
 //! | module | contents |
 //! |---|---|
 //! | [`layout`] | the data directory: ports, settings files, the secret and join tokens |
+//! | [`data_key`] | the data key beside that directory |
 //! | [`children`] | starting, watching and stopping the processes |
 //! | [`readiness`] | waiting until the cluster is ready |
 
 pub mod children;
+pub mod data_key;
 pub mod layout;
 pub mod readiness;

@@ -59,7 +59,7 @@ impl<'de> Deserialize<'de> for Attributes {
 /// JSON number would lose some of its digits.
 pub fn to_json(text: &str, declared: Option<&AttributeType>) -> Value {
     let typed = match declared.filter(|declared| declared.check(text).is_ok()) {
-        None | Some(AttributeType::Text) => None,
+        None | Some(AttributeType::Text | AttributeType::User) => None,
         Some(AttributeType::Flag) => Some(Value::Bool(text == "true")),
         // A time that was given as a date or in RFC 3339 is not a number, and stays as it is.
         Some(AttributeType::Number | AttributeType::Time) => number_to_json(text),

@@ -26,8 +26,8 @@ pub struct Schema {
     /// Event types by name, at most 200.
     #[schema(value_type = BTreeMap<String, external_schemas::EventType>)]
     pub types: BTreeMap<String, EventTypeSpec>,
-    /// Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place` or `vector N`. An
-    /// undeclared attribute accepts any text.
+    /// Types of item attributes, by name: `text`, `tags`, `number`, `time`, `flag`, `place`, `user` or `vector N`.
+    /// An undeclared attribute accepts any text.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, String>)]
     pub item_attributes: BTreeMap<String, AttributeTypeSpec>,

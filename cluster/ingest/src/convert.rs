@@ -37,7 +37,7 @@ enum ColumnFormat {
 impl ColumnFormat {
     fn from_attribute_type(declared: AttributeType) -> ColumnFormat {
         match declared {
-            AttributeType::Text => ColumnFormat::Text,
+            AttributeType::Text | AttributeType::User => ColumnFormat::Text,
             AttributeType::Flag => ColumnFormat::Flag,
             AttributeType::Number => ColumnFormat::Amount,
             AttributeType::Tags => ColumnFormat::Tags,

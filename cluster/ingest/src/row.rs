@@ -5,7 +5,8 @@ use crate::messages::truncate_message;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::import::MAX_REMOVED_FIELDS;
-use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
+use docent_types::pseudonym::has_pseudonym_form;
 use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 use std::collections::BTreeMap;
@@ -290,15 +291,17 @@ pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
     if let Some(timestamp_ms) = event.timestamp_ms {
         event::validate_timestamp(timestamp_ms, now_ms)?;
     }
-    for (field, text) in [("session_id", &event.session_id), ("recommendation_id", &event.recommendation_id)] {
-        if text.len() > docent_types::limits::MAX_ID_BYTES {
-            return Err(RejectReason::for_field(
-                field,
-                format!("has {} bytes; at most {}", text.len(), docent_types::limits::MAX_ID_BYTES),
-            ));
-        }
+    if event.session_id.len() > MAX_ID_BYTES && !has_pseudonym_form(&event.session_id, MAX_ID_BYTES) {
+        return Err(id_too_long("session_id", &event.session_id));
+    }
+    if event.recommendation_id.len() > MAX_ID_BYTES {
+        return Err(id_too_long("recommendation_id", &event.recommendation_id));
     }
     Ok(event::validate_attributes("context", &event.context)?)
+}
+
+fn id_too_long(field: &str, id: &str) -> RejectReason {
+    RejectReason::for_field(field, format!("has {} bytes; at most {MAX_ID_BYTES}", id.len()))
 }
 
 /// Checks an item as the cluster will.

@@ -4,9 +4,13 @@
 //! | module | contents |
 //! |---|---|
 //! | [`api_key`] | the secrets of API keys, and their verification |
+//! | [`data_key`] | the key that only nodes have |
+//! | [`pseudonym`] | the encryption of user, session and event ids |
 //! | [`secret_file`] | files that hold one random secret |
 
 pub mod api_key;
+pub mod data_key;
+pub mod pseudonym;
 pub mod secret_file;
 
 /// Returns the cryptography that every TLS connection of Docent uses.

@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::id::{EventId, ItemId, UserId};
 use crate::limits;
 use crate::merge::MergeLink;
+use crate::pseudonym::has_valid_id_length;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,15 +50,18 @@ impl Event {
         }
         validate_position(self.position)?;
         validate_timestamp(self.timestamp_ms, now_ms)?;
-        for (field, text) in [("session_id", &self.session_id), ("recommendation_id", &self.recommendation_id)] {
-            if let Some(text) = text
-                && (text.is_empty() || text.len() > limits::MAX_ID_BYTES)
-            {
-                return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_ID_BYTES)));
-            }
+        if self.session_id.as_ref().is_some_and(|id| !has_valid_id_length(id, limits::MAX_ID_BYTES)) {
+            return Err(id_length_error("session_id"));
+        }
+        if self.recommendation_id.as_ref().is_some_and(|id| id.is_empty() || id.len() > limits::MAX_ID_BYTES) {
+            return Err(id_length_error("recommendation_id"));
         }
         validate_attributes("context", &self.context)
     }
+}
+
+fn id_length_error(field: &str) -> Error {
+    Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_ID_BYTES))
 }
 
 /// The result of ingesting one event of a batch.

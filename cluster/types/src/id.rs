@@ -2,7 +2,7 @@
 //! that are never reused.
 
 use crate::error::{Error, Result};
-use crate::limits;
+use crate::{limits, pseudonym};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -75,17 +75,24 @@ fn check_length(text: &str, subject: &str, max_bytes: usize) -> Result<(), Strin
     }
 }
 
+/// Like [`check_length`], but also accepts the pseudonym of such an id, which is longer.
+fn check_id_or_pseudonym(text: &str, subject: &str, max_bytes: usize) -> Result<(), String> {
+    if pseudonym::has_valid_id_length(text, max_bytes) { Ok(()) } else { check_length(text, subject, max_bytes) }
+}
+
 text_id!(
-    /// A user's external id, 1 to 256 bytes. Never written to a log.
-    UserId, "user_id", |text| check_length(text, "user id", limits::MAX_ID_BYTES)
+    /// A user's external id of 1 to 256 bytes, or its [`pseudonym`]. Beyond the gateway it is always the pseudonym.
+    /// Never written to a log.
+    UserId, "user_id", |text| check_id_or_pseudonym(text, "user id", limits::MAX_ID_BYTES)
 );
 text_id!(
     /// An item's external id, 1 to 256 bytes.
     ItemId, "item_id", |text| check_length(text, "item id", limits::MAX_ID_BYTES)
 );
 text_id!(
-    /// The id that a client gives an event, 1 to 64 bytes. Two events with the same id and user are duplicates.
-    EventId, "event_id", |text| check_length(text, "event id", limits::MAX_EVENT_ID_BYTES)
+    /// The id that a client gives an event, 1 to 64 bytes, or its [`pseudonym`]. Two events with the same id and user
+    /// are duplicates.
+    EventId, "event_id", |text| check_id_or_pseudonym(text, "event id", limits::MAX_EVENT_ID_BYTES)
 );
 text_id!(
     /// A tenant's name, which matches `[a-z0-9-]{1,63}`.

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`id`] | external ids (tenant, user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
+//! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
@@ -49,6 +50,7 @@ pub mod merge;
 pub mod metadata;
 pub mod outcomes;
 pub mod placement;
+pub mod pseudonym;
 pub mod quality;
 pub mod query;
 pub mod recommendation_store;

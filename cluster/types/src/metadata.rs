@@ -7,6 +7,7 @@ use crate::api_key::{ApiKey, ApiKeyId};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
+use crate::pseudonym::DataKeyFingerprint;
 use crate::rules::Scenario;
 use crate::schedule::ScheduleState;
 use crate::schema::Schema;
@@ -25,6 +26,8 @@ pub struct ClusterMetadata {
     pub index: u64,
     /// The cluster's fixed parameters, or `None` until it is bootstrapped.
     pub cluster: Option<ClusterConfig>,
+    /// Names the data key that every node must have. The first node that joins sets it.
+    pub data_key_fingerprint: Option<DataKeyFingerprint>,
     /// Coordinators, by id.
     pub coordinators: BTreeMap<NodeId, ClusterMember>,
     /// Nodes, by id.

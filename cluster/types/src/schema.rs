@@ -158,6 +158,10 @@ impl Schema {
             }
             declared.keys().try_for_each(|name| event::validate_name(field, name))?;
         }
+        if let Some((name, _)) = users.iter().find(|(_, attribute_type)| **attribute_type == AttributeType::User) {
+            let message = "only an attribute of items can have the type user; use text";
+            return Err(Error::invalid(format!("user_attributes.{name}"), message));
+        }
         feature::validate(&self.features, items)
     }
 
@@ -175,6 +179,7 @@ impl Schema {
     pub fn describe_changes(&self, new: &Schema) -> Vec<String> {
         let mut changes = describe_map_changes("", &self.types, &new.types);
         changes.extend(describe_map_changes("item attribute ", &self.attributes.items, &new.attributes.items));
+        changes.extend(self.describe_new_user_id_attributes(new));
         changes.extend(describe_map_changes("user attribute ", &self.attributes.users, &new.attributes.users));
         changes.extend(describe_map_changes("feature ", &self.features, &new.features));
         changes
@@ -186,6 +191,20 @@ impl Schema {
             ));
         }
         changes
+    }
+
+    /// Returns a line for each item attribute that gets the type `user`, because stored values are not converted.
+    fn describe_new_user_id_attributes(&self, new: &Schema) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (name, attribute_type) in &new.attributes.items {
+            if *attribute_type == AttributeType::User && self.attributes.items.get(name) != Some(attribute_type) {
+                lines.push(format!(
+                    "item attribute {name}: values that are already stored stay readable on disk and match no user \
+                     until their items are written again"
+                ));
+            }
+        }
+        lines
     }
 }
 

@@ -10,6 +10,7 @@ use docent_types::metadata::{
     ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob,
 };
 use docent_types::placement::{MoveCause, NodeState};
+use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::rules::ScenarioChanges;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
@@ -216,6 +217,8 @@ pub struct JoinCommand {
     pub query_addr: String,
     /// The node's failure zone.
     pub zone: String,
+    /// Names the node's data key.
+    pub data_key_fingerprint: DataKeyFingerprint,
 }
 
 /// Identifies one attempt of a job. It is the fencing token that rejects reports from drivers of older attempts.

@@ -64,6 +64,13 @@ impl CoordinatorState {
                      start the node with its own cluster's coordinators, or with an empty data directory"
                 )));
             }
+            _ if self.metadata.data_key_fingerprint.is_some_and(|key| key != join.data_key_fingerprint) => {
+                return Err(conflict(format!(
+                    "the node has data key {}, but the cluster has data key {}; copy another node's data_key_file to it",
+                    join.data_key_fingerprint,
+                    self.metadata.data_key_fingerprint.unwrap_or_default()
+                )));
+            }
             (Some((_, node)), _) => node,
             (None, Some(node)) => node,
             (None, None) => return Ok(self.add_node(join, cluster_id)),
@@ -91,6 +98,7 @@ impl CoordinatorState {
         let id = NodeId(self.bookkeeping.last_node_id);
         self.bookkeeping.used_tokens.insert(join.token_id, id);
         self.bookkeeping.node_nonces.insert(id, join.nonce);
+        self.metadata_mut().data_key_fingerprint = Some(join.data_key_fingerprint);
         self.metadata_mut().nodes.insert(id, member_from_join(id, join));
         CommandEffect::Changed(CommandOutput::Joined { cluster, node: id })
     }

@@ -29,6 +29,7 @@ pub(crate) fn join_command(token: u128, nonce: u128) -> JoinCommand {
         internal_addr: format!("10.0.0.{}:7000", nonce % 250),
         query_addr: String::new(),
         zone: format!("z{}", nonce % 2),
+        data_key_fingerprint: Default::default(),
     }
 }
 

@@ -179,6 +179,7 @@ impl CoordinatorTestCluster {
             internal_addr: format!("127.0.0.1:{}", 10_000 + nonce),
             query_addr: format!("127.0.0.1:{}", 20_000 + nonce),
             zone: String::new(),
+            data_key_fingerprint: Default::default(),
         }
     }
 

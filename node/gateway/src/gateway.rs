@@ -19,6 +19,8 @@ use bytes::Bytes;
 use docent_api::operations::{AccessKind, Operation};
 use docent_proto::internal::coordinator;
 use docent_runtime::{Clock, Deadline, RecentAlerts};
+use docent_security::data_key::DataKey;
+use docent_security::pseudonym::PseudonymKey;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::training::AlgorithmRegistry;
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId, TenantId};
@@ -70,6 +72,8 @@ pub trait CoordinatorClient: Send + Sync + 'static {
 pub struct Gateway {
     pub(crate) inner: Arc<GatewayInner>,
     pub(crate) principal: Arc<Principal>,
+    /// See [`Gateway::with_pseudonyms`].
+    pub(crate) has_requested_pseudonyms: bool,
 }
 
 pub(crate) struct GatewayInner {
@@ -82,6 +86,8 @@ pub(crate) struct GatewayInner {
     pub(crate) authenticator: Arc<KeyAuthenticator>,
     pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) id_generator: IdGenerator,
+    pub(crate) data_key: DataKey,
+    pub(crate) pseudonym_key: PseudonymKey,
     pub(crate) known_items: KnownItems,
     pub(crate) recommendation_outbox: RecommendationOutbox,
     pub(crate) freshness: FreshnessSamplers,
@@ -108,9 +114,11 @@ impl std::fmt::Debug for Gateway {
 impl Gateway {
     /// Creates the gateway of node `local_node_id`. This handle acts for the node itself: it has all roles, and its
     /// calls are not audited. The query port derives a handle for each request.
+    #[expect(clippy::too_many_arguments, reason = "each is a dependency of its own type that a node and a test supply")]
     pub fn new(
         (settings, algorithms): (GatewaySettings, AlgorithmRegistry),
         local_node_id: NodeId,
+        data_key: DataKey,
         peer_client: Arc<dyn docent_rpc::PeerClient>,
         cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         coordinators: Arc<dyn CoordinatorClient>,
@@ -135,6 +143,8 @@ impl Gateway {
             algorithms,
             openapi_document: OnceLock::new(),
             id_generator: IdGenerator::new(&*clock),
+            pseudonym_key: PseudonymKey::new(&data_key),
+            data_key,
             known_items: KnownItems::new(settings.known_items_max),
             recommendation_outbox: RecommendationOutbox::default(),
             freshness: FreshnessSamplers::default(),
@@ -156,13 +166,17 @@ impl Gateway {
             local_not_ready_reason: Mutex::default(),
             settings,
         };
-        Gateway { inner: Arc::new(inner), principal: Arc::new(Principal::with_roles(&[Role::Admin])) }
+        Gateway {
+            inner: Arc::new(inner),
+            principal: Arc::new(Principal::with_roles(&[Role::Admin])),
+            has_requested_pseudonyms: false,
+        }
     }
 
     /// Returns a handle to the same gateway that acts for `principal`.
     #[must_use]
     pub fn with_principal(&self, principal: Principal) -> Gateway {
-        Gateway { inner: self.inner.clone(), principal: Arc::new(principal) }
+        Gateway { principal: Arc::new(principal), ..self.clone() }
     }
 
     /// Returns a handle with only `role`, for a step of an authorized operation that reads more than its caller may. The

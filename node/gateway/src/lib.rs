@@ -10,6 +10,7 @@
 //! | [`principal`] | the tenant and roles of a caller |
 //! | `authenticator`, `rate_limiter` | the check of API keys, with their rate limits and last uses |
 //! | [`audit`] | the audit log |
+//! | `pseudonyms` | replaces ids by pseudonyms in requests, and back in responses |
 //! | [`data`] | reads and writes of events, users and items; merges, imports and exports |
 //! | [`recommend`] | the entry points of recommendation requests, which `docent-pipeline` runs |
 //! | [`admin`] | cluster state, models, training, schema, scenarios, backups and verification |
@@ -26,6 +27,7 @@ pub mod gateway;
 mod id_generator;
 mod list_cursor;
 pub mod principal;
+mod pseudonyms;
 mod rate_limiter;
 pub mod recommend;
 mod routing;

@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 
 /// The length of the authentication code.
 const CODE_BYTES: usize = 12;
-/// The maximum length of a cursor that is decoded. A cursor with the longest id has about 370 bytes.
-const MAX_CURSOR_BYTES: usize = 512;
+/// The maximum length of a cursor that is decoded. A cursor with the longest id has about 510 bytes.
+const MAX_CURSOR_BYTES: usize = 640;
 
 /// Encodes and decodes the cursors of one listing for one tenant.
 pub(crate) struct ListCursorCodec {

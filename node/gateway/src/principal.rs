@@ -57,6 +57,12 @@ impl Principal {
         self.roles.grants(Role::PersonalData)
     }
 
+    /// Checks that the caller may name a user, whom `named` gives as a plain id or as a pseudonym. Every user in every
+    /// request passes through here. No caller is limited to certain users.
+    pub(crate) fn authorize_user(&self, _named: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns the key that the caller presented.
     pub(crate) fn key(&self) -> Option<&Arc<ApiKey>> {
         match &self.credential {

@@ -50,7 +50,9 @@ impl Gateway {
             QuerySubject::Onboarding(_) => Operation::Onboarding,
         };
         self.authorize_reasons(&request)?;
+        let mut ids = self.id_translator();
         let work = async {
+            let request = ids.identify_subject(request)?;
             self.check_deadline_ms(request.deadline_ms)?;
             let deadline = self.query_deadline(request.deadline_ms);
             let backend = self.backend_for_requests(&[&request], deadline).await?;
@@ -59,7 +61,8 @@ impl Gateway {
             let result = docent_pipeline::recommend(&context).await;
             self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
         };
-        let response = self.admit(operation, work).await?;
+        let mut response = self.admit(operation, work).await?;
+        ids.present_recommended_items(&mut response.items);
         record_coverage_metrics(&response.coverage);
         Ok(response)
     }
@@ -76,8 +79,10 @@ impl Gateway {
         for request in requests.iter().flatten() {
             self.authorize_reasons(request)?;
         }
+        let mut ids = self.id_translator();
         let work = async {
             check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
+            let requests: Vec<_> = requests.into_iter().map(|request| ids.identify_subject(request?)).collect();
             let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
             let longest_deadline_ms = decoded.iter().map(|request| request.deadline_ms).max().unwrap_or(0);
             let deadline = self.query_deadline(longest_deadline_ms);
@@ -102,8 +107,9 @@ impl Gateway {
                 futures::stream::iter(entries).buffer_unordered(BATCH_CONCURRENCY).collect().await;
             Ok(results.into_values().collect())
         };
-        let results: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
-        for response in results.iter().flatten() {
+        let mut results: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
+        for response in results.iter_mut().flatten() {
+            ids.present_recommended_items(&mut response.items);
             record_coverage_metrics(&response.coverage);
         }
         Ok(results)
@@ -114,7 +120,9 @@ impl Gateway {
     /// # Errors
     /// Those of [`Gateway::recommend`]; `NotFound` for an unknown item.
     pub async fn explain(&self, request: RecommendRequest, item_id: ItemId) -> Result<ItemExplanation> {
+        let mut ids = self.id_translator();
         let work = async {
+            let request = ids.identify_subject(request)?;
             self.check_deadline_ms(request.deadline_ms)?;
             let deadline = self.query_deadline(request.deadline_ms);
             loop {
@@ -128,7 +136,9 @@ impl Gateway {
                 }
             }
         };
-        self.admit(Operation::Explain, work).await
+        let mut explanation = self.admit(Operation::Explain, work).await?;
+        ids.present_recommended_items(&mut explanation.scored);
+        Ok(explanation)
     }
 
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.
@@ -139,7 +149,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Returns a list without item metadata, for an export that has passed admission already.
+    /// Returns a list without item metadata, for an export that has passed admission and has stored pseudonyms.
     pub(crate) async fn recommend_ids(&self, request: &RecommendRequest) -> Result<RecommendResponse> {
         let deadline = self.query_deadline(request.deadline_ms);
         let backend = self.backend_for_requests(&[request], deadline).await?;

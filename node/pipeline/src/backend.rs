@@ -36,6 +36,9 @@ pub trait PipelineBackend: Sync {
     /// Returns a new seed for random choices.
     fn next_seed(&self) -> u64;
 
+    /// Returns the stored pseudonym for a text that a filter compares with an attribute of the type `user`.
+    fn pseudonymize_owner(&self, named: &str) -> Result<String>;
+
     // Lookups in the cluster metadata. They make no network calls.
 
     /// Returns the snapshot of the cluster metadata.

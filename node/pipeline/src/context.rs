@@ -66,6 +66,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         docent_types::context::validate(&request.context)?;
         let scenario = request.scenario.as_ref().map(|name| backend.find_scenario(name)).transpose()?;
         let mut rules = compile_rules(request, scenario, &metadata.schema, now_ms)?;
+        rules.replace_user_ids(&metadata.schema.attributes.items, |named| backend.pseudonymize_owner(named))?;
 
         let scenario_revision = scenario.map_or(0, |scenario| scenario.revision);
         let mut cursor = request.cursor.as_deref().map(PageCursor::parse).transpose()?.unwrap_or_default();
@@ -163,6 +164,13 @@ fn compile_rules(
     let no_rules = BusinessRules::default();
     let scenario_rules = scenario.map_or(&no_rules, |scenario| &scenario.rules);
     let mut rules = CompiledRules::new(&request.rules, scenario_rules, parse_context)?;
+    if let Err(error) = rules.check_owner_attribute(&schema.attributes.items) {
+        if request.rules.exclude_own.is_some() {
+            return Err(error);
+        }
+        // A change of the schema must not break the lists of a scenario.
+        rules.warnings.push(format!("the scenario's {}", error.message));
+    }
 
     if let Some(candidates) = &request.candidates {
         if candidates.len() > MAX_RESPONSE_ITEMS as usize {

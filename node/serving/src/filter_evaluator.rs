@@ -58,7 +58,7 @@ pub struct EvaluatedFilter {
     pub absent_attributes: Vec<String>,
     /// For each attribute that the filter names and some item has, the bits of its
     /// [`docent_steering::value_kinds::ValueKinds`].
-    pub value_kinds: Vec<(String, u8)>,
+    pub value_kinds: Vec<(String, u16)>,
     source_revisions: SourceRevisions,
 }
 

@@ -7,6 +7,7 @@ use crate::record::try_decode;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES};
+use docent_types::pseudonym::has_valid_id_length;
 use docent_types::{Result, TenantId, codec};
 use serde::Deserialize;
 
@@ -79,8 +80,8 @@ impl EventView<'_> {
     /// Returns true if an [`Event`] could have been encoded like this: its ids have valid lengths, and its context is a
     /// sorted map.
     fn is_well_formed(&self) -> bool {
-        (1..=MAX_EVENT_ID_BYTES).contains(&self.event_id.len())
-            && (1..=MAX_ID_BYTES).contains(&self.user_id.len())
+        has_valid_id_length(self.event_id, MAX_EVENT_ID_BYTES)
+            && has_valid_id_length(self.user_id, MAX_ID_BYTES)
             && (1..=MAX_ID_BYTES).contains(&self.item_id.len())
             && self.context.is_sorted_by(|(key, _), (next_key, _)| key < next_key)
     }

@@ -2,6 +2,7 @@
 
 use docent_types::item::Item;
 use docent_types::limits::MAX_ID_BYTES;
+use docent_types::pseudonym::has_pseudonym_form;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use serde::{Deserialize, Serialize};
@@ -72,9 +73,13 @@ impl ItemField {
 }
 
 /// Shortens a value to bound the memory of shards, which keep every value. One byte more than the longest literal is
-/// enough to tell that it equals no literal. A list of tags is kept whole, because any of its entries may match.
+/// enough to tell that it equals no literal. A list of tags is kept whole, because any of its entries may match, and so
+/// is a pseudonym, which is longer than the literal that it replaces.
 fn truncate_value(text: &str) -> &str {
-    if text.contains(TAG_SEPARATOR) { text } else { &text[..text.ceil_char_boundary(MAX_LITERAL_BYTES + 1)] }
+    if text.contains(TAG_SEPARATOR) || has_pseudonym_form(text, MAX_ID_BYTES) {
+        return text;
+    }
+    &text[..text.ceil_char_boundary(MAX_LITERAL_BYTES + 1)]
 }
 
 /// A field, and how the schema says to interpret its values.

@@ -6,6 +6,8 @@
 use crate::field::{FieldOperand, ItemField, NumericValue, split_tags};
 use docent_types::ItemId;
 use docent_types::item::Item;
+use docent_types::schema::AttributeTypes;
+use docent_types::schema::attribute::AttributeType;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -130,6 +132,22 @@ impl ItemFilter {
             PostfixStep::Clause(clause) => Some(&clause.operand.field),
             PostfixStep::Not | PostfixStep::And | PostfixStep::Or => None,
         })
+    }
+
+    /// Passes each text with which an attribute of the type `user` is compared through `replace`.
+    pub(crate) fn replace_user_ids(
+        &mut self,
+        declared: &AttributeTypes,
+        replace: &impl Fn(&str) -> docent_types::Result<String>,
+    ) -> docent_types::Result<()> {
+        for step in &mut self.0 {
+            if let PostfixStep::Clause(FilterClause { operand, predicate: Predicate::TextIn(texts) }) = step
+                && operand.field.value_type(declared) == Some(AttributeType::User)
+            {
+                *texts = texts.iter().map(|text| replace(text)).collect::<docent_types::Result<_>>()?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if the filter reads popularity, so that an item's metadata is not enough to evaluate it.

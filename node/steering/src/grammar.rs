@@ -4,7 +4,7 @@ use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES};
 use crate::filter::{ComparisonOperator, ItemFilter, Predicate};
 use crate::value_kinds::AttributeComparison;
 use docent_types::schema::AttributeTypes;
-use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, Vector};
+use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
 use docent_types::schema::attribute::{parse_number, parse_time_ms};
 use docent_types::{Error, Result};
 use std::cell::{OnceCell, RefCell};
@@ -93,13 +93,17 @@ impl ParserState<'_> {
     fn build_clause(&self, (name, offset): FieldName<'_>, (literal_type, predicate): TypedPredicate) -> ItemFilter {
         let declared_types = self.context.attribute_types;
         let operand = FieldOperand::from_name(name, declared_types);
-        if let Some(field_type) = operand.field.value_type(declared_types)
-            && !is_comparable(field_type, literal_type)
+        let field_type = operand.field.value_type(declared_types);
+        // Pseudonyms can be compared only as a whole.
+        let is_prefix_of_user = field_type == Some(User) && matches!(predicate, Predicate::StartsWith(_));
+        if let Some(field_type) = field_type
+            && (is_prefix_of_user || !is_comparable(field_type, literal_type))
         {
             let message = format!("{name} has the type {field_type}; use it as in {}", usage_example(name, field_type));
             self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
         }
 
+        let literal_type = if field_type == Some(User) && literal_type == Text { User } else { literal_type };
         // Any value can be compared as text. That is surprising only if the attribute holds lists and is not declared.
         if let ItemField::Attribute(attribute) = &operand.field
             && (literal_type != Text || !declared_types.contains_key(attribute))
@@ -134,12 +138,12 @@ impl ParserState<'_> {
 }
 
 fn is_comparable(field_type: AttributeType, literal_type: AttributeType) -> bool {
-    field_type == literal_type || (field_type == Tags && literal_type == Text)
+    field_type == literal_type || (matches!(field_type, Tags | User) && literal_type == Text)
 }
 
 fn usage_example(name: &str, field_type: AttributeType) -> String {
     match field_type {
-        Text | Tags => format!("{name} == \"a\""),
+        Text | Tags | User => format!("{name} == \"a\""),
         Number => format!("{name} < 20"),
         Time => format!("{name} >= \"2026-01-31\" or {name} > now - 7d"),
         Flag => format!("{name} == true"),

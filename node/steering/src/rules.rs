@@ -8,6 +8,8 @@ use crate::filter::ScanFilter;
 use crate::grammar::{FilterConjunct, ParseContext, combine_conjuncts, parse};
 use crate::value_kinds::AttributeComparison;
 use docent_types::rules::{BusinessRules, Cap, Pin};
+use docent_types::schema::AttributeTypes;
+use docent_types::schema::attribute::AttributeType;
 use docent_types::{Error, Result};
 
 /// The business rules of one request. [`BusinessRules`] describes the settings.
@@ -65,10 +67,50 @@ impl CompiledRules {
         }
 
         if let Some(name) = &options.exclude_own {
-            rules.owner_attribute = Some(metadata_operand(name, "exclude_own", context)?);
+            let operand = metadata_operand(name, "exclude_own", context)?;
+            if let ItemField::Attribute(attribute) = &operand.field {
+                let comparison =
+                    AttributeComparison { attribute: attribute.clone(), literal_type: AttributeType::User };
+                rules.comparisons.push(comparison);
+            }
+            rules.owner_attribute = Some(operand);
         }
         rules.options = options;
         Ok(rules)
+    }
+
+    /// Checks that `exclude_own`, if it is set, names an attribute of the type `user`. No other attribute can match the
+    /// user, whom the pipeline knows only by pseudonym.
+    ///
+    /// # Errors
+    /// `Invalid` for the field `exclude_own`.
+    pub fn check_owner_attribute(&self, declared: &AttributeTypes) -> Result<()> {
+        let (Some(name), Some(operand)) = (&self.options.exclude_own, &self.owner_attribute) else { return Ok(()) };
+        if operand.field.value_type(declared) == Some(AttributeType::User) {
+            return Ok(());
+        }
+        let message = format!(
+            "exclude_own needs an item attribute of the type user; add `{name} = \"user\"` to [item_attributes] with \
+             `docent schema apply`, and then write the items again"
+        );
+        Err(Error::invalid("exclude_own", message))
+    }
+
+    /// Passes each text with which a filter or a boost compares an attribute of the type `user` through `replace`.
+    ///
+    /// # Errors
+    /// The first error of `replace`, for the field `filter`.
+    pub fn replace_user_ids(
+        &mut self,
+        declared: &AttributeTypes,
+        replace: impl Fn(&str) -> Result<String>,
+    ) -> Result<()> {
+        let conjuncts = self.conjuncts.iter_mut().map(|conjunct| &mut conjunct.filter);
+        let boosts = self.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
+        for filter in conjuncts.chain(boosts).chain([&mut self.scan_filter.filter]) {
+            filter.replace_user_ids(declared, &replace).map_err(|error| Error::invalid("filter", error.message))?;
+        }
+        Ok(())
     }
 
     /// Parses a filter and records its comparisons. A type mismatch is an error in a request and a warning in a

@@ -5,6 +5,7 @@
 //! of values it holds, and the gateway checks the filter's comparisons against them.
 
 use crate::field::NumericValue;
+use docent_types::pseudonym::parse_stored;
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 
 /// Timestamps below this number of milliseconds fall in the first four months of 1970. Such a number is probably a year
@@ -26,11 +27,13 @@ pub enum ValueKind {
     /// Several values, as in `red|blue`.
     List,
     Text,
+    /// The stored pseudonym of a user.
+    Pseudonym,
 }
 
 impl ValueKind {
     /// Every kind, in the order of its discriminant.
-    pub const ALL: [ValueKind; 8] = [
+    pub const ALL: [ValueKind; 9] = [
         ValueKind::Empty,
         ValueKind::SmallNumber,
         ValueKind::LargeNumber,
@@ -39,6 +42,7 @@ impl ValueKind {
         ValueKind::Location,
         ValueKind::List,
         ValueKind::Text,
+        ValueKind::Pseudonym,
     ];
 
     /// Classifies a text. `numeric_value` must be [`NumericValue::parse`] of the same text.
@@ -51,6 +55,7 @@ impl ValueKind {
             NumericValue::None if text.is_empty() => ValueKind::Empty,
             NumericValue::None if matches!(text, "true" | "false") => ValueKind::Flag,
             NumericValue::None if text.contains(TAG_SEPARATOR) => ValueKind::List,
+            NumericValue::None if parse_stored(text).is_some() => ValueKind::Pseudonym,
             NumericValue::None => ValueKind::Text,
         }
     }
@@ -63,6 +68,7 @@ impl ValueKind {
             AttributeType::Time => matches!(self, ValueKind::Date | ValueKind::LargeNumber),
             AttributeType::Flag => self == ValueKind::Flag,
             AttributeType::Place => self == ValueKind::Location,
+            AttributeType::User => self == ValueKind::Pseudonym,
             AttributeType::Text => self != ValueKind::List,
             AttributeType::Tags | AttributeType::Vector(_) => true,
         }
@@ -71,7 +77,7 @@ impl ValueKind {
 
 /// A set of [`ValueKind`]s, one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ValueKinds(pub u8);
+pub struct ValueKinds(pub u16);
 
 impl ValueKinds {
     fn iter(self) -> impl Iterator<Item = ValueKind> {
@@ -106,6 +112,12 @@ impl AttributeComparison {
             AttributeType::Time => ("a time", "a date, an RFC 3339 time or milliseconds since 1970"),
             AttributeType::Flag => ("a flag", "true or false"),
             AttributeType::Place => ("a place", "latitude and longitude such as 52.5,13.4"),
+            AttributeType::User => {
+                return Some(format!(
+                    "{attribute} is compared with a user, but some of its values were stored without the type user and \
+                     match nobody; write those items again"
+                ));
+            }
             AttributeType::Text | AttributeType::Tags | AttributeType::Vector(_) => {
                 return Some(format!(
                     "{attribute} is compared with a text, but some of its values are lists such as a|b, which are \

@@ -6,6 +6,7 @@ use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
 use docent_types::placement::{PlacementChange, PlacementPlan};
+use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::rules::ScenarioChanges;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
@@ -94,6 +95,8 @@ pub struct JoinRequest {
     pub query_addr: String,
     /// The node's failure zone.
     pub zone: String,
+    /// Names the node's data key, which must be that of the other nodes.
+    pub data_key_fingerprint: DataKeyFingerprint,
 }
 
 /// See [`CoordinatorRequest::Heartbeat`].

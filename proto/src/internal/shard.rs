@@ -433,7 +433,7 @@ pub struct ShardHits {
     pub missing_attributes: Vec<String>,
     /// For each other attribute that the scan filter names, the kinds of values that it has on this shard, as the bits
     /// of `docent_steering::value_kinds::ValueKinds`.
-    pub value_kinds: Vec<(String, u8)>,
+    pub value_kinds: Vec<(String, u16)>,
 }
 
 /// What a gateway asks of a user shard's leader while it takes or ends a snapshot.

@@ -8,6 +8,7 @@ use docent_gateway::admin::backup::ShardStatePage;
 use docent_gateway::data::export::ExportReadPoint;
 use docent_gateway::data::snapshot::UserSnapshot;
 use docent_placement::SlotHasher;
+use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
 use docent_shard::{InMemoryView, StateView, Transaction, UserShard, key};
 use docent_trial::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};
 use docent_types::command::{BackupId, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
@@ -88,6 +89,7 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let cluster =
         metadata.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no cluster yet"))?;
     let state_machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
+    let mut cipher = PseudonymKey::new(gateway.data_key()).cipher();
     let mut contents = SnapshotContents::default();
     let shards: Vec<ShardId> = metadata.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
     for shard in shards {
@@ -97,7 +99,7 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
             return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
         }
         restore(state_machine, pages)
-            .and_then(|view| contents.add_shard(state_machine, &view))
+            .and_then(|view| contents.add_shard(state_machine, &view, &mut cipher))
             .map_err(|error| SnapshotError::Unreadable(format!("{shard}: {error}")))?;
     }
     Ok(contents)
@@ -135,8 +137,14 @@ fn restore(state_machine: UserShard, pages: Vec<ShardStatePage>) -> Result<InMem
     }
 }
 
+/// Returns the plain id for a pseudonym in a backup.
+fn reveal(cipher: &mut IdCipher, kind: IdKind, stored: &str) -> Result<String> {
+    let plain = cipher.reveal(kind, stored).map(str::to_owned);
+    plain.ok_or_else(|| Error::new(ErrorKind::Corrupt, "the backup holds an id that is not a pseudonym"))
+}
+
 impl SnapshotContents {
-    fn add_shard(&mut self, state_machine: UserShard, view: &InMemoryView) -> Result<()> {
+    fn add_shard(&mut self, state_machine: UserShard, view: &InMemoryView, cipher: &mut IdCipher) -> Result<()> {
         // Event keys are scanned too, so that events without a user record are not overlooked.
         let mut user_ids = BTreeSet::new();
         view.scan(b"", None, &mut |record_key, _| {
@@ -144,7 +152,7 @@ impl SnapshotContents {
                 && matches!(parts.kind, key::RecordKind::User | key::RecordKind::Event)
             {
                 let (user_id, _) = key::split_id(parts.suffix)?;
-                if super::is_identity_user(&user_id) {
+                if super::is_identity_user(&reveal(cipher, IdKind::User, &user_id)?) {
                     user_ids.insert(UserId::new(&user_id)?);
                 }
             }
@@ -152,11 +160,20 @@ impl SnapshotContents {
         })?;
         let tenant = TenantId::default();
         for user_id in user_ids {
-            if let Some(user) = state_machine.user(view, &tenant, &user_id)? {
+            if let Some(mut user) = state_machine.user(view, &tenant, &user_id)? {
+                for id in std::iter::once(&mut user.user_id).chain(&mut user.merged_into).chain(&mut user.merged) {
+                    *id = UserId::new(reveal(cipher, IdKind::User, id.as_str())?)?;
+                }
+                user.merged.sort();
                 self.add_user(user);
             }
             for stored in state_machine.user_events(view, &tenant, &user_id)? {
-                self.add_event(&stored.event);
+                let mut event = stored.event;
+                event.user_id = UserId::new(reveal(cipher, IdKind::User, user_id.as_str())?)?;
+                if let Some(session_id) = &mut event.session_id {
+                    *session_id = reveal(cipher, IdKind::Session, session_id)?.into();
+                }
+                self.add_event(&event);
             }
         }
         Ok(())

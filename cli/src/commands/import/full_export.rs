@@ -2,7 +2,8 @@
 
 use super::file_flags::event_defaults;
 use crate::commands::export;
-use crate::error::Result;
+use crate::error::{CliError, Result};
+use crate::export_manifest::{ExportManifest, MANIFEST_FILE};
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -11,6 +12,7 @@ use docent_ingest::entities::{self, EntityReadOptions};
 use docent_ingest::events::{EventDefaults, JsonlEventSource};
 use docent_ingest::file::InputFile;
 use docent_ingest::time::{TimestampParser, TimestampUnit};
+use docent_types::ErrorKind;
 use std::path::Path;
 
 /// Imports the output of `docent export all`.
@@ -19,6 +21,7 @@ use std::path::Path;
 pub(super) async fn import(
     target: &ImportTarget<'_>,
     dir: &Path,
+    should_skip_erasures: bool,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
@@ -27,10 +30,18 @@ pub(super) async fn import(
     let items = open_data_file(dir, export::ITEMS_FILE)?;
     let events = open_data_file(dir, export::EVENTS_FILE)?;
     let saved_schedules = schedules::read_file(&dir.join(export::SCHEDULES_FILE))?;
+    let manifest = ExportManifest::read(dir)?;
+    let erasures_file = dir.join(export::ERASURES_FILE);
+    check_data_key(target, manifest.as_ref(), !should_skip_erasures && erasures::has_any(&erasures_file)).await?;
 
     import_schema(target, &dir.join(export::SCHEMA_FILE), report).await?;
     import_scenarios(target, &dir.join(export::SCENARIOS_FILE)).await?;
-    import_erasures(target, &dir.join(export::ERASURES_FILE), report).await?;
+    if should_skip_erasures {
+        report.add_plan_notes(vec![format!("{} is skipped: repeat its erasures yourself", erasures_file.display())]);
+    } else {
+        let data_key = manifest.map(|manifest| manifest.data_key_fingerprint).unwrap_or_default();
+        import_erasures(target, &erasures_file, &data_key, report).await?;
+    }
 
     let read_options = EntityReadOptions::default();
     let target = &ImportTarget { is_export: true, ..*target };
@@ -50,6 +61,40 @@ pub(super) async fn import(
     Ok(())
 }
 
+/// Checks that the cluster has the export's data key, if the export's pseudonyms or erasures depend on it.
+async fn check_data_key(
+    target: &ImportTarget<'_>,
+    manifest: Option<&ExportManifest>,
+    has_erasures: bool,
+) -> Result<()> {
+    let Some(manifest) = manifest else {
+        if has_erasures {
+            return Err(CliError::failed(format!(
+                "{MANIFEST_FILE} is missing, so the data key of the erasures is unknown"
+            ))
+            .with_hint("export again, or pass --skip-erasures; nothing was sent"));
+        }
+        return Ok(());
+    };
+    let hint = if manifest.is_pseudonymous {
+        "the export holds pseudonyms: import it into a cluster with its data key, or export plain ids; nothing was sent"
+    } else if has_erasures {
+        "the export's erasures need its data key: start the new cluster with that key (`docent up --data-key-file \
+         FILE`), or pass --skip-erasures and repeat them from your own records; nothing was sent"
+    } else {
+        return Ok(());
+    };
+    if target.is_dry_run {
+        return Ok(());
+    }
+    match erasures::check_data_key(target.cluster, &manifest.data_key_fingerprint).await {
+        Err(error) if error.kind == ErrorKind::Conflict => Err(CliError::from(error).with_hint(hint)),
+        // A caller that may not import erasures cannot ask. The cluster then refuses each foreign pseudonym instead.
+        Err(error) if error.kind == ErrorKind::PermissionDenied && !has_erasures => Ok(()),
+        result => Ok(result?),
+    }
+}
+
 fn open_data_file(dir: &Path, name: &str) -> Result<InputFile> {
     let hint = "name a directory that `docent export all` has finished; nothing was sent";
     Ok(InputFile::open_or_empty(&dir.join(name)).map_err(|error| error.with_hint(hint))?)
@@ -64,13 +109,18 @@ async fn import_scenarios(target: &ImportTarget<'_>, file: &Path) -> Result<()> 
 }
 
 /// Imports an export's erasures. They must arrive before the users and events that they exclude.
-async fn import_erasures(target: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
+async fn import_erasures(
+    target: &ImportTarget<'_>,
+    file: &Path,
+    data_key: &str,
+    report: &mut ImportReport,
+) -> Result<()> {
     if !file.exists() {
         let warning = "erasures and the opt-outs of erased users are not imported";
         report.add_plan_notes(vec![format!("{} is missing: {warning}", file.display())]);
         return Ok(());
     }
-    let count = erasures::import(target.cluster, file, target.is_dry_run).await?;
+    let count = erasures::import(target.cluster, file, data_key, target.is_dry_run).await?;
     if count > 0 {
         report.add_plan_notes(vec![format!("{}: {}", file.display(), output::pluralize(count, "erasure"))]);
     }

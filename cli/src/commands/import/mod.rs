@@ -73,6 +73,10 @@ enum ImportCommand {
     All {
         /// Directory written by `docent export all`
         dir: PathBuf,
+        /// Leave out the export's erasures, which only a cluster with the same data key can import. Old data of erased
+        /// users is then accepted again, and their opt-outs are lost
+        #[arg(long)]
+        skip_erasures: bool,
     },
     /// Import a known dataset in its published layout; omit the name to list the known datasets
     Dataset {
@@ -111,7 +115,7 @@ impl ImportCommand {
 impl fmt::Display for ImportCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ImportCommand::All { dir } => write!(f, "all {}", dir.display()),
+            ImportCommand::All { dir, .. } => write!(f, "all {}", dir.display()),
             ImportCommand::Dataset { name: Some(name), dir: Some(dir), .. } => {
                 write!(f, "dataset {name} {}", dir.display())
             }
@@ -215,7 +219,9 @@ async fn import_source(
     report: &mut ImportReport,
 ) -> Result<()> {
     match source {
-        ImportCommand::All { dir } => full_export::import(target, dir, options, report).await,
+        ImportCommand::All { dir, skip_erasures } => {
+            full_export::import(target, dir, *skip_erasures, options, report).await
+        }
         ImportCommand::Movielens { dir } => import_movielens(target, dir, options, report).await,
         ImportCommand::Generated(size) => import_generated(target, size.build_dataset()?, options, report).await,
         ImportCommand::Dataset { name, dir, definitions } => {

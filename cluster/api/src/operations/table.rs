@@ -61,7 +61,7 @@ operations! {
                 .body::<IngestEventsRequest>()
                 .returns::<IngestEventsResponse>("A result for each event"),
         }
-        /// Lists a user's events in order of id.
+        /// Lists a user's events in an arbitrary but stable order.
         ListUserEvents {
             name: "user_events",
             permission: read(&[PersonalData]).audit_personal(),

@@ -1,6 +1,7 @@
 //! Types of item and user attributes. Values are stored as text; if the schema declares a type, values that do not
 //! match it are rejected.
 
+use crate::id::UserId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -28,6 +29,8 @@ pub enum AttributeType {
     Place,
     /// Exactly this many finite numbers: `0.1,-2,3.5`.
     Vector(u16),
+    /// The id of a user, such as an item's owner. It is stored as that user's pseudonym. Only items can have one.
+    User,
 }
 
 impl AttributeType {
@@ -38,6 +41,7 @@ impl AttributeType {
     pub fn check(self, value: &str) -> Result<(), String> {
         let is_valid = match self {
             AttributeType::Text => true,
+            AttributeType::User => value.is_empty() || UserId::new(value).is_ok(),
             AttributeType::Tags => value.is_empty() || value.split(TAG_SEPARATOR).all(|tag| !tag.trim().is_empty()),
             AttributeType::Number => parse_number(value).is_some(),
             AttributeType::Time => parse_time_ms(value).is_some(),
@@ -49,6 +53,7 @@ impl AttributeType {
         };
         let expected = match self {
             AttributeType::Text => "a text",
+            AttributeType::User => "a user id",
             AttributeType::Tags => "tags, as in \"red|blue\"",
             AttributeType::Number => "a number",
             AttributeType::Time => "a time: RFC 3339, a date or milliseconds since 1970",
@@ -65,7 +70,7 @@ impl AttributeType {
         let normalize = |text: &str| Some(text.trim().to_lowercase()).filter(|text| !text.is_empty());
         let label = match self {
             AttributeType::Tags => return value.split(TAG_SEPARATOR).filter_map(normalize).collect(),
-            AttributeType::Text | AttributeType::Flag => normalize(value),
+            AttributeType::Text | AttributeType::Flag | AttributeType::User => normalize(value),
             // The label is the sign, the exponent and the first bit of the mantissa, which give two buckets for each
             // power of two.
             AttributeType::Number => parse_number(value).map(|number| (number.to_bits() >> 51).to_string()),
@@ -132,6 +137,7 @@ impl fmt::Display for AttributeType {
             AttributeType::Time => f.write_str("time"),
             AttributeType::Flag => f.write_str("flag"),
             AttributeType::Place => f.write_str("place"),
+            AttributeType::User => f.write_str("user"),
             AttributeType::Vector(length) => write!(f, "vector {length}"),
         }
     }
@@ -141,9 +147,11 @@ impl FromStr for AttributeType {
     type Err = String;
 
     fn from_str(text: &str) -> Result<AttributeType, String> {
-        use AttributeType::{Flag, Number, Place, Tags, Text, Time};
+        use AttributeType::{Flag, Number, Place, Tags, Text, Time, User};
         let name = text.trim();
-        if let Some(simple) = [Text, Tags, Number, Time, Flag, Place].into_iter().find(|ty| ty.to_string() == name) {
+        if let Some(simple) =
+            [Text, Tags, Number, Time, Flag, Place, User].into_iter().find(|ty| ty.to_string() == name)
+        {
             return Ok(simple);
         }
         if let Some(length) = name.strip_prefix("vector ")
@@ -152,8 +160,8 @@ impl FromStr for AttributeType {
             return Ok(AttributeType::Vector(length));
         }
         Err(format!(
-            "{text:?} is not an attribute type; use text, tags, number, time, flag, place or `vector N`, where N is 1 \
-             to {MAX_VECTOR_LENGTH}"
+            "{text:?} is not an attribute type; use text, tags, number, time, flag, place, user or `vector N`, where \
+             N is 1 to {MAX_VECTOR_LENGTH}"
         ))
     }
 }

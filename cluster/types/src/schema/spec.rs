@@ -24,7 +24,7 @@ pub struct SchemaSpec {
     pub anonymity_threshold: Option<u32>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
-    /// Types of item attributes: text, tags, number, time, flag, place or vector N.
+    /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub item_attributes: BTreeMap<String, AttributeTypeSpec>,
     /// Types of user attributes.

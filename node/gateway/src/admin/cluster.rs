@@ -6,6 +6,7 @@ use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
+use docent_security::pseudonym::IdKind;
 use docent_types::command::ItemCommand;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
 use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, TrafficSplit};
@@ -141,7 +142,11 @@ impl Gateway {
     async fn find_leader(&self, shard: ShardId) -> Result<()> {
         let tenant = self.tenant();
         let request = match shard.keyspace {
-            Keyspace::Users => ShardRequest::GetUser { shard, tenant, user_id: UserId::new("docent-probe")? },
+            Keyspace::Users => {
+                let user_id =
+                    UserId::new(self.inner.pseudonym_key.cipher().pseudonymize(IdKind::User, "docent-probe")?)?;
+                ShardRequest::GetUser { shard, tenant, user_id }
+            }
             Keyspace::Items => {
                 ShardRequest::WriteItems { shard, command: ItemCommand::CreateStubs { tenant, item_ids: Vec::new() } }
             }

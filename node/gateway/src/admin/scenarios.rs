@@ -6,6 +6,7 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_steering::grammar::ParseContext;
 use docent_steering::rules::CompiledRules;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::pseudonym::parse_exported;
 use docent_types::rules::{BusinessRules, MAX_SCENARIOS, Scenario, ScenarioChanges};
 use docent_types::schedule::check_name;
 use docent_types::schema::AttributeTypes;
@@ -68,7 +69,7 @@ impl Gateway {
             for (name, rules) in &changes {
                 check_name(name)?;
                 if let Some(rules) = rules {
-                    CompiledRules::new(rules, &BusinessRules::default(), context)
+                    self.validate_scenario(rules, context, is_restore)
                         .map_err(|error| error.with_field_prefix(name))?;
                 }
             }
@@ -76,5 +77,21 @@ impl Gateway {
             Ok(self.current_scenarios())
         };
         self.admit(Operation::ChangeScenarios, work).await
+    }
+
+    fn validate_scenario(&self, rules: &BusinessRules, context: ParseContext<'_>, is_restore: bool) -> Result<()> {
+        let mut compiled = CompiledRules::new(rules, &BusinessRules::default(), context)?;
+        if is_restore {
+            return Ok(());
+        }
+        compiled.check_owner_attribute(context.attribute_types)?;
+        compiled.replace_user_ids(context.attribute_types, |named| {
+            if parse_exported(named).is_none() {
+                let message = "a scenario is stored as it is written, so it can name a user only by pseudonym; take it \
+                               from `docent export items --pseudonymous`, or send the filter with each request";
+                return Err(Error::invalid("filter", message));
+            }
+            self.id_translator().pseudonymize_owner(named)
+        })
     }
 }

@@ -66,11 +66,13 @@ impl Gateway {
         let tenant = self.tenant();
         let schema = self.current_schema();
         let command = match write {
-            ItemWrite::Put(item) => {
-                self.validate_item(&self.metadata_view()?, &item, self.write_deadline()).await?;
+            ItemWrite::Put(mut item) => {
+                self.prepare_item(&mut self.id_translator(), &self.metadata_view()?, &mut item, self.write_deadline())
+                    .await?;
                 ItemCommand::Put { tenant: tenant.clone(), items: vec![item] }
             }
-            ItemWrite::Change(change) => {
+            ItemWrite::Change(mut change) => {
+                self.id_translator().pseudonymize_item_change(&mut change, &schema.attributes.items)?;
                 check_attributes(&schema.attributes.items, assigned_attributes(&change.attributes))?;
                 ItemCommand::Change { tenant: tenant.clone(), changes: vec![(item_id.clone(), change)] }
             }
@@ -104,7 +106,7 @@ impl Gateway {
     pub async fn change_user_if_revision(&self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
         change.validate()?;
         check_attributes(&self.current_schema().attributes.users, assigned_attributes(&change.attributes))?;
-        self.write_user_if_revision(user_id, change, revision).await
+        self.write_user_if_revision(self.identify_user(&user_id)?, change, revision).await
     }
 
     /// Writes the change without validating its size. A replacement lists both the old and the new attributes, so it
@@ -134,6 +136,7 @@ impl Gateway {
     /// # Errors
     /// The same as [`Gateway::write_item_if_revision`].
     pub async fn put_user_if_revision(&self, user_id: UserId, desired: DesiredUserState, revision: u64) -> Result<()> {
+        let user_id = self.identify_user(&user_id)?;
         let user = self.read_user_at_revision(&user_id, revision).await?;
         let read_stored = async { Ok(user.attributes.clone()) };
         check_changed_attributes(&self.current_schema().attributes.users, &desired.attributes, read_stored).await?;
@@ -146,7 +149,7 @@ impl Gateway {
     /// # Errors
     /// The same as [`Gateway::write_item_if_revision`].
     pub async fn delete_user_if_revision(&self, user_id: UserId, revision: u64) -> Result<()> {
-        self.read_user_at_revision(&user_id, revision).await?;
+        self.read_user_at_revision(&self.identify_user(&user_id)?, revision).await?;
         self.delete_user(user_id).await
     }
 

@@ -8,6 +8,7 @@ use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merg
 use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
 use crate::id_generator::IdGenerator;
+use crate::pseudonyms::IdTranslator;
 use crate::routing::batch;
 
 use crate::routing::router::RetryPolicy;
@@ -18,7 +19,7 @@ use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
-use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 /// Maximum time a response waits for the stubs of new items.
 const MAX_STUB_CREATION_WAIT: Duration = Duration::from_secs(1);
+/// The type of an event that has none.
+const DEFAULT_EVENT_TYPE: &str = "view";
 
 /// An event as a client sends it, before validation. Omitted fields are `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -126,42 +129,77 @@ impl From<EventOutcome> for IngestOutcome {
     }
 }
 
-impl EventInput {
-    /// Fills in the defaults and validates the event. `now_ms` is this node's clock.
-    ///
-    /// Neighbours in a batch often have the same user, type or session. They share the text with the `previous` event
-    /// then, which saves an allocation and a cache miss in each later pass over the batch.
-    fn into_event(self, previous: Option<&Event>, ids: &IdGenerator, now_ms: i64) -> Result<Event> {
-        let event_id = EventId::new(self.event_id.unwrap_or_else(|| ids.next_id()))?;
-        let user_id = match previous {
-            Some(previous) if previous.user_id.as_str() == self.user_id => previous.user_id.clone(),
-            _ => UserId::new(self.user_id)?,
-        };
-        let event_type = self.event_type.as_deref().unwrap_or("view");
-        let previous_session_id = previous.and_then(|previous| previous.session_id.as_ref());
-        let event = Event {
-            event_id,
-            user_id,
-            item_id: ItemId::new(self.item_id)?,
-            event_type: share_text(event_type, previous.map(|previous| &previous.event_type)),
-            value: self.value,
-            timestamp_ms: self.timestamp_ms.unwrap_or(now_ms),
-            session_id: self.session_id.map(|session_id| share_text(&session_id, previous_session_id)),
-            recommendation_id: self.recommendation_id.map(Into::into),
-            position: self.position,
-            context: self.context,
-            import: self.import,
-        };
-        event.validate(now_ms)?;
-        Ok(event)
+/// Turns the inputs of one batch into validated events whose ids are pseudonyms.
+///
+/// Neighbours in a batch often have the same user, type or session. They then share the text, which saves an
+/// encryption, an allocation, and a cache miss in each later pass over the batch.
+struct EventConverter<'a> {
+    ids: IdTranslator,
+    id_generator: &'a IdGenerator,
+    /// This node's clock.
+    now_ms: i64,
+    previous_user: LastConversion<UserId>,
+    previous_session: LastConversion<Arc<str>>,
+    previous_type: Arc<str>,
+}
+
+/// The latest text that was converted, with the result.
+struct LastConversion<T>(Option<(String, T)>);
+
+impl<T: Clone> LastConversion<T> {
+    /// Returns the previous result if `text` is the previous text, and otherwise calls `convert`.
+    fn get_or_convert(&mut self, text: String, convert: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+        if let Some((previous_text, converted)) = &self.0
+            && *previous_text == text
+        {
+            return Ok(converted.clone());
+        }
+        let converted = convert(&text)?;
+        self.0 = Some((text, converted.clone()));
+        Ok(converted)
     }
 }
 
-/// Returns `previous` if it is equal to `text`, and otherwise a new copy of `text`.
-fn share_text(text: &str, previous: Option<&Arc<str>>) -> Arc<str> {
-    match previous {
-        Some(previous) if **previous == *text => previous.clone(),
-        _ => text.into(),
+impl EventConverter<'_> {
+    fn new(gateway: &Gateway, now_ms: i64) -> EventConverter<'_> {
+        EventConverter {
+            ids: gateway.id_translator(),
+            id_generator: &gateway.inner.id_generator,
+            now_ms,
+            previous_user: LastConversion(None),
+            previous_session: LastConversion(None),
+            previous_type: DEFAULT_EVENT_TYPE.into(),
+        }
+    }
+
+    /// Fills in the defaults, replaces the ids and validates the event.
+    fn convert(&mut self, input: EventInput) -> Result<Event> {
+        let event_id =
+            self.ids.pseudonymize_event_id(&input.event_id.unwrap_or_else(|| self.id_generator.next_id()))?;
+        let user_id = self.previous_user.get_or_convert(input.user_id, |named| self.ids.identify_user(named))?;
+        let session_id = input
+            .session_id
+            .map(|named| self.previous_session.get_or_convert(named, |named| self.ids.pseudonymize_session_id(named)))
+            .transpose()?;
+        let event_type = input.event_type.as_deref().unwrap_or(DEFAULT_EVENT_TYPE);
+        if *self.previous_type != *event_type {
+            self.previous_type = event_type.into();
+        }
+        let event = Event {
+            event_id,
+            user_id,
+            item_id: ItemId::new(input.item_id)?,
+            event_type: self.previous_type.clone(),
+            value: input.value,
+            timestamp_ms: input.timestamp_ms.unwrap_or(self.now_ms),
+            session_id,
+            recommendation_id: input.recommendation_id.map(Into::into),
+            position: input.position,
+            context: input.context,
+            import: input.import,
+        };
+        event.validate(self.now_ms)?;
+        Ok(event)
     }
 }
 
@@ -277,9 +315,9 @@ impl Gateway {
 
         let mut results: Vec<Option<EventResult>> = vec![None; inputs.len()];
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());
+        let mut converter = EventConverter::new(self, now_ms);
         for (batch_index, input) in inputs.into_iter().enumerate() {
-            let previous = valid_events.last().map(|(_, event)| event);
-            match input.into_event(previous, &self.inner.id_generator, now_ms) {
+            match converter.convert(input) {
                 Ok(event) => valid_events.push((batch_index, event)),
                 Err(error) => results[batch_index] = Some(failed_result(batch_index, error)),
             }
@@ -461,7 +499,7 @@ impl Gateway {
         let mut forwarded_by_shard: BTreeMap<ShardId, Vec<ForwardedEvent>> = BTreeMap::new();
         for PendingEvent { batch_index, event, route } in forwarded {
             let EventRoute::Forwarded(link) = route else { continue };
-            let moved = protocol::moved_event(event.clone(), &link.account)?;
+            let moved = protocol::moved_event(&self.user_shards(deadline), event.clone(), &link.account)?;
             let shard = view.user_shard(&tenant, &link.account)?;
             forwarded_by_shard.entry(shard).or_default().push(ForwardedEvent {
                 batch_index,

@@ -7,6 +7,7 @@ use crate::gateway::Gateway;
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
 use docent_runtime::Deadline;
+use docent_security::pseudonym::IdKind;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
@@ -68,8 +69,9 @@ impl Gateway {
     ) -> Result<PageStream<Vec<Event>>> {
         let kind = ExportKind::Events { import };
         let pages = self.export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, read_point).await?;
-        let events = pages.map(|page| match page? {
-            ExportPage::Events(events) => Ok(events),
+        let mut ids = self.id_translator();
+        let events = pages.map(move |page| match page? {
+            ExportPage::Events(events) => ids.present_events(events),
             _ => Err(unexpected_page_error()),
         });
         Ok(events.boxed())
@@ -82,8 +84,9 @@ impl Gateway {
     pub async fn export_users(&self, read_point: ExportReadPoint) -> Result<PageStream<Vec<User>>> {
         let pages =
             self.export_keyspace(Operation::ExportUsers, Keyspace::Users, ExportKind::Users, read_point).await?;
-        let users = pages.map(|page| match page? {
-            ExportPage::Users(users) => Ok(users),
+        let mut ids = self.id_translator();
+        let users = pages.map(move |page| match page? {
+            ExportPage::Users(users) => ids.present_users(users),
             _ => Err(unexpected_page_error()),
         });
         Ok(users.boxed())
@@ -111,8 +114,12 @@ impl Gateway {
         let pages = self
             .export_keyspace(Operation::ExportItems, Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest)
             .await?;
-        let items = pages.map(|page| match page? {
-            ExportPage::Items(items) => Ok(items),
+        let mut ids = self.id_translator();
+        let items = pages.map(move |page| match page? {
+            ExportPage::Items(mut items) => {
+                items.iter_mut().for_each(|state| ids.present_item(&mut state.item));
+                Ok(items)
+            }
             _ => Err(unexpected_page_error()),
         });
         Ok(items.boxed())
@@ -126,14 +133,22 @@ impl Gateway {
         let version = if version == 0 { self.live_version()? } else { version };
         let kind = ExportKind::Vectors { version };
         let pages = self.export_keyspace(Operation::ExportVectors, keyspace, kind, ExportReadPoint::Latest).await?;
+        let mut ids = self.id_translator();
         let vectors = pages.map(move |page| match page? {
-            ExportPage::Vectors(vectors) => Ok(VectorPage { version, vectors }),
+            ExportPage::Vectors(mut vectors) => {
+                if keyspace == Keyspace::Users {
+                    for (user_id, _) in &mut vectors {
+                        *user_id = ids.present(IdKind::User, user_id)?;
+                    }
+                }
+                Ok(VectorPage { version, vectors })
+            }
             _ => Err(unexpected_page_error()),
         });
         Ok(vectors.boxed())
     }
 
-    /// Streams the top `n` items of every user, ordered by shard and user id. Users who are unknown to the live model
+    /// Streams the top `n` items of every user, ordered by shard and pseudonym. Users who are unknown to the live model
     /// or have opted out are skipped.
     ///
     /// # Errors
@@ -182,6 +197,7 @@ impl Gateway {
         check_complete(&response)?;
         let is_personalized = response.items.iter().any(|item| item.source == ItemSource::Model);
         let ids = response.items.into_iter().map(|item| item.item_id).collect();
+        let user_id = self.id_translator().present_user_id(&user_id)?;
         Ok(is_personalized.then_some((user_id, ids)))
     }
 

@@ -62,13 +62,18 @@ impl Gateway {
     /// The error of the first shard that failed. Other updates may have been applied; sending all again is safe.
     pub async fn import_item_updates(
         &self,
-        updates: Vec<ItemUpdate>,
+        mut updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         import: Option<u32>,
     ) -> Result<UpdateOutcome> {
         let work = async {
             batch::check_size("updates", updates.len())?;
             let view = &self.metadata_view()?;
+            let mut ids = self.id_translator();
+            for (index, update) in updates.iter_mut().enumerate() {
+                ids.pseudonymize_item_change(&mut update.change, &view.cluster_metadata.schema.attributes.items)
+                    .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
+            }
             let tenant = &self.tenant();
             let deadline = self.write_deadline();
 
@@ -94,11 +99,18 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid`, naming the update; otherwise as [`Gateway::import_item_updates`].
-    pub async fn import_user_updates(&self, updates: Vec<UserUpdate>, options: UpdateOptions) -> Result<UpdateOutcome> {
+    pub async fn import_user_updates(
+        &self,
+        mut updates: Vec<UserUpdate>,
+        options: UpdateOptions,
+    ) -> Result<UpdateOutcome> {
         let work = async {
             batch::check_size("updates", updates.len())?;
-            for (index, update) in updates.iter().enumerate() {
-                update.user.validate().map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
+            let mut ids = self.id_translator();
+            for (index, update) in updates.iter_mut().enumerate() {
+                ids.identify_imported_user(&mut update.user)
+                    .and_then(|()| update.user.validate())
+                    .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
             }
             let tenant = &self.tenant();
             let deadline = self.write_deadline();

@@ -6,6 +6,7 @@
 use crate::admin::schema::assigned_attributes;
 use crate::data::attribute_check::check_changed_attributes;
 use crate::gateway::Gateway;
+use crate::pseudonyms::IdTranslator;
 use crate::recommend::hydrate;
 use crate::routing::batch;
 use crate::routing::metadata_view::MetadataView;
@@ -13,6 +14,7 @@ use crate::routing::router::scatter::ScatterRequest;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
+use docent_placement::hash::item_revision;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ItemReadRequest, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -52,13 +54,14 @@ impl Gateway {
     /// # Errors
     /// `Invalid`, naming the item; otherwise the error of the first shard that failed. Other items may have been
     /// stored, and it is safe to retry the whole batch.
-    pub async fn put_items(&self, items: Vec<Item>) -> Result<()> {
+    pub async fn put_items(&self, mut items: Vec<Item>) -> Result<()> {
         let work = async {
             batch::check_size("items", items.len())?;
             let view = self.metadata_view()?;
             let deadline = self.write_deadline();
-            for (index, item) in items.iter().enumerate() {
-                self.validate_item(&view, item, deadline)
+            let mut ids = self.id_translator();
+            for (index, item) in items.iter_mut().enumerate() {
+                self.prepare_item(&mut ids, &view, item, deadline)
                     .await
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
@@ -69,8 +72,15 @@ impl Gateway {
         self.admit(Operation::PutItems, work).await
     }
 
-    /// Validates an item that replaces the stored one, including the types of its attributes.
-    pub(crate) async fn validate_item(&self, view: &MetadataView, item: &Item, deadline: Deadline) -> Result<()> {
+    /// Replaces the user ids in an item that replaces the stored one, and validates it with the types of its attributes.
+    pub(crate) async fn prepare_item(
+        &self,
+        ids: &mut IdTranslator,
+        view: &MetadataView,
+        item: &mut Item,
+        deadline: Deadline,
+    ) -> Result<()> {
+        ids.pseudonymize_item(item, &view.cluster_metadata.schema.attributes.items)?;
         item.validate()?;
         let read_stored = async { Ok(self.find_item(&item.item_id, deadline).await?.item.attributes) };
         check_changed_attributes(&view.cluster_metadata.schema.attributes.items, &item.attributes, read_stored).await
@@ -97,14 +107,16 @@ impl Gateway {
     /// `Invalid` if an item would become invalid. Its shard is then unchanged, unless the batch was large enough to be
     /// written in several proposals. Otherwise the error of the first shard that failed. Items on other shards may have
     /// been changed.
-    pub async fn change_items(&self, changes: Vec<(ItemId, ItemChange)>) -> Result<Vec<ItemId>> {
+    pub async fn change_items(&self, mut changes: Vec<(ItemId, ItemChange)>) -> Result<Vec<ItemId>> {
         let work = async {
             batch::check_size("items", changes.len())?;
             let view = self.metadata_view()?;
             let deadline = self.write_deadline();
             let attribute_types = &view.cluster_metadata.schema.attributes.items;
-            for (index, (_, change)) in changes.iter().enumerate() {
-                check_attributes(attribute_types, assigned_attributes(&change.attributes))
+            let mut ids = self.id_translator();
+            for (index, (_, change)) in changes.iter_mut().enumerate() {
+                ids.pseudonymize_item_change(change, attribute_types)
+                    .and_then(|()| check_attributes(attribute_types, assigned_attributes(&change.attributes)))
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
 
@@ -152,13 +164,16 @@ impl Gateway {
     /// # Errors
     /// The same as [`Gateway::put_items`], or `Unknown` if a replica did not apply a take-down in time. It is safe to
     /// retry the whole batch.
-    pub async fn import_items(&self, items: Vec<ItemState>, restore_deleted: bool) -> Result<Vec<ItemId>> {
+    pub async fn import_items(&self, mut items: Vec<ItemState>, restore_deleted: bool) -> Result<Vec<ItemId>> {
         let work = async {
             batch::check_size("items", items.len())?;
             let view = self.metadata_view()?;
             let deadline = self.write_deadline();
-            for (index, state) in items.iter().enumerate() {
-                state.item.validate().map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
+            let mut ids = self.id_translator();
+            for (index, state) in items.iter_mut().enumerate() {
+                ids.pseudonymize_item(&mut state.item, &view.cluster_metadata.schema.attributes.items)
+                    .and_then(|()| state.item.validate())
+                    .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
 
             let write = |shard, items| self.import_items_into_shard(&view, shard, items, restore_deleted, deadline);
@@ -199,7 +214,18 @@ impl Gateway {
     /// # Errors
     /// `NotFound` if there is no such item; `Unavailable` if no replica responded.
     pub async fn get_item(&self, item_id: ItemId) -> Result<ItemState> {
-        self.admit(Operation::GetItem, self.find_item(&item_id, self.query_deadline(0))).await
+        Ok(self.get_item_with_revision(item_id).await?.0)
+    }
+
+    /// Like [`Gateway::get_item`], but also returns the revision that conditional writes compare.
+    ///
+    /// # Errors
+    /// The same as [`Gateway::get_item`].
+    pub async fn get_item_with_revision(&self, item_id: ItemId) -> Result<(ItemState, u64)> {
+        let mut state = self.admit(Operation::GetItem, self.find_item(&item_id, self.query_deadline(0))).await?;
+        let revision = item_revision(state.clone());
+        self.id_translator().present_item(&mut state.item);
+        Ok((state, revision))
     }
 
     pub(crate) async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {

@@ -52,7 +52,10 @@ impl Gateway {
     /// # Errors
     /// `Invalid` for a bad limit or cursor; the error of any shard that the page needs.
     pub async fn list_items(&self, request: PageRequest) -> Result<Page<ItemState>> {
-        self.admit(Operation::ListItems, self.read_page(ITEM_LISTING, request)).await
+        let mut page = self.admit(Operation::ListItems, self.read_page(ITEM_LISTING, request)).await?;
+        let mut ids = self.id_translator();
+        page.entries.iter_mut().for_each(|state| ids.present_item(&mut state.item));
+        Ok(page)
     }
 
     /// Returns a page of users. Erased users and aliases are not included.
@@ -60,7 +63,8 @@ impl Gateway {
     /// # Errors
     /// The same as [`Gateway::list_items`].
     pub async fn list_users(&self, request: PageRequest) -> Result<Page<User>> {
-        self.admit(Operation::ListUsers, self.read_page(USER_LISTING, request)).await
+        let page = self.admit(Operation::ListUsers, self.read_page(USER_LISTING, request)).await?;
+        Ok(Page { entries: self.id_translator().present_users(page.entries)?, ..page })
     }
 
     async fn read_page<T: Serialize>(&self, listing: ShardListing<T>, request: PageRequest) -> Result<Page<T>> {

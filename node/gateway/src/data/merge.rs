@@ -6,10 +6,12 @@ pub(crate) mod protocol;
 
 use crate::data::users::EventsPage;
 use crate::gateway::Gateway;
+use crate::pseudonyms::for_field;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep};
 use docent_runtime::Deadline;
+use docent_security::pseudonym::IdKind;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::merge::{MergeActivity, MergeCounts, MergeLink, MergeState};
 use docent_types::{Error, EventId, Keyspace, Result, ShardId, TenantId, UserId};
@@ -35,6 +37,8 @@ impl Gateway {
     /// cluster finishes or aborts the merge automatically, and repeating the call gives the result.
     pub async fn merge_user(&self, visitor: UserId, account: UserId) -> Result<MergeCounts> {
         let work = async {
+            let visitor = self.identify_user(&visitor).map_err(|error| for_field(error, "from"))?;
+            let account = self.identify_user(&account)?;
             if visitor == account {
                 return Err(Error::invalid("from", "the visitor and the user are already the same"));
             }
@@ -43,7 +47,8 @@ impl Gateway {
         self.admit(Operation::MergeUser, work).await
     }
 
-    /// Finishes a merge or an erasure that its gateway left half done. The leader of the id's shard calls this.
+    /// Finishes a merge or an erasure that its gateway left half done. The leader of the id's shard calls this with
+    /// the stored pseudonym.
     ///
     /// # Errors
     /// Any error from the shards. Completed steps stay in effect, so the call can be retried.
@@ -82,6 +87,14 @@ impl UserShards for ClusterUserShards<'_> {
 
     fn unique_number(&self) -> u64 {
         self.gateway.inner.id_generator.next_u64()
+    }
+
+    // The new id is computed from the plain ids, so that it stays the same after a move to another data key.
+    fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId> {
+        let mut ids = self.gateway.id_translator();
+        let visitor = UserId::new(ids.reveal(IdKind::User, visitor.as_str())?)?;
+        let event_id = EventId::new(ids.reveal(IdKind::Event, event_id.as_str())?)?;
+        ids.pseudonymize_event_id(protocol::moved_event_id(&visitor, &event_id)?.as_str())
     }
 
     async fn write(&self, user_id: &UserId, idempotency_key: u64, command: UserCommand) -> Result<UserOutcome> {

@@ -158,13 +158,18 @@ impl Gateway {
             }
             let since_ms = self.retention_horizon_ms().ok_or_else(store_disabled_error)?;
             let deadline = self.query_deadline(0);
+            let mut ids = self.id_translator();
+            let user_id = ids.identify_user(user_id.as_str())?;
 
             // The history is read before the alias. In the other order, a merge between the two reads would hide it.
-            let recommendations = self.read_stored_recommendations(&user_id, since_ms, n, deadline).await?;
+            let mut recommendations = self.read_stored_recommendations(&user_id, since_ms, n, deadline).await?;
             if recommendations.is_empty()
                 && let Some(account) = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into)
             {
-                return self.read_stored_recommendations(&account, since_ms, n, deadline).await;
+                recommendations = self.read_stored_recommendations(&account, since_ms, n, deadline).await?;
+            }
+            for event in recommendations.iter_mut().flat_map(|entry| &mut entry.attributed_events).flatten() {
+                event.event_id = ids.present_event_id(&event.event_id)?;
             }
             Ok(recommendations)
         };

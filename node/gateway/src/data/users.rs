@@ -5,24 +5,27 @@
 
 use crate::admin::schema::assigned_attributes;
 use crate::data::attribute_check::check_changed_attributes;
-use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, UserShards};
 use crate::data::repeated_ids;
 use crate::gateway::Gateway;
+use crate::pseudonyms::{IdTranslator, for_field};
 use crate::routing::batch;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
+use docent_placement::hash::user_revision;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, validate_timestamp};
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::merge::ErasureMark;
+use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::schema::check_attributes;
 use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
 use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, UserId};
 use futures::future::try_join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A page of events, and the id after which the next page starts, if there is one.
 pub(crate) type EventsPage = (Vec<Event>, Option<EventId>);
@@ -40,11 +43,12 @@ impl Gateway {
         self.admit(Operation::PutUsers, self.put_users_admitted(profiles)).await
     }
 
-    async fn put_users_admitted(&self, profiles: Vec<UserProfile>) -> Result<()> {
+    async fn put_users_admitted(&self, mut profiles: Vec<UserProfile>) -> Result<()> {
         batch::check_size("users", profiles.len())?;
         let deadline = self.write_deadline();
-        for (index, profile) in profiles.iter().enumerate() {
-            self.validate_profile(profile, deadline)
+        let mut ids = self.id_translator();
+        for (index, profile) in profiles.iter_mut().enumerate() {
+            self.prepare_profile(&mut ids, profile, deadline)
                 .await
                 .map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
         }
@@ -53,8 +57,14 @@ impl Gateway {
         self.write_in_proposals(Keyspace::Users, profiles, |profile| profile.user_id.as_str(), write).await.map(drop)
     }
 
-    /// Validates a profile that replaces the stored one, including the types of its attributes.
-    async fn validate_profile(&self, profile: &UserProfile, deadline: Deadline) -> Result<()> {
+    /// Identifies the user of a profile that replaces the stored one, and validates it with the types of its attributes.
+    async fn prepare_profile(
+        &self,
+        ids: &mut IdTranslator,
+        profile: &mut UserProfile,
+        deadline: Deadline,
+    ) -> Result<()> {
+        profile.user_id = ids.identify_user(profile.user_id.as_str())?;
         profile.validate()?;
         let read_stored =
             async { Ok(self.read_person(&profile.user_id, deadline).await?.ok_or_else(no_such_user)?.attributes) };
@@ -92,20 +102,24 @@ impl Gateway {
     ///
     /// # Errors
     /// The same as [`Gateway::put_users`].
-    pub async fn import_users(&self, users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
+    pub async fn import_users(&self, mut users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
         let work = async {
             batch::check_size("users", users.len())?;
             let deadline = self.write_deadline();
-            let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
+            let named_ids: Vec<UserId> = users.iter().map(|user| user.user_id.clone()).collect();
 
+            let mut ids = self.id_translator();
             let mut accounts_by_alias = BTreeMap::new();
-            for (index, user) in users.iter().enumerate() {
-                user.validate().map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
+            for (index, user) in users.iter_mut().enumerate() {
+                ids.identify_imported_user(user)
+                    .and_then(|()| user.validate())
+                    .map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
                 if let Some(account) = &user.merged_into {
                     accounts_by_alias.insert(user.user_id.clone(), account.clone());
                 }
             }
 
+            let batch_ids: &Vec<UserId> = &users.iter().map(|user| user.user_id.clone()).collect();
             let users = repeated_ids::combined_users(users);
             let write = |shard, users| self.import_users_into_shard(shard, users, batch_ids, restore_deleted, deadline);
             let mut skipped =
@@ -114,7 +128,7 @@ impl Gateway {
                 accounts_by_alias.remove(user_id);
             }
             skipped.extend(self.import_links(accounts_by_alias).await?);
-            Ok(skipped)
+            Ok(select_named_ids(named_ids, batch_ids, &skipped))
         };
         self.admit(Operation::ImportUsers, work).await
     }
@@ -180,9 +194,16 @@ impl Gateway {
     /// Applies another cluster's erasures to the ids that this cluster does not know yet.
     ///
     /// # Errors
-    /// `Invalid` for more than 10,000 marks or a time in the future; any error from the shards. It is safe to retry.
-    pub async fn import_erasures(&self, marks: Vec<ErasureMark>) -> Result<()> {
+    /// `Conflict` unless `source_key` names this cluster's data key, because the marks hash pseudonyms. `Invalid` for
+    /// more than 10,000 marks or a time in the future; any error from the shards. It is safe to retry.
+    pub async fn import_erasures(&self, marks: Vec<ErasureMark>, source_key: DataKeyFingerprint) -> Result<()> {
         let work = async {
+            let own_key = self.data_key().fingerprint();
+            if source_key != own_key {
+                let message =
+                    format!("the export was made under data key {source_key}, but this cluster has data key {own_key}");
+                return Err(for_field(Error::new(ErrorKind::Conflict, message), "data_key_fingerprint"));
+            }
             batch::check_size("erasures", marks.len())?;
             let now_ms = self.inner.clock.now_ms();
             for (index, mark) in marks.iter().enumerate() {
@@ -215,7 +236,21 @@ impl Gateway {
     /// # Errors
     /// `NotFound` if there is no such user.
     pub async fn get_user(&self, user_id: UserId) -> Result<User> {
-        let work = async { self.read_person(&user_id, self.query_deadline(0)).await?.ok_or_else(no_such_user) };
+        Ok(self.get_user_with_revision(user_id).await?.0)
+    }
+
+    /// Like [`Gateway::get_user`], but also returns the revision that conditional writes compare.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such user.
+    pub async fn get_user_with_revision(&self, named_id: UserId) -> Result<(User, u64)> {
+        let work = async {
+            let mut ids = self.id_translator();
+            let user_id = ids.identify_user(named_id.as_str())?;
+            let user = self.read_person(&user_id, self.query_deadline(0)).await?.ok_or_else(no_such_user)?;
+            let revision = user_revision(user.clone());
+            Ok((User { user_id: named_id, ..ids.present_user(user)? }, revision))
+        };
         self.admit(Operation::GetUser, work).await
     }
 
@@ -247,24 +282,28 @@ impl Gateway {
         }
     }
 
-    /// Returns up to `n` of a user's events in order of id, starting after `after`. For an alias, it returns the
-    /// account's events. An unknown user has none.
+    /// Returns up to `n` of a user's events in the order of their pseudonyms, starting after `after`. For an alias, it
+    /// returns the account's events. An unknown user has none.
     ///
     /// # Errors
     /// `Invalid` unless `n` is 1 to 10,000; any error from the shard.
-    pub async fn list_user_events(&self, user_id: UserId, after: Option<EventId>, n: u32) -> Result<EventsPage> {
+    pub async fn list_user_events(&self, named_id: UserId, after: Option<EventId>, n: u32) -> Result<EventsPage> {
         let work = async {
             if !(1..=MAX_BATCH_SIZE as u32).contains(&n) {
                 return Err(Error::invalid("n", format!("n must be 1 to {MAX_BATCH_SIZE}")));
             }
             let deadline = self.query_deadline(0);
+            let mut ids = self.id_translator();
+            let user_id = ids.identify_user(named_id.as_str())?;
+            let after = after.map(|after| ids.pseudonymize_event_id(after.as_str())).transpose()?;
             let (events, next) = self.read_events(&user_id, after.clone(), n, deadline).await?;
             if events.is_empty()
                 && let Some(account) = self.read_user(&user_id, deadline).await?.and_then(|user| user.merged_into)
             {
-                return self.read_events(&account, after, n, deadline).await;
+                return present_events_page(&mut ids, self.read_events(&account, after, n, deadline).await?);
             }
-            Ok((events, next))
+            let (events, next) = present_events_page(&mut ids, (events, next))?;
+            Ok((events.into_iter().map(|event| Event { user_id: named_id.clone(), ..event }).collect(), next))
         };
         self.admit(Operation::ListUserEvents, work).await
     }
@@ -292,19 +331,27 @@ impl Gateway {
     ///
     /// # Errors
     /// `NotFound` if no event matches; any error from the shard.
-    pub async fn delete_events(&self, user_id: UserId, events: EventSelector) -> Result<u64> {
-        let command_for = |target: &UserId| {
-            // A visitor's events have different ids in the account.
-            let events = match &events {
-                EventSelector::Ids(ids) if *target != user_id => EventSelector::Ids(
-                    ids.iter().map(|id| protocol::moved_event_id(&user_id, id)).collect::<Result<_>>()?,
-                ),
-                events => events.clone(),
-            };
-            Ok(UserCommand::DeleteEvents { tenant: self.tenant(), user_id: target.clone(), events })
-        };
+    pub async fn delete_events(&self, user_id: UserId, mut events: EventSelector) -> Result<u64> {
         let work = async {
+            let mut ids = self.id_translator();
+            let user_id = ids.identify_user(user_id.as_str())?;
+            if let EventSelector::Ids(event_ids) = &mut events {
+                batch::check_size("event_ids", event_ids.len())?;
+                for event_id in event_ids {
+                    *event_id = ids.pseudonymize_event_id(event_id.as_str())?;
+                }
+            }
             let shards = self.user_shards(self.write_deadline());
+            let command_for = |target: &UserId| {
+                // A visitor's events have different ids in the account.
+                let events = match &events {
+                    EventSelector::Ids(ids) if *target != user_id => EventSelector::Ids(
+                        ids.iter().map(|id| shards.moved_event_id(&user_id, id)).collect::<Result<_>>()?,
+                    ),
+                    events => events.clone(),
+                };
+                Ok(UserCommand::DeleteEvents { tenant: self.tenant(), user_id: target.clone(), events })
+            };
             match protocol::write_to_person(&shards, &user_id, command_for).await?.outcome {
                 UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),
                 UserOutcome::Deleted(count) => Ok(count),
@@ -320,6 +367,7 @@ impl Gateway {
     /// `NotFound` if nothing was stored. Earlier events are rejected in that case too.
     pub async fn delete_user(&self, user_id: UserId) -> Result<()> {
         let work = async {
+            let user_id = self.identify_user(&user_id)?;
             let shards = self.user_shards(self.write_deadline());
             let was_known = protocol::erase_person(&shards, &user_id, self.inner.clock.now_ms()).await?;
             if was_known { Ok(()) } else { Err(no_such_user()) }
@@ -334,7 +382,8 @@ impl Gateway {
     pub async fn set_consent(&self, user_id: UserId, consent: Consent) -> Result<()> {
         let set =
             |target: &UserId| Ok(UserCommand::SetConsent { tenant: self.tenant(), user_id: target.clone(), consent });
-        self.admit(Operation::SetConsent, self.write_person(&user_id, set)).await
+        let work = async { self.write_person(&self.identify_user(&user_id)?, set).await };
+        self.admit(Operation::SetConsent, work).await
     }
 
     /// Replaces the block list. Under an alias, the items are added to the account's list.
@@ -349,7 +398,7 @@ impl Gateway {
             let set = |target: &UserId| {
                 Ok(UserCommand::SetBlocks { tenant: self.tenant(), user_id: target.clone(), blocks: blocks.clone() })
             };
-            self.write_person(&user_id, set).await
+            self.write_person(&self.identify_user(&user_id)?, set).await
         };
         self.admit(Operation::SetBlocks, work).await
     }
@@ -367,7 +416,7 @@ impl Gateway {
             let apply = |target: &UserId| {
                 Ok(UserCommand::Change { tenant: self.tenant(), user_id: target.clone(), change: change.clone() })
             };
-            self.write_person(&user_id, apply).await
+            self.write_person(&self.identify_user(&user_id)?, apply).await
         };
         self.admit(Operation::ChangeUser, work).await
     }
@@ -410,6 +459,19 @@ impl Gateway {
             _ => Err(unexpected_shard_response(shard)),
         }
     }
+}
+
+fn present_events_page(ids: &mut IdTranslator, (events, next): EventsPage) -> Result<EventsPage> {
+    let next = next.map(|event_id| ids.present_event_id(&event_id)).transpose()?;
+    Ok((ids.present_events(events)?, next))
+}
+
+/// Returns the `selected` users of a batch as the client named them. `stored_ids` are the pseudonyms of `named_ids`.
+fn select_named_ids(named_ids: Vec<UserId>, stored_ids: &[UserId], selected: &[UserId]) -> Vec<UserId> {
+    let selected: BTreeSet<&UserId> = selected.iter().collect();
+    let pairs = named_ids.into_iter().zip(stored_ids).filter(|(_, stored_id)| selected.contains(stored_id));
+    let distinct: BTreeSet<UserId> = pairs.map(|(named_id, _)| named_id).collect();
+    distinct.into_iter().collect()
 }
 
 /// Rewrites the index in an error's field `users[i]...`, from the position in the shard's command to the position in

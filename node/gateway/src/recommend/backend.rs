@@ -65,6 +65,10 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.inner.id_generator.next_u64()
     }
 
+    fn pseudonymize_owner(&self, named: &str) -> Result<String> {
+        self.gateway.id_translator().pseudonymize_owner(named)
+    }
+
     fn metadata(&self) -> &ClusterMetadata {
         &self.view.cluster_metadata
     }

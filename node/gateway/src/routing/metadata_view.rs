@@ -2,6 +2,7 @@
 
 use docent_placement::SlotHasher;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
+use docent_types::pseudonym::parse_stored;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, Slot, TenantId, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,8 +43,12 @@ impl MetadataView {
         self.shard_for_id(Keyspace::Items, tenant, item_id.as_str())
     }
 
-    /// Returns the shard that owns a user or an item.
+    /// Returns the shard that owns a user or an item. A user id that is not a stored pseudonym has no shard, so an
+    /// operation that forgot to replace it fails before anything is sent.
     pub(crate) fn shard_for_id(&self, keyspace: Keyspace, tenant: &TenantId, id: &str) -> Result<ShardId> {
+        if keyspace == Keyspace::Users && parse_stored(id).is_none() {
+            return Err(Error::new(ErrorKind::Internal, "a user id was not replaced by its pseudonym"));
+        }
         self.shard_for_slot(keyspace, self.hasher.slot(tenant, id))
     }
 

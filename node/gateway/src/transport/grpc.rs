@@ -45,7 +45,7 @@ fn to_grpc_response<T, U>(result: Result<T, Error>, encode: impl FnOnce(T) -> U)
 /// Converts the result of opening an export, encoding each of its pages with `encode_page`.
 fn to_grpc_stream<T: 'static, U: 'static>(
     result: Result<PageStream<T>, Error>,
-    encode_page: fn(T) -> U,
+    encode_page: impl Fn(T) -> U + Send + 'static,
 ) -> GrpcResult<GrpcStream<U>> {
     to_grpc_response(result, |pages| pages.map_ok(encode_page).map_err(to_status).boxed())
 }
@@ -131,8 +131,9 @@ impl Docent for GrpcService {
     }
 
     async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> GrpcResult<v1::ListUsersResponse> {
-        let v1::ListUsersRequest { limit, cursor } = request.into_inner();
-        let result = self.gateway.list_users(convert::decode_page_request(limit, cursor)).await;
+        let v1::ListUsersRequest { limit, cursor, pseudonymous } = request.into_inner();
+        let result =
+            self.gateway.with_pseudonyms(pseudonymous).list_users(convert::decode_page_request(limit, cursor)).await;
         to_grpc_response(result, |page| v1::ListUsersResponse {
             users: encode_list(page.entries),
             next_cursor: page.next_cursor.unwrap_or_default(),
@@ -462,14 +463,15 @@ impl Docent for GrpcService {
         let request = request.into_inner();
         let read_point = backup::decode_read_point(request.snapshot)?;
         let import = (request.import != 0).then_some(request.import);
-        let result = self.gateway.export_events(import, read_point).await;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_events(import, read_point).await;
         to_grpc_stream(result, |events| v1::EventPage { events: encode_list(events) })
     }
 
     type ExportUsersStream = GrpcStream<v1::UserPage>;
     async fn export_users(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportUsersStream> {
-        let read_point = backup::decode_read_point(request.into_inner().snapshot)?;
-        let result = self.gateway.export_users(read_point).await;
+        let request = request.into_inner();
+        let read_point = backup::decode_read_point(request.snapshot)?;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_users(read_point).await;
         to_grpc_stream(result, |users| v1::UserPage { users: encode_list(users) })
     }
 
@@ -477,12 +479,18 @@ impl Docent for GrpcService {
     async fn export_erasures(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportErasuresStream> {
         let read_point = backup::decode_read_point(request.into_inner().snapshot)?;
         let result = self.gateway.export_erasures(read_point).await;
-        to_grpc_stream(result, |marks| v1::ErasurePage { erasures: encode_list(marks) })
+        let fingerprint = self.gateway.data_key().fingerprint();
+        to_grpc_stream(result, move |marks| v1::ErasurePage {
+            erasures: encode_list(marks),
+            data_key_fingerprint: fingerprint.to_string(),
+        })
     }
 
     async fn import_erasures(&self, request: Request<v1::ErasurePage>) -> GrpcResult<v1::ImportErasuresResponse> {
-        let marks = decode_list("erasures", request.into_inner().erasures)?;
-        let result = self.gateway.import_erasures(marks).await;
+        let request = request.into_inner();
+        let marks = decode_list("erasures", request.erasures)?;
+        let source_key = request.data_key_fingerprint.parse().map_err(to_status)?;
+        let result = self.gateway.import_erasures(marks, source_key).await;
         to_grpc_response(result, |()| v1::ImportErasuresResponse {})
     }
 
@@ -497,8 +505,8 @@ impl Docent for GrpcService {
     }
 
     type ExportItemsStream = GrpcStream<v1::ItemPage>;
-    async fn export_items(&self, _request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportItemsStream> {
-        let result = self.gateway.export_items().await;
+    async fn export_items(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportItemsStream> {
+        let result = self.gateway.with_pseudonyms(request.into_inner().pseudonymous).export_items().await;
         to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items) })
     }
 
@@ -509,7 +517,7 @@ impl Docent for GrpcService {
     ) -> GrpcResult<Self::ExportVectorsStream> {
         let request = request.into_inner();
         let keyspace = parse_keyspace(&request.keyspace).map_err(to_status)?;
-        let result = self.gateway.export_vectors(keyspace, request.version).await;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_vectors(keyspace, request.version).await;
         to_grpc_stream(result, convert::encode_vector_page)
     }
 
@@ -518,8 +526,9 @@ impl Docent for GrpcService {
         &self,
         request: Request<v1::ExportRecommendationsRequest>,
     ) -> GrpcResult<Self::ExportRecommendationsStream> {
-        let page_size = page_size_or_default(request.into_inner().n).map_err(to_status)?;
-        let result = self.gateway.export_recommendations(page_size).await;
+        let request = request.into_inner();
+        let page_size = page_size_or_default(request.n).map_err(to_status)?;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_recommendations(page_size).await;
         to_grpc_stream(result, convert::encode_recommendation_page)
     }
 

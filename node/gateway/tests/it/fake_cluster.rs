@@ -19,6 +19,8 @@ use docent_proto::internal::shard::{
 use docent_rpc::PeerClient;
 use docent_rpc::peer_client::{BulkResponse, ChunkStream};
 use docent_runtime::{Deadline, RecentAlerts, SystemClock};
+use docent_security::data_key::DataKey;
+use docent_security::pseudonym::{IdKind, PseudonymKey};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::item::{Item, ItemState};
@@ -125,8 +127,34 @@ pub(crate) fn user_id(id: &str) -> UserId {
     UserId::new(id).unwrap()
 }
 
+pub(crate) fn data_key() -> DataKey {
+    DataKey::from_bytes([7; 32])
+}
+
+/// Returns the pseudonym under which the shards know a user.
+fn stored_user_id(plain: &UserId) -> UserId {
+    user_id(PseudonymKey::new(&data_key()).cipher().pseudonymize(IdKind::User, plain.as_str()).unwrap())
+}
+
+/// Decrypts an id in a request, because the fake's state has plain ids for the convenience of the tests.
+fn reveal(kind: IdKind, stored: &str) -> String {
+    let mut cipher = PseudonymKey::new(&data_key()).cipher();
+    cipher.reveal(kind, stored).expect("a shard should receive only pseudonyms").to_owned()
+}
+
+fn plain_user_id(stored: &UserId) -> UserId {
+    user_id(&reveal(IdKind::User, stored.as_str()))
+}
+
+fn plain_event(event: Event) -> Event {
+    let event_id = EventId::new(reveal(IdKind::Event, event.event_id.as_str())).unwrap();
+    Event { event_id, user_id: plain_user_id(&event.user_id), ..event }
+}
+
+/// Returns the shard of a plain user id or of an item id.
 pub(crate) fn shard_for_id(keyspace: Keyspace, id: &str) -> ShardId {
-    let slot = SlotHasher::new(&PLACEMENT_KEY).slot(&TenantId::default(), id);
+    let id = if keyspace == Keyspace::Users { stored_user_id(&user_id(id)).into() } else { id.to_owned() };
+    let slot = SlotHasher::new(&PLACEMENT_KEY).slot(&TenantId::default(), &id);
     fake_cluster_metadata().shard_for_slot(keyspace, slot).unwrap().id
 }
 
@@ -240,6 +268,7 @@ impl FakeCluster {
         Gateway::new(
             (settings, fake_algorithms()),
             GATEWAY_NODE_ID,
+            data_key(),
             client.clone(),
             metadata,
             client,
@@ -270,12 +299,12 @@ impl FakeCluster {
 
 fn to_user(user_id: &UserId, state: &UserState) -> User {
     User {
-        user_id: user_id.clone(),
+        user_id: stored_user_id(user_id),
         attributes: BTreeMap::new(),
         consent: state.consent,
         blocks: state.blocks.clone(),
         events: 1,
-        merged_into: None,
+        merged_into: state.merged_into.as_ref().map(stored_user_id),
         merged: Vec::new(),
         last_erased_ms: None,
     }
@@ -380,17 +409,19 @@ impl FakeClusterState {
                 outcome
             }
             UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events, .. } => {
-                UserOutcome::Events(events.into_iter().map(|event| self.append_event(event)).collect())
+                UserOutcome::Events(events.into_iter().map(|event| self.append_event(plain_event(event))).collect())
             }
             UserCommand::ImportEvents { events, .. } => {
-                UserOutcome::Events(events.into_iter().map(|event| self.import_event(event)).collect())
+                UserOutcome::Events(events.into_iter().map(|event| self.import_event(plain_event(event))).collect())
             }
             UserCommand::DeleteUser { user_id, erased_ms, .. } => {
+                let user_id = plain_user_id(&user_id);
                 self.erased.insert(user_id.clone(), erased_ms);
                 self.stored_events.retain(|(owner, _)| *owner != user_id);
                 if self.users.remove(&user_id).is_some() { UserOutcome::Done } else { UserOutcome::NotFound }
             }
             UserCommand::SetConsent { user_id, consent, .. } => {
+                let user_id = plain_user_id(&user_id);
                 self.users.entry(user_id.clone()).or_insert_with(|| user(user_id.as_str(), None).1).consent = consent;
                 UserOutcome::Done
             }
@@ -483,11 +514,13 @@ impl FakeClusterState {
             }
             ShardRequest::GetUser { shard, user_id, .. } => {
                 self.check_leader(shard, node)?;
+                let user_id = plain_user_id(&user_id);
                 ShardResponse::User(self.users.get(&user_id).map(|state| to_user(&user_id, state)))
             }
             ShardRequest::ListUsers(list) => {
                 self.check_leader(list.shard, node)?;
-                let users = self.users.iter().map(|(id, state)| (id.as_str(), to_user(id, state)));
+                let users: Vec<User> = self.users.iter().map(|(id, state)| to_user(id, state)).collect();
+                let users = users.iter().map(|user| (user.user_id.as_str(), user.clone()));
                 ShardResponse::UserPage(self.shard_page(&list, users))
             }
             ShardRequest::ListItems(list) => {
@@ -503,19 +536,26 @@ impl FakeClusterState {
             }
             ShardRequest::UserState { shard, user_id, .. } => {
                 self.check_leader(shard, node)?;
+                let user_id = plain_user_id(&user_id);
                 let unknown = UserState { is_known: false, ..user(user_id.as_str(), None).1 };
                 let state = self.users.get(&user_id).cloned().unwrap_or(unknown);
-                ShardResponse::UserState(state)
+                ShardResponse::UserState(UserState {
+                    merged_into: state.merged_into.as_ref().map(stored_user_id),
+                    ..state
+                })
             }
             ShardRequest::ReplicaBlocks { shard, user_id, .. } => {
                 let replicas = &self.metadata.shards[&shard].replicas;
-                let state = self.users.get(&user_id).filter(|_| !self.lagging.contains(&node));
+                let state = self.users.get(&plain_user_id(&user_id)).filter(|_| !self.lagging.contains(&node));
                 ShardResponse::ReplicaBlocks(ReplicaBlocks {
                     pending_splits: Vec::new(),
                     replica: replicas.iter().find(|replica| replica.node == node).unwrap().id,
                     voter_sets: vec![replicas.iter().map(|replica| replica.id).collect()],
                     items: state.map(|state| state.blocks.clone()).unwrap_or_default(),
-                    merged_into: state.and_then(|state| state.merged_into.clone()).into_iter().collect(),
+                    merged_into: state
+                        .and_then(|state| state.merged_into.as_ref().map(stored_user_id))
+                        .into_iter()
+                        .collect(),
                 })
             }
             ShardRequest::Explain { candidates, .. } => ShardResponse::Contributions(
@@ -612,7 +652,7 @@ impl FakeClusterState {
         Ok(match export.kind {
             ExportKind::UserIds => {
                 let users = self.users.iter().filter(|(_, state)| state.position.shard == export.shard);
-                vec![ExportPage::UserIds(users.map(|(id, _)| id.clone()).collect())]
+                vec![ExportPage::UserIds(users.map(|(id, _)| stored_user_id(id)).collect())]
             }
             ExportKind::Items => {
                 vec![ExportPage::Items(

@@ -15,6 +15,7 @@ mod items;
 mod leaderless;
 mod listing;
 mod operations;
+mod pseudonyms;
 mod queries;
 mod routing;
 mod standard_clients;

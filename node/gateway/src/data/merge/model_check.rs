@@ -265,6 +265,10 @@ impl UserShards for ScriptedShards<'_> {
         Ok(IDS.map(|id| ShardId { keyspace: Keyspace::Users, index: id as _ }).to_vec())
     }
 
+    fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId> {
+        protocol::moved_event_id(visitor, event_id)
+    }
+
     fn unique_number(&self) -> u64 {
         self.last_number.set(self.last_number.get() + 1);
         self.last_number.get()

@@ -35,6 +35,9 @@ pub(crate) trait UserShards {
     /// Returns a number that no other merge or write has.
     fn unique_number(&self) -> u64;
 
+    /// Like [`moved_event_id`], for ids as the shards store them.
+    fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId>;
+
     /// Applies a command on the shard of `user_id`. A second write with the same key returns the first one's outcome.
     async fn write(&self, user_id: &UserId, idempotency_key: u64, command: UserCommand) -> Result<UserOutcome>;
 
@@ -103,7 +106,8 @@ async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Opt
     let mut after = None;
     let counts = loop {
         let (events, next) = shards.events_page(&link.visitor, after.clone()).await?;
-        let events = events.into_iter().map(|event| moved_event(event, &link.account)).collect::<Result<_>>()?;
+        let events =
+            events.into_iter().map(|event| moved_event(shards, event, &link.account)).collect::<Result<_>>()?;
         match send_step(shards, link, MergeStep::CopyEvents { after, events, next }).await? {
             UserOutcome::Copied(progress) if progress.is_complete => break progress.counts,
             UserOutcome::Copied(progress) => after = progress.after,
@@ -277,7 +281,7 @@ async fn send_step(shards: &impl UserShards, link: &MergeLink, step: MergeStep) 
     shards.write(target, shards.unique_number(), command).await
 }
 
-/// Returns the id that a visitor's event has in the account. Two visitors may both have an event "1".
+/// Returns the plain id that a visitor's event has in the account. Two visitors may both have an event "1".
 pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<EventId> {
     // Listing an alias's events shows the ids that they have in the account, and a client may send those back.
     if event_id.as_str().starts_with(MOVED_EVENT_PREFIX) {
@@ -287,8 +291,8 @@ pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<Eve
 }
 
 /// Returns a visitor's event as an event of the account.
-pub(crate) fn moved_event(event: Event, account: &UserId) -> Result<Event> {
-    let event_id = moved_event_id(&event.user_id, &event.event_id)?;
+pub(crate) fn moved_event(shards: &impl UserShards, event: Event, account: &UserId) -> Result<Event> {
+    let event_id = shards.moved_event_id(&event.user_id, &event.event_id)?;
     Ok(Event { event_id, user_id: account.clone(), ..event })
 }
 

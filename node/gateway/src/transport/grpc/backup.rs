@@ -96,6 +96,7 @@ fn encode_placement(cluster_metadata: &ClusterMetadata, with_key: bool) -> v1::P
         placement_key: key.filter(|_| with_key).map(|key| to_hex(&key)).unwrap_or_default(),
         placement_key_fingerprint: key.map(|key| to_hex(&placement_key_fingerprint(&key))).unwrap_or_default(),
         shards: cluster_metadata.shards.values().map(|shard| metadata::shard_to_proto(shard, None, None)).collect(),
+        data_key_fingerprint: cluster_metadata.data_key_fingerprint.map(|key| key.to_string()).unwrap_or_default(),
         live_model: cluster_metadata.live_model().map(Into::into),
     }
 }
@@ -103,7 +104,12 @@ fn encode_placement(cluster_metadata: &ClusterMetadata, with_key: bool) -> v1::P
 pub(super) async fn create_snapshot(gateway: &Gateway) -> GrpcResult<v1::Snapshot> {
     to_grpc_response(gateway.create_snapshot().await, |snapshot| {
         let versions = snapshot.merge_versions.into_iter().map(|(shard, version)| (shard.to_string(), version));
-        v1::Snapshot { id: snapshot.id, merge_versions: versions.collect() }
+        v1::Snapshot {
+            id: snapshot.id,
+            merge_versions: versions.collect(),
+            data_key_fingerprint: gateway.data_key().fingerprint().to_string(),
+            is_pseudonymous: gateway.is_pseudonymous(),
+        }
     })
 }
 

@@ -17,7 +17,6 @@ use docent_api::events::{
 };
 use docent_api::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
 use docent_api::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
-use docent_placement::hash::{item_revision, user_revision};
 use docent_proto::convert::parse_item_ids;
 use docent_types::command::EventSelector;
 use docent_types::user::{self, UserProfile};
@@ -162,8 +161,8 @@ pub(super) async fn patch_user(
 }
 
 pub(super) async fn get_user(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<User> {
-    let user = app.gateway.get_user(parse_user_id(path)?).await?;
-    let etag = preconditions::etag(user_revision(user.clone()));
+    let (user, revision) = app.gateway.get_user_with_revision(parse_user_id(path)?).await?;
+    let etag = preconditions::etag(revision);
     Ok((etag, axum::Json(User::from_state(user, &app.gateway.current_schema().attributes.users))))
 }
 
@@ -315,8 +314,8 @@ pub(super) async fn patch_item(
 }
 
 pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
-    let state = app.gateway.get_item(parse_item_id(path)?).await?;
-    let etag = preconditions::etag(item_revision(state.clone()));
+    let (state, revision) = app.gateway.get_item_with_revision(parse_item_id(path)?).await?;
+    let etag = preconditions::etag(revision);
     Ok((etag, axum::Json(Item::from_state(state, &app.gateway.current_schema().attributes.items))))
 }
 

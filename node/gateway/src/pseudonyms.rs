@@ -1,0 +1,216 @@
+//! The boundary between the ids that clients use and the pseudonyms that the rest of the cluster sees (decision 0065).
+//!
+//! Every user that a client names passes through [`IdTranslator::identify_user`]. An operation that skipped it would
+//! fail, because a plain user id is routed to no shard.
+//!
+//! Whether a response holds plain ids depends only on the caller, never on how the data was written. A caller who may
+//! not read personal data therefore learns nothing by storing a pseudonym and reading it back.
+
+use crate::gateway::Gateway;
+use crate::principal::Principal;
+use docent_security::data_key::DataKey;
+use docent_security::pseudonym::{IdCipher, IdKind};
+use docent_types::event::Event;
+use docent_types::item::{Item, ItemChange};
+use docent_types::pseudonym::{DataKeyFingerprint, format_exported, parse_exported, parse_stored};
+use docent_types::query::{QuerySubject, RecommendRequest, RecommendedItem};
+use docent_types::schema::AttributeTypes;
+use docent_types::schema::attribute::AttributeType;
+use docent_types::user::User;
+use docent_types::{Error, ErrorKind, EventId, Result, UserId};
+use std::sync::Arc;
+
+impl Gateway {
+    /// Returns a handle for the same caller. With `is_pseudonymous`, its responses hold pseudonyms even if the caller
+    /// may read personal data.
+    #[must_use]
+    pub fn with_pseudonyms(&self, is_pseudonymous: bool) -> Gateway {
+        Gateway { has_requested_pseudonyms: is_pseudonymous, ..self.clone() }
+    }
+
+    /// Returns true if this handle's responses hold pseudonyms instead of plain ids.
+    pub fn is_pseudonymous(&self) -> bool {
+        self.has_requested_pseudonyms || !self.principal.may_read_personal_data()
+    }
+
+    /// Returns the node's data key.
+    pub fn data_key(&self) -> &DataKey {
+        &self.inner.data_key
+    }
+
+    /// Returns a translator for this handle's caller. A batch should use one for all of its entries.
+    pub(crate) fn id_translator(&self) -> IdTranslator {
+        IdTranslator {
+            cipher: Box::new(self.inner.pseudonym_key.cipher()),
+            fingerprint: self.inner.data_key.fingerprint(),
+            principal: self.principal.clone(),
+            is_pseudonymous: self.is_pseudonymous(),
+        }
+    }
+
+    /// Calls [`IdTranslator::identify_user`] for a single user.
+    pub(crate) fn identify_user(&self, named: &UserId) -> Result<UserId> {
+        self.id_translator().identify_user(named.as_str())
+    }
+}
+
+/// Translates the ids in one caller's requests to stored pseudonyms, and those in the responses back.
+pub(crate) struct IdTranslator {
+    /// The expanded key is boxed, because it would add a kilobyte to every future that holds a translator.
+    cipher: Box<IdCipher>,
+    fingerprint: DataKeyFingerprint,
+    principal: Arc<Principal>,
+    is_pseudonymous: bool,
+}
+
+impl IdTranslator {
+    /// Returns the stored pseudonym of a user whom the caller has named by a plain id or by an exported pseudonym.
+    ///
+    /// # Errors
+    /// `Invalid` for the field `user_id`, or the error of [`Principal::authorize_user`].
+    pub(crate) fn identify_user(&mut self, named: &str) -> Result<UserId> {
+        self.principal.authorize_user(named)?;
+        UserId::new(self.cipher.pseudonymize(IdKind::User, named)?)
+    }
+
+    /// Identifies the user of a recommendation request, if it has one.
+    pub(crate) fn identify_subject(&mut self, mut request: RecommendRequest) -> Result<RecommendRequest> {
+        let user_id = match &mut request.subject {
+            QuerySubject::User(user_id) => Some(user_id),
+            QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_mut(),
+            QuerySubject::Similar(_) | QuerySubject::Popular(_) => None,
+        };
+        if let Some(user_id) = user_id {
+            *user_id = self.identify_user(user_id.as_str())?;
+        }
+        Ok(request)
+    }
+
+    /// Identifies an imported user and their account. The list of aliases is dropped, because imports ignore it.
+    pub(crate) fn identify_imported_user(&mut self, user: &mut User) -> Result<()> {
+        user.user_id = self.identify_user(user.user_id.as_str())?;
+        if let Some(account) = &mut user.merged_into {
+            *account = self.identify_user(account.as_str()).map_err(|error| for_field(error, "merged_into"))?;
+        }
+        user.merged.clear();
+        Ok(())
+    }
+
+    pub(crate) fn pseudonymize_event_id(&mut self, named: &str) -> Result<EventId> {
+        EventId::new(self.cipher.pseudonymize(IdKind::Event, named)?)
+    }
+
+    pub(crate) fn pseudonymize_session_id(&mut self, named: &str) -> Result<Arc<str>> {
+        Ok(self.cipher.pseudonymize(IdKind::Session, named)?.into())
+    }
+
+    /// Returns the stored pseudonym for a value of an item attribute of the type `user`. Such a value gives no access
+    /// to the user, so any caller may name it. An empty value means that there is no user, and stays empty.
+    pub(crate) fn pseudonymize_owner(&mut self, named: &str) -> Result<String> {
+        if named.is_empty() {
+            return Ok(String::new());
+        }
+        Ok(self.cipher.pseudonymize(IdKind::User, named)?.to_owned())
+    }
+
+    /// Replaces the values of an item's attributes of the type `user`.
+    pub(crate) fn pseudonymize_item(&mut self, item: &mut Item, types: &AttributeTypes) -> Result<()> {
+        item.attributes.iter_mut().try_for_each(|(name, value)| self.pseudonymize_attribute(name, value, types))
+    }
+
+    /// Like [`IdTranslator::pseudonymize_item`], for the attributes that a change sets.
+    pub(crate) fn pseudonymize_item_change(&mut self, change: &mut ItemChange, types: &AttributeTypes) -> Result<()> {
+        for (name, value) in &mut change.attributes {
+            if let Some(value) = value {
+                self.pseudonymize_attribute(name, value, types)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pseudonymize_attribute(&mut self, name: &str, value: &mut String, types: &AttributeTypes) -> Result<()> {
+        // An item keeps its pseudonyms when their declaration is removed, and writing it back must not change them.
+        if types.get(name) == Some(&AttributeType::User) || parse_exported(value).is_some() {
+            *value = self.pseudonymize_owner(value).map_err(|error| for_field(error, &format!("attributes.{name}")))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a stored pseudonym as the caller may see it: as the plain id, or in its exported form.
+    ///
+    /// # Errors
+    /// `Corrupt` if `stored` is not a pseudonym of this node's data key.
+    pub(crate) fn present(&mut self, kind: IdKind, stored: &str) -> Result<String> {
+        if self.is_pseudonymous {
+            let ciphertext = parse_stored(stored).ok_or_else(foreign_pseudonym_error)?;
+            return Ok(format_exported(self.fingerprint, ciphertext));
+        }
+        self.reveal(kind, stored)
+    }
+
+    /// Returns the plain id of a stored pseudonym, whoever the caller is. It must not reach the caller.
+    pub(crate) fn reveal(&mut self, kind: IdKind, stored: &str) -> Result<String> {
+        self.cipher.reveal(kind, stored).map(str::to_owned).ok_or_else(foreign_pseudonym_error)
+    }
+
+    pub(crate) fn present_user_id(&mut self, stored: &UserId) -> Result<UserId> {
+        UserId::new(self.present(IdKind::User, stored.as_str())?)
+    }
+
+    pub(crate) fn present_event_id(&mut self, stored: &EventId) -> Result<EventId> {
+        EventId::new(self.present(IdKind::Event, stored.as_str())?)
+    }
+
+    pub(crate) fn present_user(&mut self, mut user: User) -> Result<User> {
+        for user_id in std::iter::once(&mut user.user_id).chain(&mut user.merged_into).chain(&mut user.merged) {
+            *user_id = self.present_user_id(user_id)?;
+        }
+        user.merged.sort();
+        Ok(user)
+    }
+
+    pub(crate) fn present_users(&mut self, users: Vec<User>) -> Result<Vec<User>> {
+        users.into_iter().map(|user| self.present_user(user)).collect()
+    }
+
+    pub(crate) fn present_events(&mut self, mut events: Vec<Event>) -> Result<Vec<Event>> {
+        for events_of_user in events.chunk_by_mut(|a, b| a.user_id == b.user_id) {
+            let user_id = self.present_user_id(&events_of_user[0].user_id)?;
+            for event in events_of_user {
+                event.user_id = user_id.clone();
+                event.event_id = self.present_event_id(&event.event_id)?;
+                if let Some(session_id) = &mut event.session_id {
+                    *session_id = self.present(IdKind::Session, session_id)?.into();
+                }
+            }
+        }
+        Ok(events)
+    }
+
+    /// Presents the pseudonyms in an item's attributes. They are recognized by authentication and not by the schema,
+    /// which may have changed since the item was written.
+    pub(crate) fn present_item(&mut self, item: &mut Item) {
+        for value in item.attributes.values_mut() {
+            if self.cipher.reveal(IdKind::User, value).is_some()
+                && let Ok(presented) = self.present(IdKind::User, value)
+            {
+                *value = presented;
+            }
+        }
+    }
+
+    pub(crate) fn present_recommended_items<'a>(&mut self, items: impl IntoIterator<Item = &'a mut RecommendedItem>) {
+        for item in items.into_iter().flat_map(|recommended| &mut recommended.item) {
+            self.present_item(item);
+        }
+    }
+}
+
+/// Makes an error about a user id name the field that held the id.
+pub(crate) fn for_field(error: Error, field: &str) -> Error {
+    Error { field: Some(field.to_owned()), ..error }
+}
+
+fn foreign_pseudonym_error() -> Error {
+    Error::new(ErrorKind::Corrupt, "a stored id is not a pseudonym of this node's data key")
+}

@@ -189,6 +189,7 @@ impl SimRun {
             number,
             http_client: self.cluster.http_client(name),
             gateways: self.cluster.gateways(),
+            links: self.cluster.links.clone(),
             recorder: self.recorder.clone(),
             rng: SimRng::for_purpose(seed, name),
             long_attribute_count: self.cluster.topology.long_attribute_count,

@@ -11,6 +11,7 @@ use docent_trial::history::{CallError, CallOutcome, CallResponse, ClientCall, Re
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ pub struct SimClient {
     pub http_client: http::HttpClient,
     /// The nodes that the client may call, with their query addresses.
     pub gateways: Vec<(MemberName, String)>,
+    pub links: NetworkLinks,
     pub recorder: HistoryRecorder,
     pub rng: SimRng,
     /// The number of long attributes in each profile that the client writes, in addition to one short attribute.

@@ -29,7 +29,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::{Interval, MissedTickBehavior};
+
+/// The interval at which the key of a stream is checked while the stream has nothing to send.
+const IDLE_STREAM_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The methods of the standard gRPC services, by path.
 const STANDARD_GRPC_METHODS: [(&str, Operation); 4] = [
@@ -179,8 +184,10 @@ pub(crate) async fn control_access(
     call.outcome = request_count::error_kind(&response).map_or(CallOutcome::Succeeded, CallOutcome::Failed);
     drop(call);
 
-    if is_stream && is_grpc(response.headers()) {
-        return response.map(|body| Body::new(KeyCheckedStream { body, caller, operation, peer }));
+    if is_stream && caller.principal.key().is_some() && is_grpc(response.headers()) {
+        let mut idle_checks = tokio::time::interval(IDLE_STREAM_CHECK_INTERVAL);
+        idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        return response.map(|body| Body::new(KeyCheckedStream { body, caller, operation, peer, idle_checks }));
     }
     response
 }
@@ -244,13 +251,14 @@ impl Drop for AuditedCall<'_> {
     }
 }
 
-/// The body of a gRPC stream. It ends with an error in place of the first message after the caller's key has been
-/// revoked or has expired.
+/// The body of a gRPC stream. Once the caller's key has been revoked or has expired, it ends with an error instead of
+/// sending or waiting for another message.
 struct KeyCheckedStream {
     body: Body,
     caller: Gateway,
     operation: Option<Operation>,
     peer: Option<SocketAddr>,
+    idle_checks: Interval,
 }
 
 impl KeyCheckedStream {
@@ -274,12 +282,20 @@ impl HttpBody for KeyCheckedStream {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        let has_messages = matches!(&frame, Some(Ok(frame)) if frame.is_data());
-        if has_messages && let Err(rejection) = self.caller.principal.check_credential() {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        let will_continue = match &polled {
+            Poll::Ready(Some(Ok(frame))) => frame.is_data(),
+            Poll::Ready(_) => false,
+            Poll::Pending => {
+                // Only a tick that is still pending wakes this task for the next check.
+                while self.idle_checks.poll_tick(context).is_ready() {}
+                true
+            }
+        };
+        if will_continue && let Err(rejection) = self.caller.principal.check_credential() {
             return Poll::Ready(Some(self.end_with_refusal(rejection.into())));
         }
-        Poll::Ready(frame)
+        polled
     }
 
     fn is_end_stream(&self) -> bool {

@@ -12,7 +12,9 @@ use docent_types::metadata::ClusterMetadata;
 use futures::{FutureExt, stream};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tower::ServiceExt;
 
 /// A query port that knows one key.
@@ -89,6 +91,22 @@ async fn a_body_that_arrives_after_the_revocation_is_not_served() {
     port.revoke_key();
     sender.send(Bytes::from_static(br#"{"user_id":"ann"}"#)).unwrap();
     assert_eq!(call.await, 401);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_stream_ends_when_its_key_is_revoked() {
+    let port = PortWithKey::new(ListenScope::Network, &[Role::Query]);
+    let mut request = tonic::Request::new(stream::pending());
+    request.metadata_mut().insert("authorization", port.authorization.parse().unwrap());
+    let mut client = ServerReflectionClient::new(port.router.clone());
+    let mut responses = client.server_reflection_info(request).await.unwrap().into_inner();
+
+    let revoke_later = async {
+        tokio::time::sleep(Duration::from_secs(2)).await; // on a paused clock
+        port.revoke_key();
+    };
+    let (result, ()) = tokio::join!(responses.message(), revoke_later);
+    assert_eq!(result.unwrap_err().code(), tonic::Code::Unauthenticated);
 }
 
 #[tokio::test]

@@ -49,13 +49,13 @@ enum CliCommand {
     Coordinator(member::MemberArgs),
     /// Run one node
     Node(member::MemberArgs),
-    /// Create the cluster secret
+    /// Create or rotate the cluster secret, or print its CA certificate
     #[command(subcommand)]
     Secret(secret::SecretCommand),
     /// Create the data key, under which nodes store user ids as pseudonyms
     #[command(subcommand)]
     DataKey(data_key::DataKeyCommand),
-    /// Create join tokens for nodes
+    /// Create, list and revoke join tokens for nodes
     #[command(subcommand)]
     Token(secret::TokenCommand),
     /// Show members, shards, the live model and readiness
@@ -185,9 +185,9 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Demo(args) => demo::run(&args).await,
         CliCommand::Coordinator(args) => member::run_coordinator(&args).await,
         CliCommand::Node(args) => member::run_node(&args).await,
-        CliCommand::Secret(command) => secret::run_secret(&command),
-        CliCommand::Token(command) => secret::run_token(flags, &command),
         CliCommand::DataKey(command) => data_key::run(flags, &command),
+        CliCommand::Secret(command) => secret::run_secret(flags, &command),
+        CliCommand::Token(command) => secret::run_token(flags, &command).await,
         CliCommand::Status(args) => status::run(flags, &args).await,
         CliCommand::Keys(command) => keys::run(flags, &command).await,
         CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,

@@ -1,5 +1,6 @@
 //! A running coordinator: opens its storage and Raft group, and starts its services and background tasks.
 
+use crate::certificates::CertificateIssuer;
 use crate::coordinator_join::CoordinatorPeers;
 use crate::data_dir::CoordinatorDataDir;
 use crate::handler::CoordinatorHandler;
@@ -7,17 +8,18 @@ use crate::leader_view::LeaderView;
 use crate::metadata_watch::MetadataWatchHandler;
 use crate::proposer::CommandProposer;
 use crate::reconciler::{ClusterReconciler, send_heartbeats};
-use crate::secret::ClusterSecret;
+use crate::secret_rotation::SecretRotation;
 use crate::settings::CoordinatorSettings;
 use crate::state_machine::MetadataStateMachine;
 use docent_journal::Journal;
 use docent_proto::internal::ServiceId;
 use docent_raft::{MultiRaft, RaftGroup, StateMachine};
-use docent_rpc::{GrpcPeerClient, ProcessIdentity, RaftTransport, RpcServer, admission};
+use docent_rpc::{GrpcPeerClient, MetricsEndpoint, ProcessIdentity, RaftTransport, RpcServer, admission};
 use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{
     BackgroundRuntime, BlockingExecutor, Clock, LimitedListener, OnExit, Platform, Supervisor, entropy,
 };
+use docent_security::api_key::authorize_metrics;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, Result};
 use std::sync::Arc;
@@ -80,9 +82,9 @@ impl Coordinator {
             Error::invalid("listen", message)
         })?;
         let port = LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors));
-        let secret = ClusterSecret::read(&settings.secret_file)?;
-        let coordinator = Coordinator::open(settings, secret.cluster_id(), &platform, &supervisor).await?;
-        coordinator.serve(port, secret, platform.clock, metrics)?;
+        let issuer = Arc::new(CertificateIssuer::load(&settings, &platform)?);
+        let coordinator = Coordinator::open(settings, &issuer, &platform, &supervisor).await?;
+        coordinator.serve(port, issuer, platform.clock, metrics)?;
         let maintain_membership =
             coordinator.coordinator_peers.clone().maintain_membership(coordinator.group.clone(), supervisor.clone());
         supervisor.spawn("coordinator admission", OnExit::FatalIfFailed, maintain_membership);
@@ -99,9 +101,9 @@ impl Coordinator {
     /// `Conflict` if this coordinator has no log, or if enough of the others are running to form a majority.
     pub async fn recover(settings: CoordinatorSettings, platform: Platform, supervisor: Supervisor) -> Result<u64> {
         settings.validate()?;
-        let cluster = ClusterSecret::read(&settings.secret_file)?.cluster_id();
+        let issuer = CertificateIssuer::load(&settings, &platform)?;
         let (storage, multi_raft, peers) =
-            Coordinator::open_storage_and_raft(&settings, cluster, &platform, &supervisor).await?;
+            Coordinator::open_storage_and_raft(&settings, &issuer, &platform, &supervisor).await?;
         let Some(last_index) = last_metadata_log_index(&multi_raft) else {
             let dir = settings.data_dir.display();
             let message = format!("{dir} has no cluster metadata: recover from a coordinator that still has it");
@@ -120,10 +122,11 @@ impl Coordinator {
     /// Opens the data directory and starts Raft, without opening the metadata group yet.
     async fn open_storage_and_raft(
         settings: &CoordinatorSettings,
-        cluster: ClusterId,
+        issuer: &CertificateIssuer,
         platform: &Platform,
         supervisor: &Supervisor,
     ) -> Result<(CoordinatorStorage, MultiRaft, CoordinatorPeers)> {
+        let cluster = issuer.secret.cluster_id();
         let open = {
             let settings = settings.clone();
             let platform = platform.clone();
@@ -136,7 +139,9 @@ impl Coordinator {
             .await
             .map_err(|error| internal_error("open the data directory", error))??;
 
-        let identity = Arc::new(ProcessIdentity::default());
+        let identity = Arc::new(ProcessIdentity::new(platform.clock.clone()));
+        let metadata = storage.state_machine.watch().borrow().clone();
+        issuer.renew_own(identity.tls(), &metadata.admission)?;
         identity.set_cluster(cluster)?;
         identity.set_node(settings.node_id())?;
         for (node, addr) in &settings.members() {
@@ -161,12 +166,12 @@ impl Coordinator {
     /// Opens the storage and the metadata group, resetting the replica if its data is stale. Serves nothing yet.
     async fn open(
         settings: CoordinatorSettings,
-        cluster: ClusterId,
+        issuer: &CertificateIssuer,
         platform: &Platform,
         supervisor: &Supervisor,
     ) -> Result<Coordinator> {
         let (mut storage, multi_raft, coordinator_peers) =
-            Coordinator::open_storage_and_raft(&settings, cluster, platform, supervisor).await?;
+            Coordinator::open_storage_and_raft(&settings, issuer, platform, supervisor).await?;
         if let Some(last_index) = last_metadata_log_index(&multi_raft)
             && let Some(reason) = coordinator_peers.stale_data_dir_reason(storage.replica_id, last_index).await
         {
@@ -192,7 +197,7 @@ impl Coordinator {
         let CoordinatorStorage { dir, journal, state_machine, .. } = storage;
         Ok(Coordinator {
             settings,
-            cluster,
+            cluster: issuer.secret.cluster_id(),
             supervisor,
             threads,
             coordinator_peers,
@@ -208,7 +213,7 @@ impl Coordinator {
     fn serve(
         &self,
         port: LimitedListener,
-        secret: ClusterSecret,
+        issuer: Arc<CertificateIssuer>,
         clock: Arc<dyn Clock>,
         metrics: Option<MetricsExporter>,
     ) -> Result<()> {
@@ -216,12 +221,13 @@ impl Coordinator {
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
-        let bootstrap_key_hash = secret.bootstrap_key().hash();
+        let rotation = SecretRotation::new(policy.local_id, &issuer.secret);
         let request_handler = Arc::new(CoordinatorHandler {
             policy: policy.clone(),
             proposer: proposer.clone(),
             leader_view: leader_view.clone(),
-            secret,
+            issuer: issuer.clone(),
+            rotation,
             clock: clock.clone(),
         });
         let handlers: Vec<(ServiceId, Arc<dyn docent_rpc::RpcHandler>)> = vec![
@@ -232,11 +238,13 @@ impl Coordinator {
             self.coordinator_peers.client.serve_locally(*service, handler.clone());
         }
         let identity = self.coordinator_peers.client.identity().clone();
-        let render = metrics.map(|metrics| Arc::new(move || metrics.render()) as docent_rpc::MetricsRenderer);
+        let certificates = issuer.clone().maintain(identity.tls().clone(), self.state_machine.clone());
+        self.supervisor.spawn_cancellable("certificates", OnExit::Fatal, certificates);
+        let metrics_endpoint = metrics.map(|metrics| self.metrics_endpoint(metrics, clock.clone()));
         RpcServer::new(self.supervisor.clone(), identity, handlers, Some(self.multi_raft.clone())).serve(
             port,
             &BackgroundRuntime::default(),
-            render,
+            metrics_endpoint,
         );
 
         let local_id = policy.local_id;
@@ -250,7 +258,8 @@ impl Coordinator {
             metadata,
             clock,
             interval,
-            bootstrap_key_hash,
+            rotation,
+            issuer,
         };
         let supervisor = &self.supervisor;
         supervisor.spawn("coordinator plan", OnExit::Fatal, reconciler.run(supervisor.clone()));
@@ -263,6 +272,17 @@ impl Coordinator {
         );
         supervisor.spawn("coordinator heartbeat", OnExit::Fatal, heartbeats);
         Ok(())
+    }
+
+    /// Builds the metrics page, which other machines can read with an API key that has the role `metrics`.
+    fn metrics_endpoint(&self, metrics: MetricsExporter, clock: Arc<dyn Clock>) -> MetricsEndpoint {
+        let metadata = self.watch_metadata();
+        MetricsEndpoint {
+            render: Arc::new(move || metrics.render()),
+            authorize: Arc::new(move |header| {
+                authorize_metrics(&metadata.borrow(), Some(header.as_bytes()), clock.now_ms()).is_ok()
+            }),
+        }
     }
 
     /// Returns the cluster's id.

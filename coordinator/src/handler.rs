@@ -2,6 +2,7 @@
 //!
 //! The rules that decide whether a command is accepted are in [`crate::metadata`].
 
+use crate::certificates::CertificateIssuer;
 use crate::coordinator_join;
 use crate::leader_view::LeaderView;
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorState, JobAttempt, JoinCommand};
@@ -9,14 +10,16 @@ use crate::moves;
 use crate::planner_policy::PlannerPolicy;
 use crate::problems;
 use crate::proposer::CommandProposer;
-use crate::secret::ClusterSecret;
+use crate::secret_rotation::SecretRotation;
 use bytes::Bytes;
 use docent_proto::internal::coordinator::{
     CoordinatorRequest, CoordinatorResponse, HandshakeRequest, HandshakeResponse, Heartbeat, JobReport, JobUpdate,
-    JoinRequest,
+    JoinRequest, RenewalRequest,
 };
 use docent_raft::RaftMember;
+use docent_rpc::Caller;
 use docent_runtime::{Clock, Deadline};
+use docent_types::admission::{CertificateRequest, IssuedCertificates};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
@@ -45,17 +48,22 @@ pub struct CoordinatorHandler {
     pub(crate) policy: Arc<PlannerPolicy>,
     pub(crate) proposer: CommandProposer,
     pub(crate) leader_view: Arc<LeaderView>,
-    pub(crate) secret: ClusterSecret,
+    pub(crate) issuer: Arc<CertificateIssuer>,
+    pub(crate) rotation: SecretRotation,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl docent_rpc::RpcHandler for CoordinatorHandler {
     fn call(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        self.call_from(Caller::Member(self.policy.local_id), body, deadline)
+    }
+
+    fn call_from(&self, caller: Caller, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
         let handler = self.clone();
         async move {
             let request = codec::decode("a coordinator request", &body)?;
             let name = request_name(&request);
-            let response = handler.handle(request, deadline).await;
+            let response = handler.handle(caller, request, deadline).await;
             let outcome = response.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
             metrics::counter!("docent_coordinator_requests_total", "request" => name, "outcome" => outcome)
                 .increment(1);
@@ -66,9 +74,19 @@ impl docent_rpc::RpcHandler for CoordinatorHandler {
 }
 
 impl CoordinatorHandler {
-    async fn handle(&self, request: CoordinatorRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
+    async fn handle(
+        &self,
+        caller: Caller,
+        request: CoordinatorRequest,
+        deadline: Deadline,
+    ) -> Result<CoordinatorResponse> {
+        check_caller(caller, &request)?;
         match request {
             CoordinatorRequest::Join(join) => self.join(join, deadline).await,
+            CoordinatorRequest::RenewCertificates(renewal) => self.renew_certificates(&renewal),
+            CoordinatorRequest::RevokeJoinToken(id) => {
+                self.propose_update(CoordinatorCommand::RevokeJoinToken(id), deadline).await
+            }
             CoordinatorRequest::Heartbeat(heartbeat) => self.heartbeat(heartbeat, deadline).await,
             CoordinatorRequest::ReportJob(report) => {
                 let driver = report.driver;
@@ -177,31 +195,52 @@ impl CoordinatorHandler {
             _ => Vec::new(),
         };
         let metadata_index = self.leader_view.with_state(|state| state.metadata().index);
-        Ok(CoordinatorResponse::Placement(PlacementPlan { moves, splits, metadata_index }))
+        let mut warnings = Vec::new();
+        if let PlacementChange::Remove(node) = change {
+            warnings.extend(self.leader_view.with_state(|state| state.join_token_warning(node, self.clock.now_ms())));
+        }
+        Ok(CoordinatorResponse::Placement(PlacementPlan { moves, splits, metadata_index, warnings }))
     }
 
     async fn join(&self, join: JoinRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
         check_join(&join)?;
         // A returning node authenticates with the nonce from its first join, because it may no longer have its token.
         let is_returning_without_token = join.previous.is_some() && join.token.is_empty();
-        let token_id = if is_returning_without_token { 0 } else { self.secret.verify_token(&join.token)?.id };
+        let token = if is_returning_without_token { None } else { Some(self.issuer.secret.verify_token(&join.token)?) };
         let command = CoordinatorCommand::Join(JoinCommand {
-            token_id,
-            nonce: join.nonce,
+            token,
+            now_ms: self.clock.now_ms(),
+            nonce: hash_nonce(join.nonce),
             previous_identity: join.previous,
             internal_addr: join.internal_addr,
             query_addr: join.query_addr,
             zone: join.zone,
             data_key_fingerprint: join.data_key_fingerprint,
         });
+        // Anybody can send this request, so one that would be rejected must not reach the log.
+        self.proposer.check_leader()?;
+        self.proposer.wait_until_current(deadline.remaining()).await?;
+        self.leader_view.with_state(|state| state.clone().apply(state.metadata().index + 1, command.clone()))?;
         match self.propose(command, deadline).await? {
             CommandOutput::Joined { cluster, node } => {
                 self.record_heartbeat(node);
                 tracing::info!(%node, "node joined");
-                Ok(CoordinatorResponse::Joined { cluster, node })
+                let certificates = self.issue_certificates(node, &join.certificate_request)?;
+                Ok(CoordinatorResponse::Joined { cluster, node, certificates })
             }
             other => Err(unexpected_output(&other)),
         }
+    }
+
+    fn renew_certificates(&self, renewal: &RenewalRequest) -> Result<CoordinatorResponse> {
+        self.proposer.check_leader()?;
+        self.leader_view.with_state(|state| state.authenticate_node(renewal.node, hash_nonce(renewal.nonce)))?;
+        self.issue_certificates(renewal.node, &renewal.certificate_request).map(CoordinatorResponse::Certificates)
+    }
+
+    fn issue_certificates(&self, node: NodeId, request: &CertificateRequest) -> Result<Vec<IssuedCertificates>> {
+        let metadata = self.leader_view.with_state(|state| state.metadata().clone());
+        self.issuer.issue(&metadata.admission, node, request)
     }
 
     /// Tells a node that has just started which of its replicas have lost acknowledged entries. The replica reports of
@@ -246,10 +285,15 @@ impl CoordinatorHandler {
     fn problems(&self) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         let now = self.clock.monotonic();
-        let report = self.leader_view.with_state_and_liveness(|state, liveness| HealthReport {
-            problems: problems::detect(&self.policy, state, liveness, now),
-            seconds_since_last_seen: problems::seconds_since_last_seen(state.metadata(), liveness, now),
-            split_progress: liveness.split_progress(),
+        let report = self.leader_view.with_state_and_liveness(|state, liveness| {
+            let mut problems = problems::detect(&self.policy, state, liveness, now);
+            problems.extend(self.rotation.problem(state.metadata(), liveness));
+            problems.sort();
+            HealthReport {
+                problems,
+                seconds_since_last_seen: problems::seconds_since_last_seen(state.metadata(), liveness, now),
+                split_progress: liveness.split_progress(),
+            }
         });
         Ok(CoordinatorResponse::Problems(report))
     }
@@ -268,6 +312,9 @@ impl CoordinatorHandler {
         })?;
         self.record_heartbeat(heartbeat.node);
         self.leader_view.with_liveness(|liveness| {
+            if let Some(status) = heartbeat.certificate {
+                liveness.record_certificate(heartbeat.node, status);
+            }
             liveness.record_replica_reports(heartbeat.node, heartbeat.replicas);
             liveness.record_limits_reached(heartbeat.node, heartbeat.reached_limits);
             liveness.record_undeclared_types(heartbeat.node, heartbeat.undeclared_types);
@@ -359,6 +406,37 @@ impl CoordinatorHandler {
     fn metadata_index_response(&self) -> CoordinatorResponse {
         CoordinatorResponse::MetadataIndex(self.leader_view.with_state(|state| state.metadata().index))
     }
+}
+
+/// Checks that the caller may make the request. A coordinator may make any, because it could issue any certificate.
+fn check_caller(caller: Caller, request: &CoordinatorRequest) -> Result<()> {
+    // These two authenticate by a token or a nonce.
+    if matches!(request, CoordinatorRequest::Join(_) | CoordinatorRequest::RenewCertificates(_)) {
+        return Ok(());
+    }
+    let Caller::Member(caller) = caller else { return Err(docent_rpc::handler::certificate_needed_error()) };
+    let is_own_request = match request {
+        CoordinatorRequest::Heartbeat(Heartbeat { node, .. })
+        | CoordinatorRequest::ReportJob(JobReport { update: JobUpdate::LowCpuShare { node, .. }, .. })
+        | CoordinatorRequest::ReportJob(JobReport { driver: node, .. })
+        | CoordinatorRequest::ReportEventCounts { node, .. }
+        | CoordinatorRequest::CheckReplicaLogs { node, .. } => *node == caller,
+        CoordinatorRequest::Handshake(_) => false,
+        _ => true,
+    };
+    if is_own_request || caller.is_coordinator() {
+        return Ok(());
+    }
+    let message = format!("node {caller} sent a {} request in the name of another member", request_name(request));
+    Err(Error::new(ErrorKind::PermissionDenied, message))
+}
+
+/// Hashes a node's nonce, so that a copy of the coordinators' state does not suffice to get the node's certificates.
+fn hash_nonce(nonce: u128) -> u128 {
+    let hash = blake3::derive_key("docent 2026-12 hash of a node's nonce", &nonce.to_be_bytes());
+    let mut prefix = [0; 16];
+    prefix.copy_from_slice(&hash[..16]);
+    u128::from_be_bytes(prefix)
 }
 
 /// Translates an operator's placement change into a command.
@@ -513,7 +591,7 @@ fn check_join(join: &JoinRequest) -> Result<()> {
             format!("zone has {} bytes; at most {MAX_NAME_BYTES} are allowed", join.zone.len()),
         ));
     }
-    Ok(())
+    docent_security::check_certificate_request(&join.certificate_request)
 }
 
 /// Shortens a text to at most `max_bytes` without splitting a character.
@@ -528,6 +606,8 @@ fn unexpected_output(output: &CommandOutput) -> Error {
 fn request_name(request: &CoordinatorRequest) -> &'static str {
     match request {
         CoordinatorRequest::Join(_) => "join",
+        CoordinatorRequest::RenewCertificates(_) => "renew_certificates",
+        CoordinatorRequest::RevokeJoinToken(_) => "revoke_join_token",
         CoordinatorRequest::Heartbeat(_) => "heartbeat",
         CoordinatorRequest::ReportJob(_) => "report_job",
         CoordinatorRequest::StartTraining(_) => "start_training",
@@ -588,6 +668,16 @@ mod tests {
     }
 
     #[test]
+    fn a_node_reports_only_as_itself_and_a_caller_without_a_certificate_cannot_report() {
+        let heartbeat = CoordinatorRequest::Heartbeat(Heartbeat { node: NodeId(101), ..Heartbeat::default() });
+        let refusal = |caller, request| check_caller(caller, request).err().map(|error| error.kind);
+        assert_eq!(refusal(Caller::Member(NodeId(101)), &heartbeat), None);
+        assert_eq!(refusal(Caller::Member(NodeId(102)), &heartbeat), Some(ErrorKind::PermissionDenied));
+        assert_eq!(refusal(Caller::Anonymous, &heartbeat), Some(ErrorKind::Unauthenticated));
+        assert_eq!(refusal(Caller::Anonymous, &CoordinatorRequest::Rollback), Some(ErrorKind::Unauthenticated));
+    }
+
+    #[test]
     fn a_join_with_an_invalid_field_is_rejected_with_its_name() {
         let join = JoinRequest {
             token: String::new(),
@@ -597,6 +687,7 @@ mod tests {
             query_addr: "[::1]:7002".into(),
             zone: "a".into(),
             data_key_fingerprint: Default::default(),
+            certificate_request: docent_security::MemberKeys::generate().unwrap().certificate_request(&["n1".into()]),
         };
         assert!(check_join(&join).is_ok());
         let invalid_field = |join: JoinRequest| check_join(&join).unwrap_err().field.unwrap();

@@ -19,13 +19,15 @@
 //! | `leader_view` | locking the state and the observations in a fixed order |
 //! | `reconciler` | the leader's planning loop and the followers' heartbeats |
 //! | `coordinator_join` | bootstrapping the group and admitting empty coordinators |
-//! | [`secret`] | the cluster secret and join tokens |
+//! | `certificates` | issuing certificates to nodes, and renewing the coordinator's own |
+//! | `secret_rotation` | deciding the next step of a rotation of the cluster secret (pure) |
 //! | [`settings`] | a coordinator's settings |
 //! | `data_dir`, `state_file` | the data directory and its checksummed files |
 //! | [`coordinator`] | startup, shutdown and recovery |
 //!
 //! A coordinator's id is its position in the settings, from 1 to 99. Node ids count up from 101 and are never reused.
 
+mod certificates;
 pub mod coordinator;
 mod coordinator_join;
 mod data_dir;
@@ -40,12 +42,11 @@ pub mod planner_policy;
 mod problems;
 pub mod proposer;
 mod reconciler;
-pub mod secret;
+mod secret_rotation;
 pub mod settings;
 mod splits;
 mod state_file;
 pub mod state_machine;
 
 pub use coordinator::Coordinator;
-pub use secret::{ClusterSecret, JoinToken};
 pub use settings::CoordinatorSettings;

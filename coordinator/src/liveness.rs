@@ -4,6 +4,7 @@
 //! Nothing here is replicated. A new leader starts with no observations and gives every member a full timeout.
 
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
+use docent_types::admission::CertificateStatus;
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelState, ReplicaPlacement, TrainingJob};
 use docent_types::split::{SplitProgress, SplitReport};
 use docent_types::{Keyspace, NodeId, ReplicaId, ShardId};
@@ -30,6 +31,7 @@ pub struct LivenessTracker {
     /// For each lagging replica, the committed index that it is missing and since when.
     lagging_replicas: BTreeMap<ReplicaId, (u64, Duration)>,
     replica_reports: BTreeMap<NodeId, Vec<ReplicaReport>>,
+    certificates: BTreeMap<NodeId, CertificateStatus>,
     event_counts: BTreeMap<ShardId, u64>,
     limits_reached: BTreeMap<NodeId, Vec<String>>,
     undeclared_types: BTreeMap<NodeId, Vec<String>>,
@@ -79,6 +81,16 @@ impl LivenessTracker {
     pub fn record_heartbeat(&mut self, member: NodeId, now: Duration) {
         let last_seen = self.last_seen.entry(member).or_default();
         *last_seen = now.max(*last_seen);
+    }
+
+    /// Records a member's report on its newest certificate.
+    pub(crate) fn record_certificate(&mut self, member: NodeId, status: CertificateStatus) {
+        self.certificates.insert(member, status);
+    }
+
+    /// Returns a member's last report on its newest certificate.
+    pub(crate) fn certificate(&self, member: NodeId) -> Option<CertificateStatus> {
+        self.certificates.get(&member).copied()
     }
 
     /// Records that a coordinator asked to be admitted as a voter.

@@ -38,6 +38,7 @@ pub(crate) fn detect(
             .filter(|node| !node.is_alive)
             .map(|node| node_down_problem(policy, node, liveness, now)),
     );
+    problems.extend(metadata.nodes.keys().filter_map(|node| liveness.certificate(*node)?.problem(*node)));
     problems.extend(model_problems(state));
     problems.extend(
         liveness

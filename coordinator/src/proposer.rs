@@ -38,6 +38,14 @@ impl CommandProposer {
         if status.is_leader() { Ok(()) } else { Err(not_leader(status.leader)) }
     }
 
+    /// Waits until this coordinator has confirmed that it leads, and has applied everything that is committed.
+    pub(crate) async fn wait_until_current(&self, timeout: Duration) -> Result<()> {
+        let confirmed = self.group.read_barrier(timeout).await;
+        confirmed.map(drop).map_err(|error| {
+            Error::new(ErrorKind::Unavailable, format!("this coordinator cannot confirm that it leads: {error}"))
+        })
+    }
+
     pub fn group(&self) -> &RaftGroup {
         &self.group
     }

@@ -1,14 +1,16 @@
 //! A coordinator's background loops: the leader plans and proposes commands, and followers send it heartbeats.
 
+use crate::certificates::CertificateIssuer;
 use crate::leader_view::LeaderView;
 use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorCommand;
 use crate::planner::{self, PlanTime};
 use crate::planner_policy::PlannerPolicy;
 use crate::proposer::CommandProposer;
+use crate::secret_rotation::SecretRotation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{CoordinatorRequest, Heartbeat};
-use docent_rpc::PeerClient;
+use docent_rpc::{GrpcPeerClient, PeerClient};
 use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
@@ -30,8 +32,8 @@ pub(crate) struct ClusterReconciler {
     pub(crate) metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) interval: Duration,
-    /// The hash of the admin key that is derived from the cluster secret.
-    pub(crate) bootstrap_key_hash: [u8; 32],
+    pub(crate) issuer: Arc<CertificateIssuer>,
+    pub(crate) rotation: SecretRotation,
 }
 
 impl ClusterReconciler {
@@ -78,12 +80,14 @@ impl ClusterReconciler {
         self.compensate_for_pause(now);
         let due = self.leader_view.with_state_and_liveness(|state, liveness| {
             liveness.observe_metadata(state.metadata(), now);
-            planner::next_commands(
+            let mut due = planner::next_commands(
                 &self.policy,
                 state,
                 liveness,
                 PlanTime { monotonic: now, wall_ms: self.clock.now_ms() },
-            )
+            );
+            due.extend(self.rotation.next_command(state.metadata(), liveness));
+            due
         });
         // The bootstrap key comes first, so that it works on every node from the node's first request on.
         for command in self.plan_bootstrap_key().into_iter().chain(due) {
@@ -96,7 +100,7 @@ impl ClusterReconciler {
     }
 
     fn plan_bootstrap_key(&self) -> Option<CoordinatorCommand> {
-        let hash = self.bootstrap_key_hash;
+        let hash = self.leader_view.with_state(|state| self.issuer.bootstrap_key_hash(&state.metadata().admission))?;
         if self.leader_view.with_state(|state| state.has_bootstrap_key(&hash)) {
             return None;
         }
@@ -129,16 +133,15 @@ impl ClusterReconciler {
 }
 
 /// Sends a heartbeat to the leader every `interval` until shutdown.
-pub(crate) async fn send_heartbeats<C: PeerClient>(
+pub(crate) async fn send_heartbeats(
     local_id: NodeId,
     proposer: CommandProposer,
-    peers: C,
+    peers: GrpcPeerClient,
     interval: Duration,
     supervisor: Supervisor,
 ) -> Result<()> {
     let mut tick = tokio::time::interval(interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let heartbeat = codec::encode(&CoordinatorRequest::Heartbeat(Heartbeat { node: local_id, ..Heartbeat::default() }));
     loop {
         tokio::select! {
             () = supervisor.cancelled() => return Ok(()),
@@ -146,10 +149,13 @@ pub(crate) async fn send_heartbeats<C: PeerClient>(
         }
         let status = proposer.group().status();
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
+        let certificate = peers.identity().tls().certificate_status();
+        let heartbeat = Heartbeat { node: local_id, certificate, ..Heartbeat::default() };
+        let body = codec::encode(&CoordinatorRequest::Heartbeat(heartbeat));
         let deadline = Deadline::after(interval);
         let result = tokio::select! {
             () = supervisor.cancelled() => return Ok(()),
-            result = peers.call(NodeId(leader.node), ServiceId::Coordinator, heartbeat.clone(), deadline) => result,
+            result = peers.call(NodeId(leader.node), ServiceId::Coordinator, body, deadline) => result,
         };
         if let Err(error) = result {
             tracing::debug!(%error, leader = leader.node, "heartbeat to the leader failed");
@@ -165,6 +171,12 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
             for (member, is_alive) in changes {
                 tracing::info!(%member, is_alive, "a member's liveness changed");
             }
+        }
+        CoordinatorCommand::IntroduceAuthority(authority) => {
+            tracing::info!(%authority, "all coordinators have the new secret; the nodes now renew their certificates")
+        }
+        CoordinatorCommand::RetireAuthority(authority) => {
+            tracing::info!(%authority, "all members have new certificates; retiring the previous secret")
         }
         CoordinatorCommand::PlaceShards => tracing::info!("placing the shards"),
         CoordinatorCommand::AssignJob { job, epoch, driver } => {

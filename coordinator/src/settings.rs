@@ -1,19 +1,18 @@
 //! A coordinator's settings. Keys end in their unit.
 
-use crate::metadata::MAX_COORDINATOR_ID;
 use crate::planner_policy::PlannerPolicy;
-use crate::secret::decode_hex;
 use docent_placement::initial::VIRTUAL_WORKERS;
 use docent_runtime::telemetry;
+use docent_types::admission::MAX_COORDINATOR_ID;
 use docent_types::metadata::ClusterConfig;
 use docent_types::{ClusterId, Error, NodeId, Result};
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// More coordinators would only slow down every metadata change.
 const MAX_COORDINATORS: usize = 9;
+const SECONDS_PER_DAY: u64 = 86_400;
 
 /// One coordinator's settings.
 ///
@@ -26,14 +25,15 @@ pub struct CoordinatorSettings {
     pub data_dir: PathBuf,
     /// The address on which this coordinator listens for members, `host:port`.
     pub listen: String,
-    /// Allows `listen` to be reachable from other machines: there is no access control yet.
-    pub insecure: bool,
     /// The position of this coordinator in `coordinators`, from 1.
     pub id: u64,
     /// The internal addresses of all coordinators, in the order of their ids; the same on each of them.
     pub coordinators: Vec<String>,
     /// The cluster's secret, mode 0600; the same on each coordinator.
     pub secret_file: PathBuf,
+    /// The lifetime of the members' certificates, from 5 seconds to a year. They are renewed after a third of it, so
+    /// the rest is the longest outage of the coordinators that nodes survive. It must far exceed any clock skew.
+    pub certificate_lifetime_s: u64,
     /// Shards are placed once this many nodes have joined.
     pub expect_nodes: u16,
     /// The number of replicas per shard, limited by the number of nodes.
@@ -100,10 +100,10 @@ impl Default for CoordinatorSettings {
         CoordinatorSettings {
             data_dir: PathBuf::new(),
             listen: String::new(),
-            insecure: false,
             id: 0,
             coordinators: Vec::new(),
             secret_file: PathBuf::new(),
+            certificate_lifetime_s: 90 * SECONDS_PER_DAY,
             expect_nodes: 3,
             replication: 3,
             user_shards: 8,
@@ -147,6 +147,9 @@ impl CoordinatorSettings {
         if let Some((key, _)) = times.iter().find(|(_, ms)| *ms == 0) {
             return reject_setting(key, "must be above 0");
         }
+        if !(5..=366 * SECONDS_PER_DAY).contains(&self.certificate_lifetime_s) {
+            return reject_setting("certificate_lifetime_s", "must be from 5 seconds to 366 days");
+        }
         if self.moves_in_flight_max == 0 {
             return reject_setting("moves_in_flight_max", "must be above 0");
         }
@@ -178,13 +181,7 @@ impl CoordinatorSettings {
         if !(1..=last.min(MAX_COORDINATOR_ID)).contains(&self.id) {
             return reject_setting("id", &format!("must be 1 to {last}, the position in coordinators"));
         }
-        let host = parse_host(&self.listen)
-            .ok_or_else(|| invalid_setting("listen", "must be host:port with a port above 0"))?;
-        if !self.insecure && !is_loopback(host, &self.listen) {
-            let message = "is reachable from other machines and there is no access control yet; \
-                           use a loopback address, or set insecure = true on a network that you trust";
-            return reject_setting("listen", message);
-        }
+        parse_host(&self.listen).ok_or_else(|| invalid_setting("listen", "must be host:port with a port above 0"))?;
         Ok(())
     }
 
@@ -204,7 +201,7 @@ impl CoordinatorSettings {
     }
 
     fn parse_placement_key(&self) -> Result<Option<[u8; 16]>> {
-        let key = self.placement_key.as_deref().map(|text| decode_hex(text).ok_or(text));
+        let key = self.placement_key.as_deref().map(|text| decode_key(text).ok_or(text));
         key.transpose().map_err(|_| invalid_setting("placement_key", "must be 32 hexadecimal digits"))
     }
 
@@ -261,12 +258,10 @@ pub(crate) fn parse_host(text: &str) -> Option<&str> {
     (!host.is_empty() && is_port).then_some(host)
 }
 
-/// Returns true if the address is a loopback address. A host name is resolved, since even `localhost` may not be one.
-fn is_loopback(host: &str, addr: &str) -> bool {
-    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(ip) => ip.is_loopback(),
-        Err(_) => addr.to_socket_addrs().is_ok_and(|mut found| found.all(|addr| addr.ip().is_loopback())),
-    }
+/// Decodes exactly 32 hexadecimal digits.
+fn decode_key(text: &str) -> Option<[u8; 16]> {
+    let is_well_formed = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    u128::from_str_radix(text, 16).ok().filter(|_| is_well_formed).map(u128::to_be_bytes)
 }
 
 #[cfg(test)]
@@ -292,7 +287,7 @@ mod tests {
             ("data_dir", |s| s.data_dir = PathBuf::new()),
             ("secret_file", |s| s.secret_file = PathBuf::new()),
             ("listen", |s| s.listen = "7000".into()),
-            ("listen", |s| s.listen = "0.0.0.0:7000".into()),
+            ("certificate_lifetime_s", |s| s.certificate_lifetime_s = 4),
             ("id", |s| s.id = 3),
             ("id", |s| s.id = 0),
             ("coordinators", |s| s.coordinators.clear()),
@@ -312,14 +307,6 @@ mod tests {
             assert_eq!(error.field.as_deref(), Some(key), "{error}");
             assert!(error.message.contains(key), "{error}");
         }
-    }
-
-    #[test]
-    fn another_address_needs_the_word_insecure() {
-        let open = CoordinatorSettings { listen: "0.0.0.0:7000".into(), ..settings() };
-        assert!(open.validate().unwrap_err().message.contains("insecure = true"));
-        assert!(CoordinatorSettings { insecure: true, ..open }.validate().is_ok());
-        assert!(CoordinatorSettings { listen: "[::1]:7000".into(), ..settings() }.validate().is_ok());
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! | [`identity`] | the node's id, stored in its data directory |
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | [`membership`] | joining the cluster, watching the cluster metadata, and heartbeats |
+//! | `certificates` | stores and renews the node's certificates |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
 //! | [`local_replica`] | the replicas on this node |
@@ -38,6 +39,7 @@
 //! | [`training`] | training snapshots, the worker's input and transport, and the job runner |
 
 pub mod backup;
+mod certificates;
 mod data_key;
 pub mod digest;
 mod disk_monitor;

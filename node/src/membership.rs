@@ -1,6 +1,7 @@
 //! The node's communication with the coordinators: joining the cluster, watching the cluster metadata, and sending
 //! heartbeats.
 
+use crate::certificates::NodeCertificates;
 use crate::identity::{IdentityRecord, NodeIdentity};
 use crate::internal_error;
 use crate::local_replica::LocalReplicas;
@@ -13,6 +14,9 @@ use docent_proto::internal::coordinator::{
 };
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
+use docent_security::{JoinToken, MemberKeys};
+use docent_types::admission::{CaFingerprint, CertificateRequest};
+use docent_types::health::HealthProblem;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::PlacementChange;
 use docent_types::pseudonym::DataKeyFingerprint;
@@ -44,6 +48,16 @@ pub struct RemoteCoordinators {
     last_good_address: Arc<Mutex<Option<String>>>,
     /// The highest metadata index that a coordinator leader has reported in response to a heartbeat.
     newest_metadata_index: Arc<watch::Sender<u64>>,
+    authentication: Authentication,
+}
+
+/// How a node and the coordinators authenticate each other.
+#[derive(Clone, Copy, Debug)]
+enum Authentication {
+    /// Both show their member certificates.
+    Mutual,
+    /// Only the coordinator shows one. A new node checks it against the authority that its join token names.
+    CoordinatorOnly { token_authority: Option<CaFingerprint> },
 }
 
 impl RemoteCoordinators {
@@ -54,7 +68,13 @@ impl RemoteCoordinators {
             addresses: Arc::new(addresses),
             last_good_address: Arc::default(),
             newest_metadata_index: Arc::new(watch::channel(0).0),
+            authentication: Authentication::Mutual,
         }
+    }
+
+    /// Returns a client that shows no certificate, and so can only join and renew certificates.
+    pub(crate) fn without_certificate(&self, token_authority: Option<CaFingerprint>) -> RemoteCoordinators {
+        RemoteCoordinators { authentication: Authentication::CoordinatorOnly { token_authority }, ..self.clone() }
     }
 
     /// Sends a request to the coordinator leader, retrying until it responds or the deadline passes.
@@ -69,11 +89,20 @@ impl RemoteCoordinators {
         let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
         while !deadline.has_passed() {
             let candidates = self.candidate_addresses();
+            let mut untrusted_count = 0;
             for (i, address) in candidates.iter().enumerate() {
                 // Split the remaining time, so that a coordinator that hangs leaves time for the others.
                 let timeout = deadline.remaining() / u32::try_from(candidates.len() - i).unwrap_or(1);
                 match self.call_following_hint(address, body.clone(), deadline.at_most(timeout)).await {
                     Ok(response) => return Ok(response),
+                    // One coordinator may have another secret than the rest, as during a rotation.
+                    Err(error) if is_untrusted_coordinator(&error) => {
+                        untrusted_count += 1;
+                        if untrusted_count == candidates.len() {
+                            return Err(error);
+                        }
+                        last_error = error;
+                    }
                     Err(error) if is_permanent_error(error.kind) || is_queue_full(&error) => return Err(error),
                     Err(error) if is_outcome_unknown(error.kind) && !is_idempotent(request) => {
                         let message = format!(
@@ -112,8 +141,13 @@ impl RemoteCoordinators {
     }
 
     async fn call_address(&self, address: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
-        let response =
-            self.peers.call_address(address, ServiceId::Coordinator, body, deadline.at_most(ATTEMPT_TIMEOUT)).await;
+        let deadline = deadline.at_most(ATTEMPT_TIMEOUT);
+        let response = match self.authentication {
+            Authentication::Mutual => self.peers.call_address(address, ServiceId::Coordinator, body, deadline).await,
+            Authentication::CoordinatorOnly { token_authority } => {
+                self.peers.call_to_join(address, token_authority, body, deadline).await
+            }
+        };
         self.update_last_good_address(address, response.is_ok());
         codec::decode("the coordinator's response", &response?)
     }
@@ -156,6 +190,11 @@ impl RemoteCoordinators {
     }
 }
 
+/// Returns true if the error says that this node did not trust the peer's certificate.
+fn is_untrusted_coordinator(error: &Error) -> bool {
+    error.kind == ErrorKind::Unauthenticated && error.field.as_deref() == Some("coordinators")
+}
+
 /// Returns true if a retry would fail in the same way.
 fn is_permanent_error(kind: ErrorKind) -> bool {
     !kind.is_retryable() && !is_outcome_unknown(kind)
@@ -192,6 +231,11 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
         let coordinators = self.clone();
         Box::pin(async move { RemoteCoordinators::call(&coordinators, &request, deadline).await })
     }
+
+    fn certificate_problem(&self) -> Option<HealthProblem> {
+        let identity = self.peers.identity();
+        identity.tls().certificate_status()?.problem(identity.node()?)
+    }
 }
 
 /// The result of [`join`].
@@ -202,25 +246,51 @@ pub struct JoinOutcome {
     pub has_reached_coordinators: bool,
 }
 
-/// Joins the cluster, or reports the current addresses of a node that is already a member.
+/// Joins the cluster, or reports the current addresses of a node that is already a member. Either way the node
+/// gets new certificates.
 ///
 /// # Errors
 /// Fails if the coordinators reject the node, or if a new node cannot reach them within `timeout`. An existing member
 /// starts without them, so that shards stay available while the coordinators are down.
-pub async fn join(
+pub(crate) async fn join(
     settings: &NodeSettings,
     coordinators: &RemoteCoordinators,
     identity: &mut NodeIdentity,
     data_key_fingerprint: DataKeyFingerprint,
+    certificates: &NodeCertificates,
     timeout: Duration,
 ) -> Result<JoinOutcome> {
-    let request = CoordinatorRequest::Join(join_request(settings, &identity.record, data_key_fingerprint)?);
-    match coordinators.call(&request, Deadline::after(timeout)).await {
-        Ok(CoordinatorResponse::Joined { cluster, node }) => {
+    let keys = MemberKeys::generate()?;
+    let certificate_request = keys.certificate_request(&certificates.server_names);
+    let request = join_request(settings, &identity.record, data_key_fingerprint, certificate_request)?;
+    let token_authority = match identity.record.member {
+        None => Some(request.token.parse::<JoinToken>()?.claims().authority),
+        Some(_) => None,
+    };
+    let coordinators = coordinators.without_certificate(token_authority);
+    match coordinators.call(&CoordinatorRequest::Join(request), Deadline::after(timeout)).await {
+        Ok(CoordinatorResponse::Joined { cluster, node, certificates: issued }) => {
+            // The certificates are stored before the id, so that a node with an id always has some.
+            match certificates.replace(keys, issued) {
+                Err(error) if identity.record.member.is_some() => {
+                    tracing::warn!(%error, "cannot use the new certificates; continuing with the stored ones");
+                }
+                replaced => replaced?,
+            }
             identity.record_join(cluster, node)?;
             Ok(JoinOutcome { node_id: node, has_reached_coordinators: true })
         }
         Ok(other) => Err(internal_error(format!("unexpected response to a join request: {other:?}"))),
+        Err(error) if is_untrusted_coordinator(&error) => {
+            let remedy = match identity.record.member {
+                None => "create the join token with `docent token create` and this cluster's current secret file",
+                Some(_) => {
+                    "check the setting coordinators. If this data directory is a copy from before a rotation of \
+                            the cluster secret, remove the node and start it with an empty directory and a new token"
+                }
+            };
+            Err(Error { message: format!("{error}; {remedy}"), ..error })
+        }
         Err(error) => match identity.record.member {
             Some((_, node_id)) if !is_permanent_error(error.kind) => {
                 tracing::warn!(%error, "the coordinators are unreachable; serving with the stored cluster metadata");
@@ -235,6 +305,7 @@ fn join_request(
     settings: &NodeSettings,
     record: &IdentityRecord,
     data_key_fingerprint: DataKeyFingerprint,
+    certificate_request: CertificateRequest,
 ) -> Result<JoinRequest> {
     let token = match (&settings.token_file, record.member) {
         (_, Some(_)) => String::new(),
@@ -253,6 +324,7 @@ fn join_request(
         query_addr: settings.advertise_query.clone().unwrap_or_else(|| settings.query_listen.clone()),
         zone: settings.zone.clone(),
         data_key_fingerprint,
+        certificate_request,
     })
 }
 
@@ -347,7 +419,7 @@ fn apply_metadata_update(
         return Err(Error::new(ErrorKind::Conflict, message));
     }
 
-    coordinators.peers.identity().update_addresses(&received);
+    coordinators.peers.identity().apply_metadata(&received);
     if !has_same_placement(&received, &current) {
         meta_store.put(CLUSTER_METADATA_KEY, &received).map_err(internal_error)?;
     }
@@ -366,6 +438,7 @@ fn is_from_another_cluster(received: &ClusterMetadata, current: &ClusterMetadata
 fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
     a.cluster == b.cluster
         && a.nodes == b.nodes
+        && a.admission == b.admission
         && a.coordinators == b.coordinators
         && a.shards == b.shards
         && a.shard_splits == b.shard_splits
@@ -431,6 +504,7 @@ impl HeartbeatSender {
         let ready_shards = staged_models.ready_shards.into_iter();
         Heartbeat {
             node: self.node,
+            certificate: self.coordinators.peers.identity().tls().certificate_status(),
             staged_versions: ready_shards.map(|(version, shards)| (version, shards.into_iter().collect())).collect(),
             failed_versions: staged_models.failed_versions.into_iter().collect(),
             replicas: self.replicas.replica_reports(),

@@ -28,8 +28,6 @@ pub struct NodeSettings {
     pub coordinators: Vec<String>,
     /// A file with mode 0600 that contains a join token from `docent token create`. Needed only for the first start.
     pub token_file: Option<PathBuf>,
-    /// Allows listening on addresses other than loopback, although there is no access control yet.
-    pub insecure: bool,
     /// Interval between heartbeats to the coordinator.
     pub heartbeat_interval_ms: u64,
     /// Timeout for a graceful shutdown.
@@ -157,7 +155,6 @@ impl Default for NodeSettings {
             zone: "default".to_owned(),
             coordinators: vec!["127.0.0.1:7401".to_owned()],
             token_file: None,
-            insecure: false,
             heartbeat_interval_ms: 500,
             shutdown_timeout_ms: 10_000,
             disk_reserve_bytes: 256 << 20,
@@ -188,7 +185,7 @@ impl NodeSettings {
             return Err(Error::invalid("zone", "zone must have 1 to 64 bytes"));
         }
         for (key, addr) in [("internal_listen", &self.internal_listen), ("query_listen", &self.query_listen)] {
-            check_listen(key, addr, self.insecure)?;
+            check_listen(key, addr)?;
         }
         if self.train.niceness > NICENESS_IDLE {
             return Err(Error::invalid("train.niceness", "train.niceness must be 0 to 20"));
@@ -202,18 +199,12 @@ impl NodeSettings {
     }
 }
 
-/// Checks that a listen address is valid, and that it is a loopback address unless `insecure` is set.
-fn check_listen(key: &str, addr: &str, insecure: bool) -> Result<()> {
-    let parsed: std::net::SocketAddr =
-        addr.parse().map_err(|_| Error::invalid(key, format!("{key} {addr:?} must be an IP address and a port")))?;
-    if parsed.ip().is_loopback() || insecure {
-        return Ok(());
+/// Checks that a listen address is valid.
+fn check_listen(key: &str, addr: &str) -> Result<()> {
+    match addr.parse::<std::net::SocketAddr>() {
+        Ok(_) => Ok(()),
+        Err(_) => Err(Error::invalid(key, format!("{key} {addr:?} must be an IP address and a port"))),
     }
-    let message = format!(
-        "{key} {addr} is not a loopback address and there is no access control yet: \
-             set `insecure = true` on a trusted network"
-    );
-    Err(Error::invalid(key, message))
 }
 
 #[cfg(test)]
@@ -222,9 +213,8 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_rejected_with_their_key() {
-        let open = NodeSettings { query_listen: "0.0.0.0:7501".to_owned(), ..NodeSettings::default() };
-        assert_eq!(open.validate().unwrap_err().field.as_deref(), Some("query_listen"));
-        assert!(NodeSettings { insecure: true, ..open }.validate().is_ok());
+        let no_host = NodeSettings { query_listen: "7501".to_owned(), ..NodeSettings::default() };
+        assert_eq!(no_host.validate().unwrap_err().field.as_deref(), Some("query_listen"));
         let bad_niceness = NodeSettings {
             train: NodeTrainSettings { niceness: 21, ..NodeTrainSettings::default() },
             ..NodeSettings::default()

@@ -1,5 +1,6 @@
 //! Starts a node by building and connecting its components, and shuts it down gracefully.
 
+use crate::certificates::NodeCertificates;
 use crate::disk_monitor;
 use crate::export::ExportService;
 use crate::histories::HistoryReader;
@@ -174,8 +175,9 @@ impl Node {
         let reserve =
             DiskReserve::open(platform.disk.clone(), dir, settings.disk_reserve_bytes).map_err(internal_error)?;
         let meta_store = disk_monitor::open_meta_store(dir, &platform)?;
-        let process = Arc::new(docent_rpc::ProcessIdentity::default());
+        let process = Arc::new(docent_rpc::ProcessIdentity::new(platform.clock.clone()));
         let mut identity = NodeIdentity::open(&meta_store, process.clone())?;
+        let certificates = NodeCertificates::open(&settings, &platform, &meta_store, process.tls().clone())?;
         let background = BackgroundRuntime::start(platform.threads, settings.train.niceness).map_err(internal_error)?;
         let peers = GrpcPeerClient::new(process, platform.net.clone(), background.clone());
         let coordinators = RemoteCoordinators::new(peers.clone(), settings.coordinators.clone());
@@ -183,9 +185,18 @@ impl Node {
         disk_monitor::check_identity(dir, &identity, &storage.journal)?;
 
         let join_timeout = if identity.record.member.is_some() { REJOIN_TIMEOUT } else { FIRST_JOIN_TIMEOUT };
-        let joined =
-            membership::join(&settings, &coordinators, &mut identity, data_key.fingerprint(), join_timeout).await?;
+        let joined = membership::join(
+            &settings,
+            &coordinators,
+            &mut identity,
+            data_key.fingerprint(),
+            &certificates,
+            join_timeout,
+        )
+        .await?;
         tracing::info!(node = %joined.node_id, "member of the cluster");
+        let renewals = certificates.maintain(coordinators.clone(), joined.node_id, identity.record.nonce);
+        supervisor.spawn_cancellable("membership", OnExit::Fatal, renewals);
 
         let dependencies = NodeDependencies {
             settings,
@@ -248,7 +259,7 @@ impl NodeDependencies {
     async fn watch_cluster_metadata(&self) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
         let stored: Option<ClusterMetadata> = self.meta_store.get(CLUSTER_METADATA_KEY).map_err(internal_error)?;
         let stored = stored.unwrap_or_default();
-        self.peers.identity().update_addresses(&stored);
+        self.peers.identity().apply_metadata(&stored);
         let (sender, mut receiver) = watch::channel(Arc::new(stored));
         let watch_task = membership::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
         self.supervisor.spawn_cancellable("metadata watch", OnExit::Fatal, watch_task);

@@ -7,8 +7,8 @@
 use crate::choose_parser;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use docent_coordinator::JoinToken;
 use docent_gateway::SessionToken;
+use docent_security::JoinToken;
 use docent_steering::cursor::PageCursor;
 use docent_steering::page::PageBuilder;
 use docent_types::codec;

@@ -13,6 +13,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/personality.h>
+#include <sys/syscall.h>
 #include <sys/time.h>
 #include <sys/types.h>
 #include <time.h>
@@ -64,6 +65,19 @@ ssize_t getrandom(void *out, size_t bytes, unsigned int flags) {
     (void)flags;
     fill_random(out, bytes);
     return (ssize_t)bytes;
+}
+
+/* ring, which draws the keys and nonces of TLS, makes the system call directly. */
+long syscall(long number, ...) {
+    static long (*real)(long, ...);
+    long arguments[6];
+    va_list rest;
+    va_start(rest, number);
+    for (int i = 0; i < 6; i++) arguments[i] = va_arg(rest, long);
+    va_end(rest);
+    if (number == SYS_getrandom) return getrandom((void *)arguments[0], (size_t)arguments[1], 0);
+    if (!real) real = (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall");
+    return real(number, arguments[0], arguments[1], arguments[2], arguments[3], arguments[4], arguments[5]);
 }
 
 int getentropy(void *out, size_t bytes) {

@@ -3,7 +3,7 @@
 use crate::rng::SimRng;
 use crate::theme::{FaultTheme, theme_for_seed};
 use anyhow::{Context, Result};
-use docent_coordinator::secret::ClusterSecret;
+use docent_security::{ClusterSecret, JoinTokenOptions};
 use docent_trial::names::MemberKind;
 use docent_trial::{ChaosScenario, MemberName};
 use serde_json::json;
@@ -184,7 +184,7 @@ impl ClusterCredentials {
     fn write_token(&self, node: MemberName, secret: &ClusterSecret) -> Result<()> {
         let path = self.token_path(node);
         let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-        let token = secret.create_token()?.to_string();
+        let token = secret.create_token(JoinTokenOptions::SINGLE_USE_WITHOUT_EXPIRY)?.to_string();
         file.write_all(token.as_bytes())?;
         Ok(())
     }
@@ -246,7 +246,6 @@ pub fn coordinator_settings(
     let settings = json!({
         "data_dir": format!("/sim/coordinator-{number}"),
         "listen": coordinators[number as usize - 1],
-        "insecure": true,
         "id": number,
         "coordinators": coordinators,
         "secret_file": credentials.secret_path(),
@@ -285,7 +284,6 @@ pub fn node_settings(
         "zone": zone,
         "internal_listen": internal_addr(host),
         "query_listen": query_addr(host),
-        "insecure": true,
         "coordinators": coordinators,
         "token_file": credentials.token_path(member),
         "disk_reserve_bytes": 64 << 10,

@@ -2,33 +2,39 @@
 //!
 //! In production, a sender that misses a response repeats its request, so training requests must be idempotent. The
 //! proxy forwards each such request, discards the response, forwards the request again and returns the second response.
-//! All other traffic passes through unchanged.
+//! All other traffic passes through unchanged. The proxy holds the cluster's secret, so it can take the place of either
+//! side of a TLS connection.
 //!
 //! Behind the proxy, a dead node looks like a node that returns errors, so tests that use the proxy should not kill
 //! nodes.
 
-use anyhow::Result;
+use crate::test_cluster::member_certificates::{credentials, member_tls};
+use anyhow::{Context, Result, bail};
 use docent_proto::internal::ServiceId;
 use docent_proto::transport::internal_client::InternalClient;
 use docent_proto::transport::internal_server::{Internal, InternalServer};
 use docent_proto::transport::{Envelope, RaftFrame, Reply, SnapshotChunk};
+use docent_runtime::net::{NetworkProvider, TcpNetwork};
+use docent_security::member_tls::{ConnectionKind, ExpectedPeer, IncomingConnection, MemberStream};
+use docent_security::{ClusterSecret, MemberTls};
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
+use futures::{StreamExt, TryFutureExt};
+use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The header in which members send their cluster id. The proxy must forward it.
-const CLUSTER_KEY: &str = "docent-cluster";
+/// The id under which the proxy calls the nodes. No test cluster has that many.
+const PROXY_NODE_ID: u64 = 1_000_000;
 /// A limit above the size of any message between members.
 const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
@@ -47,11 +53,17 @@ impl DuplicatingProxy {
     }
 
     /// Starts proxying for the member at `address`, and returns the address that other members should use instead.
-    pub(super) fn listen_for(&self, address: &str) -> Result<SocketAddr> {
+    pub(super) fn listen_for(&self, address: &str, secret_file: &Path) -> Result<SocketAddr> {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let proxy_address = listener.local_addr()?;
         let _in_runtime = self.runtime.enter();
-        let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
+        let secret = ClusterSecret::read(secret_file)?;
+        let client_tls = member_tls(&credentials(&secret, PROXY_NODE_ID)?)?;
+        let node =
+            Arc::new(ProxiedNode { address: address.to_owned(), secret, client_tls, server_tls: OnceCell::new() });
+        let target = node.clone();
+        let connect = tower::service_fn(move |_| target.clone().connect(ConnectionKind::Training).map_ok(TokioIo::new));
+        let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_with_connector_lazy(connect);
         let member = InternalClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -62,12 +74,7 @@ impl DuplicatingProxy {
         let server = Server::builder().add_service(service).serve_with_incoming(ReceiverStream::new(connections));
         // Both tasks stop when the runtime is dropped.
         self.runtime.spawn(server);
-        self.runtime.spawn(route_connections(
-            listener,
-            grpc_connections,
-            address.to_owned(),
-            self.duplicated_count.clone(),
-        ));
+        self.runtime.spawn(route_connections(listener, grpc_connections, node, self.duplicated_count.clone()));
         Ok(proxy_address)
     }
 
@@ -77,76 +84,103 @@ impl DuplicatingProxy {
     }
 }
 
-/// Accepts connections and routes them by their first byte. Bulk transfers start with Docent's greeting, and gRPC
-/// connections with HTTP/2's `PRI`.
+/// The node behind one of the proxy's ports.
+struct ProxiedNode {
+    address: String,
+    secret: ClusterSecret,
+    client_tls: Arc<MemberTls>,
+    /// A certificate with the node's id, which is known only once the node has joined.
+    server_tls: OnceCell<Arc<MemberTls>>,
+}
+
+impl ProxiedNode {
+    async fn connect(self: Arc<Self>, kind: ConnectionKind) -> io::Result<MemberStream> {
+        self.client_tls.connect(TcpNetwork.connect(&self.address).await?, kind, ExpectedPeer::AnyMember).await
+    }
+
+    async fn copy_identity(self: Arc<Self>) -> Result<Arc<MemberTls>> {
+        let id = self.clone().connect(ConnectionKind::Rpc).await?.peer().context("the node has no certificate")?;
+        member_tls(&credentials(&self.secret, id.0)?)
+    }
+}
+
 async fn route_connections(
     listener: TcpListener,
-    grpc_connections: mpsc::Sender<io::Result<TcpStream>>,
-    member: String,
+    training_connections: mpsc::Sender<io::Result<DuplexStream>>,
+    node: Arc<ProxiedNode>,
     duplicated_count: Arc<AtomicU64>,
 ) {
     while let Ok((socket, _)) = listener.accept().await {
-        let grpc_connections = grpc_connections.clone();
-        let member = member.clone();
-        let duplicated_count = duplicated_count.clone();
-        tokio::spawn(async move {
-            let mut first_byte = [0];
-            socket.peek(&mut first_byte).await?;
-            if first_byte != *b"d" {
-                return grpc_connections.send(Ok(socket)).await.map_err(io::Error::other);
-            }
-            duplicate_bulk_reads(socket, TcpStream::connect(member).await?, &duplicated_count).await
-        });
+        tokio::spawn(route_connection(socket, training_connections.clone(), node.clone(), duplicated_count.clone()));
     }
+}
+
+/// Serves one connection according to its kind, until either side closes it.
+async fn route_connection(
+    socket: TcpStream,
+    training_connections: mpsc::Sender<io::Result<DuplexStream>>,
+    node: Arc<ProxiedNode>,
+    duplicated_count: Arc<AtomicU64>,
+) -> Result<()> {
+    socket.set_nodelay(true)?;
+    let tls = node.server_tls.get_or_try_init(|| node.clone().copy_identity()).await?;
+    let IncomingConnection::Docent(kind, mut caller) = tls.accept(Box::new(socket)).await? else {
+        bail!("the connection is not from a member")
+    };
+    match kind {
+        ConnectionKind::Bulk => duplicate_bulk_reads(caller, node.connect(kind).await?, &duplicated_count).await?,
+        ConnectionKind::Training => {
+            let (mut decrypted, served) = tokio::io::duplex(1 << 20);
+            training_connections.send(Ok(served)).await.ok().context("the proxy has stopped")?;
+            tokio::io::copy_bidirectional(&mut caller, &mut decrypted).await?;
+        }
+        ConnectionKind::Rpc | ConnectionKind::Join => {
+            tokio::io::copy_bidirectional(&mut caller, &mut node.connect(kind).await?).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Proxies a bulk transfer connection, which only training uses. Each read is completed once and discarded, then
 /// repeated for the caller. Returns when either side closes.
 async fn duplicate_bulk_reads(
-    mut reader: TcpStream,
-    mut member: TcpStream,
+    mut reader: MemberStream,
+    mut member: MemberStream,
     duplicated_count: &AtomicU64,
 ) -> io::Result<()> {
-    reader.set_nodelay(true)?;
-    member.set_nodelay(true)?;
-    let mut byte = 0;
-    while byte != b'\n' {
-        byte = reader.read_u8().await?;
-        member.write_u8(byte).await?;
-    }
-    // The greeting is followed by the cluster id.
-    member.write_u128(reader.read_u128().await?).await?;
     loop {
         let request = read_frame(&mut reader).await?;
         member.write_all(&request).await?;
+        member.flush().await?;
         forward_response(&mut member, &mut tokio::io::sink()).await?;
         duplicated_count.fetch_add(1, Ordering::Relaxed);
         member.write_all(&request).await?;
+        member.flush().await?;
         forward_response(&mut member, &mut reader).await?;
     }
 }
 
 /// Forwards one bulk response: a header frame, then chunks up to and including an empty one.
-async fn forward_response(from: &mut TcpStream, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+async fn forward_response(from: &mut MemberStream, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     to.write_all(&read_frame(from).await?).await?;
     loop {
         let chunk = read_frame(from).await?;
         to.write_all(&chunk).await?;
         if chunk.len() == size_of::<u32>() {
-            return Ok(());
+            return to.flush().await;
         }
     }
 }
 
 /// Reads one length-prefixed frame and returns it with its prefix.
-async fn read_frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_frame(from: &mut MemberStream) -> io::Result<Vec<u8>> {
     let length = from.read_u32_le().await?;
     let mut frame = length.to_le_bytes().to_vec();
     from.take(length.into()).read_to_end(&mut frame).await?;
     Ok(frame)
 }
 
-/// The gRPC service that forwards requests to one member.
+/// The gRPC service that forwards the requests of training connections to one member.
 struct ProxyService {
     member: InternalClient<Channel>,
     duplicated_count: Arc<AtomicU64>,
@@ -158,45 +192,25 @@ impl Internal for ProxyService {
     type RaftStream = BoxStream<'static, Result<RaftFrame, Status>>;
 
     async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
-        let metadata = request.metadata().clone();
         let mut member = self.member.clone();
         let envelope = request.into_inner();
         if envelope.service == ServiceId::Train as u32 {
-            member.call(with_cluster_header(&metadata, envelope.clone())).await?;
+            member.call(envelope.clone()).await?;
             self.duplicated_count.fetch_add(1, Ordering::Relaxed);
         }
-        member.call(with_cluster_header(&metadata, envelope)).await
+        member.call(envelope).await
     }
 
     async fn fetch(&self, request: Request<Envelope>) -> Result<Response<Self::FetchStream>, Status> {
-        let metadata = request.metadata().clone();
-        let replies = self.member.clone().fetch(with_cluster_header(&metadata, request.into_inner())).await?;
+        let replies = self.member.clone().fetch(request.into_inner()).await?;
         Ok(Response::new(replies.into_inner().boxed()))
     }
 
-    async fn raft(&self, request: Request<Streaming<RaftFrame>>) -> Result<Response<Self::RaftStream>, Status> {
-        let metadata = request.metadata().clone();
-        let replies =
-            self.member.clone().raft(with_cluster_header(&metadata, until_first_error(request.into_inner()))).await?;
-        Ok(Response::new(replies.into_inner().boxed()))
+    async fn raft(&self, _: Request<Streaming<RaftFrame>>) -> Result<Response<Self::RaftStream>, Status> {
+        Err(Status::unimplemented("Raft does not use training connections"))
     }
 
-    async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<Reply>, Status> {
-        let metadata = request.metadata().clone();
-        self.member.clone().snapshot(with_cluster_header(&metadata, until_first_error(request.into_inner()))).await
+    async fn snapshot(&self, _: Request<Streaming<SnapshotChunk>>) -> Result<Response<Reply>, Status> {
+        Err(Status::unimplemented("Raft does not use training connections"))
     }
-}
-
-/// Wraps a message in a request that carries the original sender's cluster id header.
-fn with_cluster_header<T>(metadata: &MetadataMap, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    if let Some(cluster) = metadata.get(CLUSTER_KEY) {
-        request.metadata_mut().insert(CLUSTER_KEY, cluster.clone());
-    }
-    request
-}
-
-/// Yields messages until the stream ends or fails.
-fn until_first_error<T: Send + 'static>(stream: Streaming<T>) -> impl Stream<Item = T> + Send {
-    stream.take_while(|message| futures::future::ready(message.is_ok())).filter_map(|message| async { message.ok() })
 }

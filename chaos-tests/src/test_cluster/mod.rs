@@ -18,6 +18,8 @@
 //! | [`shim`] | clock jumps and drift, and slow or failing syncs |
 //! | [`cgroup`] | CPU and memory limits |
 //! | [`duplicating_proxy`] | delivering requests twice |
+//! | [`recording_proxy`] | capturing the bytes between members |
+//! | [`member_certificates`] | acting as a member, with a certificate from the cluster's secret |
 //! | [`backend`] | the `docent_trial::FaultBackend` built from these parts |
 //! | [`host_tools`] | running system tools and compiling the C helpers |
 
@@ -29,10 +31,12 @@ pub mod disk;
 pub mod duplicating_proxy;
 pub mod host_tools;
 pub mod member;
+pub mod member_certificates;
 pub mod namespace;
 pub mod network;
 pub mod network_rules;
 pub mod ports;
+pub mod recording_proxy;
 pub mod shim;
 
 pub use capabilities::{FaultFacilities, HostCapabilities};
@@ -48,6 +52,7 @@ use member::MemberSpec;
 use network::BridgeNetwork;
 use nix::fcntl::{Flock, FlockArg};
 use ports::PortReservations;
+use recording_proxy::RecordingProxy;
 use shim::PreloadShim;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -88,6 +93,8 @@ pub struct TestClusterOptions {
     /// Whether the nodes require keys on loopback, as they always do in a network namespace. In both cases the harness's
     /// clients and the CLI that it runs present the bootstrap key.
     pub require_keys: bool,
+    /// If given, members reach each other only through this proxy. This works only on loopback.
+    pub recording_proxy: Option<Arc<RecordingProxy>>,
 }
 
 impl Default for TestClusterOptions {
@@ -107,6 +114,7 @@ impl Default for TestClusterOptions {
             zones: Vec::new(),
             should_duplicate_requests: false,
             require_keys: false,
+            recording_proxy: None,
         }
     }
 }
@@ -159,8 +167,8 @@ pub fn lock_machine() -> Result<Flock<File>> {
     Ok(Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?)
 }
 
-fn run_docent(arguments: &[&str]) -> Result<String> {
-    let output = Command::new(docent_binary()?).args(arguments).output()?;
+fn run_docent(binary: &Path, arguments: &[&str]) -> Result<String> {
+    let output = Command::new(binary).args(arguments).output()?;
     ensure!(output.status.success(), "docent {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
@@ -205,13 +213,13 @@ impl TestCluster {
 
     fn prepare(&mut self) -> Result<()> {
         let secret = self.dir.path().join("secret");
-        run_docent(&["secret", "create", path_str(&secret)?])?;
+        run_docent(&self.binary, &["secret", "create", path_str(&secret)?])?;
         std::fs::write(self.data_key_file(), &self.options.data_key)?;
         std::fs::set_permissions(self.data_key_file(), std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         let coordinator_count = self.options.coordinators;
         let has_namespaces = self.network.is_some();
         if self.options.require_keys || has_namespaces {
-            let key = run_docent(&["keys", "bootstrap", "--secret-file", path_str(&secret)?])?;
+            let key = run_docent(&self.binary, &["keys", "bootstrap", "--secret-file", path_str(&secret)?])?;
             self.admin_key = Some(key.trim().to_owned());
         }
         // On loopback, each coordinator needs one port and each node two.
@@ -228,7 +236,13 @@ impl TestCluster {
             let port = if has_namespaces { INTERNAL_PORT } else { ports[number - 1] };
             coordinators.push((format!("{host}:{port}"), data_dir, sandbox));
         }
-        let quoted_addrs: Vec<String> = coordinators.iter().map(|(addr, ..)| format!("\"{addr}\"")).collect();
+        let mut quoted_addrs = Vec::new();
+        for (addr, ..) in &coordinators {
+            quoted_addrs.push(match &self.options.recording_proxy {
+                Some(proxy) => format!("\"{}\"", proxy.listen_for(addr)?),
+                None => format!("\"{addr}\""),
+            });
+        }
         self.coordinator_list = quoted_addrs.join(", ");
         for (index, (addr, data_dir, sandbox)) in coordinators.into_iter().enumerate() {
             self.write_coordinator(index + 1, &addr, data_dir, sandbox)?;
@@ -274,7 +288,7 @@ impl TestCluster {
              user_shards = {}\n\
              item_shards = {}\n\
              placement_key = \"{}\"\n\
-             {}{}\n",
+             {}\n",
             self.coordinator_list,
             dir.join("secret"),
             options.nodes,
@@ -282,7 +296,6 @@ impl TestCluster {
             options.user_shards,
             options.item_shards,
             options.placement_key,
-            self.insecure_setting(),
             options.coordinator_settings,
         );
         let spec = MemberSpec {
@@ -299,16 +312,10 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Returns the setting that allows insecure listening in a namespace. This is safe because only this machine can
-    /// reach the bridge.
-    fn insecure_setting(&self) -> &'static str {
-        if self.network.is_some() { "insecure = true\n" } else { "" }
-    }
-
     /// Creates a new join token for a node and returns the path of its file.
     fn write_token(&self, name: &str) -> Result<PathBuf> {
         let secret_path = self.dir.path().join("secret");
-        let token = run_docent(&["token", "create", "--secret-file", path_str(&secret_path)?])?;
+        let token = run_docent(&self.binary, &["token", "create", "--secret-file", path_str(&secret_path)?])?;
         let token_path = self.dir.path().join(format!("{name}.token"));
         std::fs::write(&token_path, token)?;
         std::fs::set_permissions(&token_path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
@@ -327,10 +334,12 @@ impl TestCluster {
         let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();
         let query_addr = format!("{host}:{query}");
         let internal = format!("{host}:{internal}");
-        let advertised = match &self.duplicating_proxy {
-            Some(proxy) => format!("advertise_internal = \"{}\"\n", proxy.listen_for(&internal)?),
-            None => String::new(),
+        let proxy_addr = match (&self.duplicating_proxy, &self.options.recording_proxy) {
+            (Some(proxy), _) => Some(proxy.listen_for(&internal, &self.dir.path().join("secret"))?),
+            (None, Some(proxy)) => Some(proxy.listen_for(&internal)?),
+            (None, None) => None,
         };
+        let advertised = proxy_addr.map(|addr| format!("advertise_internal = \"{addr}\"\n")).unwrap_or_default();
         let settings = format!(
             "data_dir = {data_dir:?}\n\
              data_key_file = {data_key_file:?}\n\
@@ -338,10 +347,8 @@ impl TestCluster {
              {advertised}query_listen = \"{query_addr}\"\n\
              coordinators = [{}]\n\
              token_file = {token:?}\n\
-             {}{zone}{}\n",
-            self.coordinator_list,
-            self.insecure_setting(),
-            self.options.node_settings,
+             {zone}{}\n",
+            self.coordinator_list, self.options.node_settings,
         );
         let spec =
             MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };

@@ -188,10 +188,6 @@ fn check_invalid_node_settings(cluster: &TestCluster) {
     assert!(locked.contains("another docent"), "{locked}");
     let unknown = start_expecting_failure(cluster, |config| format!("colour = 1\n{config}"));
     assert!(unknown.contains("colour"), "{unknown}");
-    let open = start_expecting_failure(cluster, |config| {
-        with_new_data_dir(config, "open").replace("query_listen = \"127.0.0.1", "query_listen = \"0.0.0.0")
-    });
-    assert!(open.contains("insecure"), "{open}");
 }
 
 #[test]

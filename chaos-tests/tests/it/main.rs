@@ -35,6 +35,7 @@ mod importing;
 mod invalid_input;
 mod limits;
 mod malformed_requests;
+mod member_security;
 mod membership;
 mod merges;
 mod metrics;

@@ -158,6 +158,10 @@ const MATRIX: &str = "
     VerifyShards                                   | operate
     InspectReplicas                                | operate
     RecoverShard                                   | operate
+    GET /v1/join-tokens                            | operate
+    DELETE /v1/join-tokens/{token_id}              | operate
+    ListJoinTokens                                 | operate
+    RevokeJoinToken                                | operate
 
     GET /v1/openapi.json                           | any
     GET /metrics                                   | metrics

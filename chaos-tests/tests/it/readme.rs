@@ -280,24 +280,6 @@ fn copy_secret(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[test]
-fn listening_on_a_network_address_requires_the_insecure_setting() {
-    let shell = ReaderShell::new(None).unwrap();
-    for kind in ["coordinator", "node"] {
-        let text: String = docs::code_block(OPERATIONS, &format!("{kind}.toml"))
-            .unwrap()
-            .lines()
-            .filter(|line| !line.starts_with("insecure"))
-            .map(|line| format!("{line}\n"))
-            .collect();
-        let file = shell.dir.path().join("settings.toml");
-        std::fs::write(&file, text).unwrap();
-        let output = shell.command("docent").arg(kind).arg("--config").arg(&file).output().unwrap();
-        assert_eq!(output.status.code(), Some(2), "{kind}: {}", printed(&output));
-        assert!(printed(&output).contains("insecure = true"), "{kind}: {}", printed(&output));
-    }
-}
-
-#[test]
 fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     let _machine_lock = test_cluster::lock_machine().unwrap();
     let shell = ReaderShell::new(None).unwrap();

@@ -92,9 +92,9 @@ const EDGES: &[(&str, &[&str])] = &[
             "trial",
         ],
     ),
-    ("docent-chaos", &["api", "client", "model", "proto", "security", "trial"]),
+    ("docent-chaos", &["api", "client", "model", "proto", "runtime", "security", "trial", "types"]),
     ("docent-bench", &["model", "chaos"]),
-    ("docent-fuzz", &["types", "api", "proto", "ingest", "steering", "gateway", "coordinator", "docent"]),
+    ("docent-fuzz", &["types", "api", "proto", "ingest", "steering", "gateway", "security", "docent"]),
 ];
 
 /// Third-party crates, each with the only workspace crates that may depend on it directly.

@@ -6,8 +6,8 @@ use crate::output;
 use clap::builder::PossibleValuesParser;
 use docent_api::keys::{ApiKey, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse, parse_lifetime_ms};
 use docent_client::GrpcClient;
-use docent_coordinator::secret::ClusterSecret;
 use docent_proto::v1;
+use docent_security::ClusterSecret;
 use docent_security::api_key::ApiKeySecret;
 use docent_types::api_key::{ApiKeyId, Role};
 use std::path::{Path, PathBuf};
@@ -131,7 +131,11 @@ async fn revoke(flags: &GlobalFlags, id_or_key: &str) -> Result<()> {
 }
 
 fn print_bootstrap_key(flags: &GlobalFlags, secret_file: &Path) -> Result<()> {
-    let secret = ClusterSecret::read(secret_file)?.bootstrap_key().reveal();
+    let cluster_secret = ClusterSecret::read(secret_file)?;
+    if cluster_secret.previous().is_some() {
+        output::print_note("this key works once the rotation has ended; until then, use the previous secret file");
+    }
+    let secret = cluster_secret.bootstrap_key().reveal();
     if flags.is_json() {
         output::print_json(&serde_json::json!({ "secret": secret }));
     } else {

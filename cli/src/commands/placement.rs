@@ -186,6 +186,9 @@ async fn change_placement(
         cluster.call_idempotent(GrpcClient::change_placement, request).await?
     };
     let moves = response.moves;
+    for warning in &response.warnings {
+        output::print_note(format!("warning: {warning}"));
+    }
     if options.wait {
         wait_for_moves(cluster, &change, Duration::from_secs(options.wait_timeout)).await?;
     }

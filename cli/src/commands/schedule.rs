@@ -42,7 +42,7 @@ pub struct SetScheduleArgs {
 }
 
 /// Parses a duration such as `6h` into milliseconds.
-fn parse_duration_ms(text: &str) -> std::result::Result<u64, String> {
+pub(crate) fn parse_duration_ms(text: &str) -> std::result::Result<u64, String> {
     let duration: SignedDuration = text.parse().map_err(|error| format!("{error}; write it as 6h, 90m or 36h30m"))?;
     u64::try_from(duration.as_millis()).map_err(|_| "a duration must not be negative".to_owned())
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! DIR.key                     the data key (mode 0600), unless another file is given
 //! DIR/cluster.toml            the topology; marks the directory as a local cluster's
-//! DIR/secret                  signs the join tokens (mode 0600)
+//! DIR/secret                  signs certificates and join tokens (mode 0600)
 //! DIR/.lock                   locked by the running `docent up`
 //! DIR/coordinator-1/          config.toml, data/
 //! DIR/node-1/                 config.toml, token (mode 0600), data/
@@ -14,7 +14,7 @@
 
 use crate::error::{CliError, Result};
 use crate::local::data_key::LocalDataKey;
-use docent_coordinator::secret::ClusterSecret;
+use docent_security::{ClusterSecret, JoinTokenOptions};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
@@ -254,7 +254,8 @@ impl LocalClusterLayout {
                 LocalMemberKind::Node => {
                     let token = dir.join("token");
                     if !token.exists() {
-                        create_if_missing(&token, &format!("{}\n", secret.create_token()?))?;
+                        let text = secret.create_token(JoinTokenOptions::SINGLE_USE_WITHOUT_EXPIRY)?;
+                        create_if_missing(&token, &format!("{text}\n"))?;
                     }
                     self.node_settings(member.number)
                 }

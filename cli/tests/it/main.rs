@@ -100,7 +100,7 @@ fn a_file_that_is_empty_or_missing_is_named() {
 }
 
 #[test]
-fn a_join_token_has_an_id_of_32_digits_and_a_mac_of_64() {
+fn a_join_token_is_for_one_node_and_expires_by_default() {
     let dir = tempfile::tempdir().unwrap();
     assert!(docent(dir.path(), &["secret", "create", "s"]).status.success());
     let again = docent(dir.path(), &["secret", "create", "s"]);
@@ -108,9 +108,10 @@ fn a_join_token_has_an_id_of_32_digits_and_a_mac_of_64() {
     let token = |_| String::from_utf8(docent(dir.path(), &["token", "create", "--secret-file", "s"]).stdout).unwrap();
     let [a, b] = [0, 1].map(token);
     assert_ne!(a, b);
-    let (id, mac) = a.trim_end().split_once('.').unwrap();
-    assert_eq!((id.len(), mac.len()), (32, 64));
-    assert!(a.trim_end().bytes().all(|byte| byte == b'.' || byte.is_ascii_hexdigit()));
+    let claims = a.trim_end().parse::<docent_security::JoinToken>().unwrap().claims();
+    assert!(!claims.is_reusable && claims.expires_ms.is_some(), "{claims:?}");
+    let endless = docent(dir.path(), &["token", "create", "--secret-file", "s", "--no-expiry"]);
+    assert_eq!(endless.status.code(), Some(2), "only a reusable token may have no expiry");
 }
 
 #[test]

@@ -233,6 +233,8 @@ pub struct ChangePlacementResponse {
     pub splits: Vec<ShardSplit>,
     /// Whether this is only a preview and nothing was changed.
     pub dry_run: bool,
+    /// What the operator should know, such as that the join token of a removed node still admits nodes.
+    pub warnings: Vec<String>,
 }
 
 /// Body of `POST /v1/placement`. `drain`, `resume` and `remove` take `node`; `move` takes `shard`, `from` and `to`;

@@ -14,7 +14,7 @@
 //! | [`schema`] | event types and attribute types |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
 //! | [`experiments`] | traffic splits, stored recommendations, outcomes |
-//! | [`cluster`] | members, shards, placement |
+//! | [`cluster`], [`join_tokens`] | members, shards, placement |
 //! | [`keys`] | API keys |
 //! | `permission` | the roles that may use an operation, and whether it is audited |
 //! | [`errors`] | the error body and HTTP statuses |
@@ -38,6 +38,7 @@ mod ids;
 pub mod imports;
 pub mod items;
 pub mod jobs;
+pub mod join_tokens;
 pub mod keys;
 mod limits;
 mod list;

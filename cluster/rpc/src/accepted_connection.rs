@@ -1,46 +1,39 @@
-//! A connection to the internal port whose first bytes have been inspected.
+//! A connection to the internal port whose TLS handshake has finished.
 
-use bytes::Bytes;
-use docent_runtime::ConnectionHandle;
-use docent_runtime::listener::EvictableSocket;
-use docent_runtime::net::Socket;
+use crate::handler::Caller;
+use docent_security::member_tls::MemberStream;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// An accepted connection that first replays the bytes that were read to classify it. It also implements tonic's
-/// `Connected`, which the orphan rule forbids for the runtime's socket type.
+/// An accepted connection. It implements tonic's `Connected`, which attaches the [`Caller`] to each of its requests.
 pub(crate) struct AcceptedConnection {
-    peeked_bytes: Bytes,
-    socket: Box<dyn Socket>,
-    connection: ConnectionHandle,
+    socket: MemberStream,
 }
 
 impl AcceptedConnection {
-    /// Wraps a socket from which `peeked_bytes` have already been read.
-    pub(crate) fn new(socket: EvictableSocket, peeked_bytes: Bytes) -> AcceptedConnection {
-        let connection = socket.connection().clone();
-        AcceptedConnection { peeked_bytes, socket: Box::new(socket), connection }
+    pub(crate) fn new(socket: MemberStream) -> AcceptedConnection {
+        AcceptedConnection { socket }
     }
 
-    /// Returns the listener's handle for this connection.
-    pub(crate) fn connection(&self) -> &ConnectionHandle {
-        &self.connection
+    /// Returns who is at the other end, as the handshake has established.
+    pub(crate) fn caller(&self) -> Caller {
+        self.socket.peer().map_or(Caller::Anonymous, Caller::Member)
     }
 
-    /// Moves the socket to the current runtime. See [`Socket::move_to_current_runtime`].
+    /// Moves the socket to the current runtime, which then drives its I/O.
     pub(crate) fn move_to_current_runtime(self) -> io::Result<AcceptedConnection> {
-        Ok(AcceptedConnection { socket: self.socket.move_to_current_runtime()?, ..self })
+        self.socket.move_to_current_runtime().map(AcceptedConnection::new)
     }
 }
 
 impl Connected for AcceptedConnection {
-    type ConnectInfo = ConnectionHandle;
+    type ConnectInfo = Caller;
 
-    fn connect_info(&self) -> ConnectionHandle {
-        self.connection.clone()
+    fn connect_info(&self) -> Caller {
+        self.caller()
     }
 }
 
@@ -50,12 +43,7 @@ impl AsyncRead for AcceptedConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.peeked_bytes.is_empty() {
-            return Pin::new(&mut self.socket).poll_read(context, buffer);
-        }
-        let count = self.peeked_bytes.len().min(buffer.remaining());
-        buffer.put_slice(&self.peeked_bytes.split_to(count));
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.socket).poll_read(context, buffer)
     }
 }
 

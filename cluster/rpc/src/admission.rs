@@ -1,12 +1,10 @@
 //! Admission control for the internal port, which distinguishes cluster members from other callers.
 //!
-//! A member sends its cluster id in a header, which is checked before any of the body is read, and its connections are
-//! never evicted. Other callers, including joining nodes, are limited in concurrency, request size and connection
-//! lifetime. The cluster id is not a secret: it keeps out stray traffic, but not an attacker inside the network.
+//! A member has shown its certificate in the TLS handshake, and its connections are never evicted. Other callers, such
+//! as joining nodes, can only make unary calls, and are limited in concurrency, request size and connection lifetime.
 
-use crate::identity::ProcessIdentity;
-use docent_runtime::{ConnectionHandle, listener};
-use docent_types::ClusterId;
+use crate::handler::Caller;
+use docent_runtime::listener;
 use hyper::body::{Frame, SizeHint};
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -19,12 +17,12 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Bytes, Service};
 use tonic::{Code, Status};
 
-/// The header with the caller's cluster id in hexadecimal digits.
-pub const CLUSTER_ID_HEADER: &str = "docent-cluster";
+/// The only gRPC method that non-members may call.
+const NON_MEMBER_METHOD: &str = "/docent.internal.Internal/Call";
 /// The maximum number of concurrent calls from non-members.
 const MAX_NON_MEMBER_CALLS: usize = 16;
 /// The maximum size of a non-member's request. A join request has a few hundred bytes.
-pub(crate) const MAX_NON_MEMBER_REQUEST_BYTES: usize = 64 << 10;
+const MAX_NON_MEMBER_REQUEST_BYTES: usize = 64 << 10;
 /// The maximum lifetime of a connection that never identifies itself as a member's.
 const NON_MEMBER_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 
@@ -37,34 +35,16 @@ pub fn connection_limits(descriptors: usize) -> listener::ConnectionLimits {
     }
 }
 
-/// Wraps `message` in a request with the cluster id header, once this process knows its cluster.
-pub(crate) fn member_request<T>(identity: &ProcessIdentity, message: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    if let Some(cluster) = identity.cluster()
-        && let Ok(header_value) = format!("{:032x}", cluster.0).parse()
-    {
-        request.metadata_mut().insert(CLUSTER_ID_HEADER, header_value);
-    }
-    request
-}
-
 /// A middleware that applies the limits for non-members before `inner` reads a request's body.
 #[derive(Clone)]
 pub(crate) struct AdmissionService<S> {
     inner: S,
-    identity: Arc<ProcessIdentity>,
     non_member_permits: Arc<Semaphore>,
 }
 
 impl<S> AdmissionService<S> {
-    pub(crate) fn new(inner: S, identity: Arc<ProcessIdentity>) -> AdmissionService<S> {
-        AdmissionService { inner, identity, non_member_permits: Arc::new(Semaphore::new(MAX_NON_MEMBER_CALLS)) }
-    }
-
-    fn is_member(&self, request: &Request<Body>) -> bool {
-        let header = request.headers().get(CLUSTER_ID_HEADER).and_then(|value| value.to_str().ok());
-        let caller_cluster = header.and_then(|digits| u128::from_str_radix(digits, 16).ok()).map(ClusterId);
-        caller_cluster.is_some() && caller_cluster == self.identity.cluster()
+    pub(crate) fn new(inner: S) -> AdmissionService<S> {
+        AdmissionService { inner, non_member_permits: Arc::new(Semaphore::new(MAX_NON_MEMBER_CALLS)) }
     }
 }
 
@@ -82,11 +62,12 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if self.is_member(&request) {
-            if let Some(connection) = request.extensions().get::<ConnectionHandle>() {
-                connection.mark_as_member();
-            }
+        if let Some(Caller::Member(_)) = request.extensions().get::<Caller>() {
             return Box::pin(self.inner.call(request));
+        }
+        if request.uri().path() != NON_MEMBER_METHOD {
+            let rejection = Status::unauthenticated("this method needs a member certificate");
+            return Box::pin(async { Ok(rejection.into_http()) });
         }
 
         let Ok(permit) = self.non_member_permits.clone().try_acquire_owned() else {

@@ -1,39 +1,35 @@
 //! Bulk reads: a request, a short response header, and then a stream of raw bytes. Both the client and the server are
 //! here.
 //!
-//! A bulk read uses a plain TCP connection, because HTTP/2 framing costs as much processor time as the kernel spends on
+//! A bulk read uses TLS without HTTP/2, because that framing costs as much processor time as the kernel spends on
 //! the bytes (decision 0028). A connection carries one read at a time and is then reused. Cancelling a read closes it.
 //!
-//! The client starts with [`BULK_PREFACE`] and its cluster id. Everything after that is frames, each a little-endian
+//! Everything after the handshake, which admits only members, is frames, each a little-endian
 //! `u32` length followed by that many bytes. A request is one frame with an [`Envelope`]. A response is one frame with
 //! a [`Reply`], any number of chunks, and an empty frame.
 //!
 //! TCP provides the flow control: the server produces the next chunk only after it has written the previous one.
 
 use crate::accepted_connection::AcceptedConnection;
-use crate::admission::MAX_NON_MEMBER_REQUEST_BYTES;
+use crate::connector::MemberConnector;
 use crate::peer_client::{BulkResponse, ChunkStream};
 use crate::server::RpcServer;
 use crate::wire;
 use bytes::{Buf, Bytes, BytesMut};
 use docent_proto::transport::{Envelope, Reply};
 use docent_runtime::BackgroundRuntime;
-use docent_runtime::net::{NetworkProvider, Socket};
+use docent_security::member_tls::{ConnectionKind, ExpectedPeer, MemberStream};
 use docent_types::limits::MAX_MESSAGE_BYTES;
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The first bytes that a client sends on a connection.
-pub(crate) const BULK_PREFACE: &[u8] = b"docent bulk 1\n";
 const LENGTH_BYTES: usize = size_of::<u32>();
-const CLUSTER_ID_BYTES: usize = size_of::<u128>();
 /// The maximum size of a response header.
 const MAX_HEADER_BYTES: usize = 1 << 20;
 /// The free buffer space for each read from the socket, which is enough for several chunks.
@@ -58,14 +54,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
         }
-    }
-
-    /// Reads the client's cluster id, which follows the preface.
-    async fn read_cluster_id(&mut self) -> io::Result<Bytes> {
-        while self.read_buffer.len() < CLUSTER_ID_BYTES {
-            self.fill_buffer().await?;
-        }
-        Ok(self.read_buffer.split_to(CLUSTER_ID_BYTES).freeze())
     }
 
     /// Reads a frame's length prefix.
@@ -100,7 +88,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
     async fn send_frame(&mut self, frame: Bytes) -> io::Result<()> {
         let length = u32::try_from(frame.len()).map_err(io::Error::other)?.to_le_bytes();
         let mut prefixed_frame = Buf::chain(&length[..], frame);
-        tokio::time::timeout(IDLE_TIMEOUT, self.socket.write_all_buf(&mut prefixed_frame)).await?
+        let send = async {
+            self.socket.write_all_buf(&mut prefixed_frame).await?;
+            self.socket.flush().await
+        };
+        tokio::time::timeout(IDLE_TIMEOUT, send).await?
     }
 
     /// Sends a request and reads the header of its response.
@@ -113,18 +105,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
 
 /// Serves bulk reads on one connection until the client closes it or it becomes idle.
 pub(crate) async fn serve(server: RpcServer, accepted: AcceptedConnection) -> Result<()> {
-    let connection = accepted.connection().clone();
     let mut socket = FramedSocket::new(accepted.move_to_current_runtime().map_err(client_lost_error)?);
 
-    let cluster_id =
-        tokio::time::timeout(IDLE_TIMEOUT, socket.read_cluster_id()).await.map_err(io::Error::from).flatten();
-    let is_member = server.is_member(&cluster_id.map_err(client_lost_error)?);
-    let max_request_bytes = if is_member { MAX_MESSAGE_BYTES } else { MAX_NON_MEMBER_REQUEST_BYTES };
-    if is_member {
-        connection.mark_as_member();
-    }
-
-    while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, socket.read_frame(max_request_bytes)).await {
+    while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, socket.read_frame(MAX_MESSAGE_BYTES)).await {
         let (header, mut chunks) = match open_bulk_response(&server, request).await {
             Ok(BulkResponse { header, chunks }) => (Ok(header), chunks),
             Err(error) => (Err(error), stream::empty().boxed()),
@@ -151,12 +134,12 @@ async fn open_bulk_response(server: &RpcServer, request: Bytes) -> Result<BulkRe
     deadline.run_with_timeout("opening the stream", handler.read_bulk(body, deadline)).await
 }
 
-/// The pool of idle connections, by address.
-type IdleConnections = BTreeMap<Arc<str>, Vec<FramedSocket<Box<dyn Socket>>>>;
+/// The pool of idle connections, by member.
+type IdleConnections = BTreeMap<NodeId, Vec<FramedSocket<MemberStream>>>;
 
 /// The client side of bulk reads, with its connection pool.
 pub(crate) struct BulkClient {
-    net: Arc<dyn NetworkProvider>,
+    connector: MemberConnector,
     /// The runtime whose I/O driver polls the connections, whichever task reads them.
     background: BackgroundRuntime,
     idle_connections: Mutex<IdleConnections>,
@@ -164,36 +147,28 @@ pub(crate) struct BulkClient {
 
 /// Reads the chunks of one response, and then returns the connection to the pool.
 struct BulkChunkReader {
-    socket: FramedSocket<Box<dyn Socket>>,
+    socket: FramedSocket<MemberStream>,
     /// The unread bytes of the current chunk.
     remaining_bytes: usize,
     /// The key under which the connection is returned to the pool.
-    addr: Arc<str>,
+    node: NodeId,
     client: Arc<BulkClient>,
 }
 
 impl BulkClient {
-    pub(crate) fn new(net: Arc<dyn NetworkProvider>, background: BackgroundRuntime) -> Arc<BulkClient> {
-        Arc::new(BulkClient { net, background, idle_connections: Mutex::default() })
+    pub(crate) fn new(connector: MemberConnector, background: BackgroundRuntime) -> Arc<BulkClient> {
+        Arc::new(BulkClient { connector, background, idle_connections: Mutex::default() })
     }
 
-    /// Starts a bulk read from the member at `addr`. `node` names it in errors.
-    pub(crate) async fn read(
-        self: &Arc<Self>,
-        node: impl Display,
-        addr: &str,
-        envelope: &Envelope,
-    ) -> Result<BulkResponse> {
-        let node = node.to_string();
+    /// Starts a bulk read from the member `node` at `addr`.
+    pub(crate) async fn read(self: &Arc<Self>, node: NodeId, addr: &str, envelope: &Envelope) -> Result<BulkResponse> {
         let connection_error = move |error: io::Error| {
             Error::new(ErrorKind::Unknown, format!("the bulk connection to node {node} broke: {error}"))
         };
-        // A process that has not joined a cluster sends 0, and the server rejects its request.
-        let cluster_id = envelope.cluster_id.as_ref().try_into().map_or(0, u128::from_be_bytes);
         let (reply, socket) =
-            self.send_request(addr, cluster_id, docent_proto::to_bytes(envelope), &connection_error).await?;
+            self.send_request(node, addr, docent_proto::to_bytes(envelope), &connection_error).await?;
 
-        let reader = BulkChunkReader { socket, remaining_bytes: 0, addr: addr.into(), client: self.clone() };
+        let reader = BulkChunkReader { socket, remaining_bytes: 0, node, client: self.clone() };
         let chunks: ChunkStream = stream::try_unfold(reader, BulkChunkReader::next).map_err(connection_error).boxed();
         Ok(BulkResponse { header: wire::reply_to_result(reply)?, chunks })
     }
@@ -201,29 +176,31 @@ impl BulkClient {
     /// Sends a request on a pooled or new connection, and returns the response header with that connection.
     async fn send_request(
         &self,
+        node: NodeId,
         addr: &str,
-        cluster_id: u128,
         request: Bytes,
         connection_error: &impl Fn(io::Error) -> Error,
-    ) -> Result<(Reply, FramedSocket<Box<dyn Socket>>)> {
+    ) -> Result<(Reply, FramedSocket<MemberStream>)> {
         // The server may have closed a pooled connection. Reads are idempotent, so trying the next one is safe.
-        while let Some(mut socket) = self.take_idle_connection(addr) {
-            if let Ok(reply) = socket.send_request(request.clone()).await {
+        while let Some(mut socket) = self.take_idle_connection(node) {
+            if !socket.socket.is_closing()
+                && let Ok(reply) = socket.send_request(request.clone()).await
+            {
                 return Ok((reply, socket));
             }
         }
 
-        let connected = self.background.run(self.net.connect(addr)).await.flatten();
-        let mut stream =
+        let connect = self.connector.clone().connect(addr.to_owned(), ConnectionKind::Bulk, ExpectedPeer::Member(node));
+        let connected = self.background.run(connect).await.flatten();
+        let stream =
             connected.map_err(|error| Error::new(ErrorKind::Unavailable, format!("{addr} is unreachable: {error}")))?;
-        stream.write_all(&[BULK_PREFACE, &cluster_id.to_be_bytes()].concat()).await.map_err(connection_error)?;
         let mut socket = FramedSocket::new(stream);
         let reply = socket.send_request(request).await.map_err(connection_error)?;
         Ok((reply, socket))
     }
 
-    fn take_idle_connection(&self, addr: &str) -> Option<FramedSocket<Box<dyn Socket>>> {
-        self.idle_connections.lock().get_mut(addr)?.pop()
+    fn take_idle_connection(&self, node: NodeId) -> Option<FramedSocket<MemberStream>> {
+        self.idle_connections.lock().get_mut(&node)?.pop()
     }
 }
 
@@ -246,7 +223,7 @@ impl BulkChunkReader {
     fn return_to_pool(self) {
         // Wrap the socket again to drop its read buffer, which an idle connection does not need.
         let socket = FramedSocket::new(self.socket.socket);
-        self.client.idle_connections.lock().entry(self.addr).or_default().push(socket);
+        self.client.idle_connections.lock().entry(self.node).or_default().push(socket);
     }
 }
 

@@ -1,8 +1,8 @@
 //! The gRPC implementation of [`PeerClient`]. It keeps one connection per member and traffic class, so that gradients
 //! and exports never delay a query, and none of them delays a vote.
 
-use crate::admission;
 use crate::bulk::BulkClient;
+use crate::connector::{CONNECT_TIMEOUT, MemberConnector};
 use crate::handler::RpcHandler;
 use crate::identity::ProcessIdentity;
 use crate::peer_client::{BulkResponse, ChunkStream, PeerClient};
@@ -13,6 +13,8 @@ use docent_proto::transport::Envelope;
 use docent_proto::transport::internal_client::InternalClient;
 use docent_runtime::net::NetworkProvider;
 use docent_runtime::{BackgroundRuntime, Deadline};
+use docent_security::member_tls::{ConnectionKind, ExpectedPeer};
+use docent_types::admission::CaFingerprint;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::future::BoxFuture;
@@ -24,9 +26,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint, Uri};
-
-/// The timeout for connecting to a member.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A class of traffic that gets its own connection, so that it does not queue behind the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,10 +60,21 @@ impl TrafficClass {
     fn window_bytes(self) -> u32 {
         match self {
             TrafficClass::Raft | TrafficClass::Log | TrafficClass::Query => wire::DEFAULT_WINDOW_BYTES,
-            TrafficClass::Bulk => wire::BULK_WINDOW_BYTES,
-            TrafficClass::Training => wire::TRAINING_WINDOW_BYTES,
+            TrafficClass::Bulk | TrafficClass::Training => wire::BULK_WINDOW_BYTES,
         }
     }
+
+    fn connection_kind(self) -> ConnectionKind {
+        if self == TrafficClass::Training { ConnectionKind::Training } else { ConnectionKind::Rpc }
+    }
+}
+
+/// The open channels, by address, member and traffic class.
+#[derive(Default)]
+struct ChannelPool {
+    channels: BTreeMap<(String, ExpectedPeer, TrafficClass), Channel>,
+    /// The value of `MemberTls::trust_generation` under which they were created.
+    trust_generation: u64,
 }
 
 /// Calls other members over pooled gRPC channels. Calls to this process itself go directly to its handlers.
@@ -75,10 +85,10 @@ pub struct GrpcPeerClient {
 
 struct GrpcPeerClientInner {
     identity: Arc<ProcessIdentity>,
-    net: Arc<dyn NetworkProvider>,
+    connector: MemberConnector,
     background: BackgroundRuntime,
     local_handlers: Mutex<BTreeMap<u32, Arc<dyn RpcHandler>>>,
-    channels: Mutex<BTreeMap<(String, TrafficClass), Channel>>,
+    pool: Mutex<ChannelPool>,
     bulk_client: Arc<BulkClient>,
 }
 
@@ -96,13 +106,14 @@ impl GrpcPeerClient {
         net: Arc<dyn NetworkProvider>,
         background: BackgroundRuntime,
     ) -> GrpcPeerClient {
-        let bulk_client = BulkClient::new(net.clone(), background.clone());
+        let connector = MemberConnector { net, tls: identity.tls().clone() };
+        let bulk_client = BulkClient::new(connector.clone(), background.clone());
         let inner = GrpcPeerClientInner {
             identity,
-            net,
+            connector,
             background,
             local_handlers: Mutex::default(),
-            channels: Mutex::default(),
+            pool: Mutex::default(),
             bulk_client,
         };
         GrpcPeerClient { inner: Arc::new(inner) }
@@ -118,19 +129,46 @@ impl GrpcPeerClient {
         &self.inner.identity
     }
 
-    /// Calls an address like [`PeerClient::call`]. A joining node uses it before it knows any node ids.
+    /// Calls the coordinator at an address like [`PeerClient::call`]. A node's settings do not say which one it is.
     pub async fn call_address(&self, addr: &str, service: ServiceId, body: Bytes, deadline: Deadline) -> Result<Bytes> {
         let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
-        let mut client = client(self.channel(addr, TrafficClass::for_service(service))?);
+        let mut client =
+            client(self.channel(addr, ExpectedPeer::AnyCoordinator, TrafficClass::for_service(service))?);
         let call = async {
-            let reply = client.call(admission::member_request(&self.inner.identity, envelope)).await;
-            let reply = reply.map_err(|status| wire::status_to_error(addr, &status))?;
+            let reply = client.call(envelope).await.map_err(|status| wire::status_to_error(addr, &status))?;
             wire::reply_to_result(reply.into_inner())
         };
         deadline.run_with_timeout(&format!("the call to {addr}"), call).await
     }
 
-    /// Opens a stream from an address like [`PeerClient::fetch`].
+    /// Calls the coordinator at an address without showing a certificate, on a connection of its own. That suffices to
+    /// join and to renew certificates. A new node passes the authority that its join token names.
+    ///
+    /// # Errors
+    /// `Unauthenticated` with the field `coordinators` if the peer is not a coordinator of this cluster, in which case
+    /// nothing was sent to it. Otherwise those of [`PeerClient::call`].
+    pub async fn call_to_join(
+        &self,
+        addr: &str,
+        token_authority: Option<CaFingerprint>,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Result<Bytes> {
+        let envelope = wire::build_envelope(&self.inner.identity, ServiceId::Coordinator, body, deadline);
+        let connector = self.inner.connector.clone();
+        let target = addr.to_owned();
+        let connect = tower::service_fn(move |_: Uri| {
+            connector.clone().connect_to_join(target.clone(), token_authority).map_ok(TokioIo::new)
+        });
+        let mut client = client(endpoint(addr, TrafficClass::Query)?.connect_with_connector_lazy(connect));
+        let call = async {
+            let reply = client.call(envelope).await.map_err(|status| join_error(addr, &status))?;
+            wire::reply_to_result(reply.into_inner())
+        };
+        deadline.run_with_timeout(&format!("the call to {addr}"), call).await
+    }
+
+    /// Opens a stream from the coordinator at an address like [`PeerClient::fetch`].
     pub async fn fetch_address(
         &self,
         addr: &str,
@@ -138,10 +176,20 @@ impl GrpcPeerClient {
         body: Bytes,
         deadline: Deadline,
     ) -> Result<ChunkStream> {
+        self.fetch_from(addr, ExpectedPeer::AnyCoordinator, service, body, deadline).await
+    }
+
+    async fn fetch_from(
+        &self,
+        addr: &str,
+        peer: ExpectedPeer,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Result<ChunkStream> {
         let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
-        let mut client = client(self.channel(addr, TrafficClass::for_service(service))?);
-        let request = admission::member_request(&self.inner.identity, envelope);
-        let open = async { client.fetch(request).await.map_err(|status| wire::status_to_error(addr, &status)) };
+        let mut client = client(self.channel(addr, peer, TrafficClass::for_service(service))?);
+        let open = async { client.fetch(envelope).await.map_err(|status| wire::status_to_error(addr, &status)) };
         let stream = deadline.run_with_timeout(&format!("the stream from {addr}"), open).await?.into_inner();
         let addr = addr.to_owned();
         let chunks = stream.map(move |reply| match reply {
@@ -155,8 +203,8 @@ impl GrpcPeerClient {
     /// connects on first use and reconnects after a failure.
     pub(crate) fn channel_to(&self, node: NodeId, fallback_addr: Option<&str>, class: TrafficClass) -> Result<Channel> {
         match (self.address(node), fallback_addr) {
-            (Ok(addr), _) => self.channel(&addr, class),
-            (Err(_), Some(addr)) => self.channel(addr, class),
+            (Ok(addr), _) => self.channel(&addr, ExpectedPeer::Member(node), class),
+            (Err(_), Some(addr)) => self.channel(addr, ExpectedPeer::Member(node), class),
             (Err(error), None) => Err(error),
         }
     }
@@ -165,7 +213,7 @@ impl GrpcPeerClient {
     pub(crate) fn drop_connection(&self, node: NodeId, fallback_addr: Option<&str>, class: TrafficClass) {
         let addr = self.address(node).ok().or(fallback_addr.map(str::to_owned));
         if let Some(addr) = addr {
-            self.inner.channels.lock().remove(&(addr, class));
+            self.inner.pool.lock().channels.remove(&(addr, ExpectedPeer::Member(node), class));
         }
     }
 
@@ -173,7 +221,7 @@ impl GrpcPeerClient {
     /// false.
     pub(crate) async fn is_connection_refused(&self, node: NodeId, fallback_addr: &str) -> bool {
         let addr = self.address(node).unwrap_or_else(|_| fallback_addr.to_owned());
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.inner.net.connect(&addr)).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.inner.connector.net.connect(&addr)).await;
         matches!(connected, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
     }
 
@@ -182,23 +230,31 @@ impl GrpcPeerClient {
         addr.ok_or_else(|| Error::new(ErrorKind::Unavailable, format!("the address of node {node} is not known yet")))
     }
 
-    fn channel(&self, addr: &str, class: TrafficClass) -> Result<Channel> {
-        let mut channels = self.inner.channels.lock();
-        if let Some(channel) = channels.get(&(addr.to_owned(), class)) {
+    fn channel(&self, addr: &str, peer: ExpectedPeer, class: TrafficClass) -> Result<Channel> {
+        let trust_generation = self.inner.connector.tls.trust_generation();
+        let mut pool = self.inner.pool.lock();
+        if pool.trust_generation < trust_generation {
+            // Connections with retired certificates close soon. Their calls finish, and new calls use new connections.
+            *pool = ChannelPool { channels: BTreeMap::new(), trust_generation };
+        }
+        let key = (addr.to_owned(), peer, class);
+        if let Some(channel) = pool.channels.get(&key) {
             return Ok(channel.clone());
         }
 
-        let net = self.inner.net.clone();
+        let connector = self.inner.connector.clone();
         let target = addr.to_owned();
-        let connector = tower::service_fn(move |_: Uri| net.connect(&target).map_ok(TokioIo::new));
+        let connect = tower::service_fn(move |_: Uri| {
+            connector.clone().connect(target.clone(), class.connection_kind(), peer).map_ok(TokioIo::new)
+        });
         let mut endpoint = endpoint(addr, class)?;
         if class == TrafficClass::Training
             && let Some(runtime) = self.inner.background.handle()
         {
             endpoint = endpoint.executor(BackgroundExecutor(runtime.clone()));
         }
-        let channel = endpoint.connect_with_connector_lazy(connector);
-        channels.insert((addr.to_owned(), class), channel.clone());
+        let channel = endpoint.connect_with_connector_lazy(connect);
+        pool.channels.insert(key, channel.clone());
         Ok(channel)
     }
 
@@ -223,6 +279,13 @@ impl GrpcPeerClient {
     }
 }
 
+/// Converts the status of a failed [`GrpcPeerClient::call_to_join`].
+fn join_error(addr: &str, status: &tonic::Status) -> Error {
+    let Some(reason) = wire::handshake_refusal(status) else { return wire::status_to_error(addr, status) };
+    let message = format!("{addr} is not a coordinator that this node trusts: {reason}");
+    Error { field: Some("coordinators".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) }
+}
+
 /// Runs a connection's tasks on the background runtime.
 struct BackgroundExecutor(Handle);
 
@@ -238,7 +301,6 @@ fn endpoint(addr: &str, class: TrafficClass) -> Result<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
         .map_err(|error| Error::invalid("address", format!("{addr:?} is not an address: {error}")))?;
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(Duration::from_secs(2))
         .keep_alive_timeout(class.ping_timeout())
         .initial_stream_window_size(class.window_bytes())
@@ -269,8 +331,8 @@ impl PeerClient for GrpcPeerClient {
         async move {
             let (channel, envelope) = this.prepare_call(to, service, body, deadline)?;
             let call = async {
-                let request = admission::member_request(&this.inner.identity, envelope);
-                let reply = client(channel).call(request).await.map_err(|status| wire::status_to_error(to, &status))?;
+                let reply =
+                    client(channel).call(envelope).await.map_err(|status| wire::status_to_error(to, &status))?;
                 wire::reply_to_result(reply.into_inner())
             };
             deadline.run_with_timeout(&format!("the call to node {to}"), call).await
@@ -290,7 +352,8 @@ impl PeerClient for GrpcPeerClient {
                 .boxed();
         }
         let this = self.clone();
-        async move { this.fetch_address(&this.address(to)?, service, body, deadline).await }.boxed()
+        async move { this.fetch_from(&this.address(to)?, ExpectedPeer::Member(to), service, body, deadline).await }
+            .boxed()
     }
 
     fn read_bulk(

@@ -1,18 +1,22 @@
 //! This process's identity and the addresses of the other members.
 
+use docent_runtime::Clock;
+use docent_security::MemberTls;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result, codec};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The format version that this process sends with every message.
 pub(crate) const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
 
-/// This process's cluster and node id, each set once (a new node learns them when it joins), and the address book.
-#[derive(Debug, Default)]
+/// This process's cluster and node id, each set once (a new node learns them when it joins), its certificates, and
+/// the address book.
+#[derive(Debug)]
 pub struct ProcessIdentity {
+    tls: Arc<MemberTls>,
     cluster: OnceLock<ClusterId>,
     node: OnceLock<NodeId>,
     addresses: RwLock<BTreeMap<NodeId, String>>,
@@ -21,6 +25,22 @@ pub struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
+    /// Creates the identity of a process that has no ids and no certificates yet.
+    pub fn new(clock: Arc<dyn Clock>) -> ProcessIdentity {
+        ProcessIdentity {
+            tls: MemberTls::new(clock),
+            cluster: OnceLock::new(),
+            node: OnceLock::new(),
+            addresses: RwLock::default(),
+            last_rejected_format: AtomicU32::default(),
+        }
+    }
+
+    /// Returns this process's certificates.
+    pub fn tls(&self) -> &Arc<MemberTls> {
+        &self.tls
+    }
+
     /// Sets the cluster id. Fails with `Conflict` if a different one has already been set.
     pub fn set_cluster(&self, cluster: ClusterId) -> Result<()> {
         let current = *self.cluster.get_or_init(|| cluster);
@@ -55,8 +75,9 @@ impl ProcessIdentity {
         self.addresses.write().insert(node, addr.to_owned());
     }
 
-    /// Sets the addresses of all nodes and coordinators in the cluster metadata.
-    pub fn update_addresses(&self, metadata: &ClusterMetadata) {
+    /// Sets the addresses of all nodes and coordinators in the cluster metadata, and cuts off the removed nodes.
+    pub fn apply_metadata(&self, metadata: &ClusterMetadata) {
+        self.tls.apply_admission(&metadata.admission);
         for member in metadata.nodes.values().chain(metadata.coordinators.values()) {
             self.set_address(member.id, &member.internal_addr);
         }
@@ -110,10 +131,11 @@ impl ProcessIdentity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_runtime::SystemClock;
 
     #[test]
     fn a_caller_with_another_format_is_rejected_and_both_formats_are_named() {
-        let identity = ProcessIdentity::default();
+        let identity = ProcessIdentity::new(Arc::new(SystemClock::default()));
         identity.set_cluster(ClusterId(7)).unwrap();
         for allow_joining in [false, true] {
             let error = identity.check_caller(&7u128.to_be_bytes(), FORMAT_VERSION - 1, allow_joining).unwrap_err();
@@ -127,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_caller_from_another_cluster_is_rejected_and_its_cluster_is_named() {
-        let identity = ProcessIdentity::default();
+        let identity = ProcessIdentity::new(Arc::new(SystemClock::default()));
         assert_eq!(identity.check_caller(&[1; 16], FORMAT_VERSION, false).unwrap_err().kind, ErrorKind::Unavailable);
         identity.set_cluster(ClusterId(7)).unwrap();
         assert!(identity.set_cluster(ClusterId(8)).is_err());

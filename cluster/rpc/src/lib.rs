@@ -1,5 +1,5 @@
-//! RPC between cluster members. Every call carries a deadline, and is rejected if it comes from another cluster or
-//! format version.
+//! RPC between cluster members. Every connection uses TLS with member certificates (`docent_security::member_tls`).
+//! Every call carries a deadline, and is rejected if it has another format version.
 //!
 //! | module | contents |
 //! |---|---|
@@ -8,10 +8,11 @@
 //! | [`handler`] | the [`RpcHandler`] trait, which services implement |
 //! | [`server`] | the server of the internal port |
 //! | [`admission`] | the limits for callers that are not cluster members |
-//! | [`identity`] | this process's cluster and node ids, and the address book |
+//! | [`identity`] | this process's cluster and node ids, its certificates, and the address book |
 //! | [`raft_transport`] | the client side of the multiplexed Raft streams |
 //! | `peer_exits` | detecting that another member's process has exited |
-//! | `bulk` | bulk reads over plain TCP |
+//! | `bulk` | bulk reads without HTTP/2 |
+//! | `connector` | opening TLS connections to other members |
 //! | `connection_router` | routing each accepted connection to the server for its protocol |
 //! | `metrics_endpoint` | `GET /metrics` and `GET /healthz` on the internal port |
 //! | `wire` | conversions between transport messages and Docent's results, errors and deadlines |
@@ -20,6 +21,7 @@ mod accepted_connection;
 pub mod admission;
 mod bulk;
 mod connection_router;
+mod connector;
 pub mod grpc_client;
 pub mod handler;
 pub mod identity;
@@ -31,9 +33,9 @@ pub mod server;
 mod wire;
 
 pub use grpc_client::GrpcPeerClient;
-pub use handler::RpcHandler;
+pub use handler::{Caller, RpcHandler};
 pub use identity::ProcessIdentity;
-pub use metrics_endpoint::MetricsRenderer;
+pub use metrics_endpoint::{MetricsAuthorizer, MetricsEndpoint, MetricsRenderer};
 pub use peer_client::PeerClient;
 pub use raft_transport::RaftTransport;
 pub use server::RpcServer;

@@ -5,7 +5,6 @@
 //! *and* the member's port refuses a connection. A hung process, an unreachable machine and a process that has already
 //! restarted are not detected, and are left to Raft's election timeout.
 
-use crate::admission;
 use crate::grpc_client::{GrpcPeerClient, TrafficClass, client};
 use docent_raft::RaftMember;
 use docent_runtime::{OnExit, Supervisor};
@@ -93,8 +92,7 @@ async fn wait_for_disconnect(peers: &GrpcPeerClient, target: &RaftMember) -> boo
     };
     // The unused sender keeps this side of the stream open.
     let (_sender, no_frames) = mpsc::channel(1);
-    let request = admission::member_request(peers.identity(), ReceiverStream::new(no_frames));
-    let Ok(response) = client(channel).raft(request).await else { return false };
+    let Ok(response) = client(channel).raft(ReceiverStream::new(no_frames)).await else { return false };
 
     let mut stream = response.into_inner();
     while let Ok(Some(_)) = stream.message().await {}

@@ -4,10 +4,8 @@
 //! The frames queued for a slow member are limited in number and size, and a frame whose call has timed out is not
 //! sent.
 
-use crate::admission;
 use crate::grpc_client::{GrpcPeerClient, TrafficClass, client};
 use crate::identity::FORMAT_VERSION;
-use crate::identity::ProcessIdentity;
 use crate::peer_exits::PeerExitDetector;
 use bytes::Bytes;
 use docent_proto::transport::{RaftFrame, Reply, SnapshotChunk};
@@ -218,7 +216,7 @@ async fn run_stream(
     };
     let (sender, outbound) = mpsc::channel(OUTBOUND_BUFFER_FRAMES);
     let outbound = ReceiverStream::new(outbound).map(QueuedFrame::into_frame as fn(QueuedFrame) -> RaftFrame);
-    let mut inbound = match client(channel).raft(admission::member_request(peers.identity(), outbound)).await {
+    let mut inbound = match client(channel).raft(outbound).await {
         Ok(response) => response.into_inner(),
         Err(status) => return status.message().to_owned(),
     };
@@ -266,11 +264,7 @@ async fn receive_responses(link: &PeerLink, inbound: &mut Streaming<RaftFrame>) 
 
 /// Uploads a snapshot's chunks and returns the reply. They pass through a channel, because the compiler cannot prove
 /// that tonic's future is `Send` over a boxed stream (rust-lang/rust#102211).
-async fn upload_snapshot(
-    identity: &ProcessIdentity,
-    channel: Channel,
-    mut stream: BoxStream<'static, SnapshotChunk>,
-) -> Result<Reply, Status> {
+async fn upload_snapshot(channel: Channel, mut stream: BoxStream<'static, SnapshotChunk>) -> Result<Reply, Status> {
     let (sender, receiver) = mpsc::channel(2);
     let feed = async move {
         while let Some(chunk) = stream.next().await {
@@ -280,8 +274,7 @@ async fn upload_snapshot(
         }
     };
     let mut client = client(channel);
-    let request = admission::member_request(identity, ReceiverStream::new(receiver));
-    let (reply, ()) = tokio::join!(client.snapshot(request), feed);
+    let (reply, ()) = tokio::join!(client.snapshot(ReceiverStream::new(receiver)), feed);
     reply.map(tonic::Response::into_inner)
 }
 
@@ -374,7 +367,7 @@ impl GroupTransport for RaftTransport {
                 Ok(channel) => channel,
                 Err(error) => return Err(TransportError::Unreachable { node, message: error.message }),
             };
-            match tokio::time::timeout(timeout, upload_snapshot(peers.identity(), channel, stream)).await {
+            match tokio::time::timeout(timeout, upload_snapshot(channel, stream)).await {
                 Ok(Ok(reply)) => crate::wire::reply_to_result(reply)
                     .map_err(|error| TransportError::Rejected { node, message: error.message }),
                 Ok(Err(status)) => Err(TransportError::Unreachable { node, message: status.message().to_owned() }),

@@ -1,13 +1,13 @@
-//! The server of the internal port. It checks each request's cluster id, format version and deadline, and passes it to
-//! a service's handler or to Raft.
+//! The server of the internal port. It checks each request's caller, format version and deadline, and passes it to a
+//! service's handler or to Raft.
 
 use crate::accepted_connection::AcceptedConnection;
 use crate::admission::AdmissionService;
 use crate::bulk;
-use crate::connection_router;
-use crate::handler::RpcHandler;
+use crate::connection_router::ConnectionRouter;
+use crate::handler::{Caller, RpcHandler};
 use crate::identity::ProcessIdentity;
-use crate::metrics_endpoint::{MetricsEndpoint, MetricsRenderer};
+use crate::metrics_endpoint::MetricsEndpoint;
 use crate::peer_client::ChunkStream;
 use crate::wire;
 use crate::wire::MAX_FRAME_BYTES;
@@ -18,7 +18,7 @@ use docent_proto::transport::{Envelope, RaftFrame, Reply, SnapshotChunk};
 use docent_raft::{MultiRaft, RaftMessageKind, TransportError};
 use docent_runtime::{BackgroundRuntime, Deadline, LimitedListener, OnExit, Supervisor};
 use docent_types::limits::MAX_MESSAGE_BYTES;
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
@@ -69,12 +69,12 @@ impl RpcServer {
     }
 
     /// Spawns the tasks that serve `listener` until shutdown. Training and bulk connections run on the `background`
-    /// runtime, and all others on the current one. If `render_metrics` is given, the port also serves `GET /metrics`.
+    /// runtime, and all others on the current one. With a `metrics_endpoint`, the port also serves `GET /metrics`.
     pub fn serve(
         self,
         listener: LimitedListener,
         background: &BackgroundRuntime,
-        render_metrics: Option<MetricsRenderer>,
+        metrics_endpoint: Option<MetricsEndpoint>,
     ) {
         let supervisor = self.inner.supervisor.clone();
         let background_runtime = background.handle().cloned().unwrap_or_else(Handle::current);
@@ -89,9 +89,9 @@ impl RpcServer {
         supervisor.spawn_on(&background_runtime, "bulk server", OnExit::Fatal, self.clone().serve_bulk(bulk_receiver));
 
         let is_loopback_only = listener.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
-        let metrics_endpoint = render_metrics.map(|render| MetricsEndpoint { render, is_loopback_only });
-        let connections =
-            connection_router::route_connections(listener, training_sender, bulk_sender, metrics_endpoint);
+        let tls = self.inner.identity.tls().clone();
+        let router = ConnectionRouter { tls, training_sender, bulk_sender, metrics_endpoint, is_loopback_only };
+        let connections = router.route_connections(listener);
         supervisor.spawn("internal server", OnExit::Fatal, self.serve_grpc(connections));
     }
 
@@ -110,7 +110,6 @@ impl RpcServer {
 
     async fn serve_grpc(self, connections: impl Stream<Item = io::Result<AcceptedConnection>>) -> Result<()> {
         let supervisor = self.inner.supervisor.clone();
-        let identity = self.inner.identity.clone();
         let service = InternalServer::new(self)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -121,7 +120,7 @@ impl RpcServer {
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))
             .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESETS));
-        let service = AdmissionService::new(service, identity);
+        let service = AdmissionService::new(service);
         tokio::select! {
             served = server.serve_with_incoming(service, connections) => {
                 served.map_err(|error| Error::new(ErrorKind::Internal, format!("the internal server failed: {error}")))
@@ -155,9 +154,13 @@ impl RpcServer {
         Ok((handler, envelope.body, deadline))
     }
 
-    /// Returns true if `cluster_id` is this process's cluster id in big-endian bytes.
-    pub(crate) fn is_member(&self, cluster_id: &[u8]) -> bool {
-        self.inner.identity.cluster().is_some_and(|cluster| cluster.0.to_be_bytes() == cluster_id)
+    /// Keeps nodes out of the coordinators' Raft group, through which they could rewrite the cluster metadata.
+    fn check_raft_caller(&self, caller: Caller) -> Result<(), Status> {
+        let is_coordinator = self.inner.identity.node().is_some_and(NodeId::is_coordinator);
+        match caller {
+            Caller::Member(member) if member.is_coordinator() == is_coordinator => Ok(()),
+            _ => Err(Status::permission_denied("the caller cannot be a member of this process's Raft groups")),
+        }
     }
 
     fn raft(&self) -> Result<&MultiRaft> {
@@ -231,6 +234,10 @@ impl RpcServer {
     }
 }
 
+fn caller_of<T>(request: &Request<T>) -> Caller {
+    request.extensions().get().copied().unwrap_or(Caller::Anonymous)
+}
+
 /// Returns the data of a snapshot upload's remaining messages. If they end without the end marker, the last item is
 /// an error.
 fn snapshot_data(inbound: Streaming<SnapshotChunk>) -> BoxStream<'static, Result<Bytes, TransportError>> {
@@ -254,9 +261,10 @@ impl Internal for RpcServer {
     type RaftStream = ReceiverStream<Result<RaftFrame, Status>>;
 
     async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
+        let caller = caller_of(&request);
         let handled = async {
             let (handler, body, deadline) = self.open_envelope(request.into_inner())?;
-            deadline.run_with_timeout("the call", handler.call(body, deadline)).await
+            deadline.run_with_timeout("the call", handler.call_from(caller, body, deadline)).await
         };
         Ok(Response::new(wire::result_to_reply(handled.await)))
     }
@@ -274,6 +282,7 @@ impl Internal for RpcServer {
     }
 
     async fn raft(&self, request: Request<Streaming<RaftFrame>>) -> Result<Response<Self::RaftStream>, Status> {
+        self.check_raft_caller(caller_of(&request))?;
         let (sender, receiver) = mpsc::channel(MAX_FRAMES_IN_FLIGHT);
         let frames = self.clone().handle_raft_stream(request.into_inner(), sender);
         self.inner.supervisor.spawn("raft stream", OnExit::Log, frames);
@@ -281,6 +290,7 @@ impl Internal for RpcServer {
     }
 
     async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<Reply>, Status> {
+        self.check_raft_caller(caller_of(&request))?;
         Ok(Response::new(wire::result_to_reply(self.receive_snapshot(request.into_inner()).await)))
     }
 }

@@ -5,6 +5,7 @@ use docent_proto::internal::ServiceId;
 use docent_proto::transport::{Envelope, Reply, reply::Outcome};
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Result, codec};
+use std::io;
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -12,12 +13,9 @@ use crate::identity::{FORMAT_VERSION, ProcessIdentity};
 
 /// The maximum HTTP/2 frame size. A 1 MiB chunk then takes two frames, instead of 64 at the default of 16 KiB.
 pub(crate) const MAX_FRAME_BYTES: u32 = 512 << 10;
-/// The HTTP/2 flow-control window for bulk streams. It is small, because queries queue behind data in flight (decision
-/// 0028), but it still allows 2 Gbit/s per stream at a round trip of 1 ms.
+/// The HTTP/2 flow-control window for bulk streams and training. It is small, because queries queue behind data in
+/// flight (decision 0028), but it still allows 2 Gbit/s per stream at a round trip of 1 ms.
 pub(crate) const BULK_WINDOW_BYTES: u32 = 256 << 10;
-/// The flow-control window for training. The server recognizes training connections by this exact value (decision
-/// 0029), so no other traffic class may use it.
-pub(crate) const TRAINING_WINDOW_BYTES: u32 = 257 << 10;
 /// The flow-control window for all other traffic.
 pub(crate) const DEFAULT_WINDOW_BYTES: u32 = 4 << 20;
 
@@ -66,6 +64,9 @@ pub(crate) fn reply_to_result(reply: Reply) -> Result<Bytes> {
 /// Converts the status of a failed call to an error. The kind is `Unavailable` only if the request cannot have been
 /// sent.
 pub(crate) fn status_to_error(to: impl std::fmt::Display, status: &Status) -> Error {
+    if let Some(reason) = handshake_refusal(status) {
+        return Error::new(ErrorKind::Unavailable, format!("node {to} is unreachable: {reason}"));
+    }
     if is_connect_error(status) {
         return Error::new(ErrorKind::Unavailable, format!("node {to} is unreachable"));
     }
@@ -78,6 +79,13 @@ pub(crate) fn status_to_error(to: impl std::fmt::Display, status: &Status) -> Er
         }
         _ => Error::new(ErrorKind::Unknown, format!("the connection to node {to} broke: {}", status.message())),
     }
+}
+
+/// Returns the reason if the call failed because one side of the TLS handshake did not accept the other.
+pub(crate) fn handshake_refusal(status: &Status) -> Option<&io::Error> {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    let cause = causes.find_map(|error| error.downcast_ref::<io::Error>())?;
+    (cause.kind() == io::ErrorKind::PermissionDenied && is_connect_error(status)).then_some(cause)
 }
 
 /// Returns true if the call failed because no connection could be made.

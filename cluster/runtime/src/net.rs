@@ -19,6 +19,13 @@ impl Socket for TcpStream {
     }
 }
 
+/// A socket without a peer. It holds the place of a socket that is being moved out of a wrapper.
+impl Socket for tokio::io::Empty {
+    fn move_to_current_runtime(self: Box<Self>) -> io::Result<Box<dyn Socket>> {
+        Ok(self)
+    }
+}
+
 /// Accepts connections at one address.
 pub trait NetworkListener: Send + Sync + 'static {
     /// Returns the bound address. If port 0 was requested, it has the port that was assigned.

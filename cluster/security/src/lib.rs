@@ -7,11 +7,32 @@
 //! | [`data_key`] | the key that only nodes have |
 //! | [`pseudonym`] | the encryption of user, session and event ids |
 //! | [`secret_file`] | files that hold one random secret |
+//! | `cluster_secret` | the cluster secret, and its rotation |
+//! | `join_token` | the tokens that admit nodes |
+//! | `certificate_authority` | the authority that derives from the secret, and the certificates that it issues |
+//! | `credentials` | a member's keys and certificates |
+//! | [`member_tls`] | TLS between members |
 
 pub mod api_key;
+mod certificate_authority;
+mod cluster_secret;
+mod credentials;
 pub mod data_key;
+mod join_token;
+pub mod member_tls;
 pub mod pseudonym;
 pub mod secret_file;
+
+pub use certificate_authority::{CertificateAuthority, MAX_SERVER_NAMES, check_certificate_request, server_names};
+pub use cluster_secret::ClusterSecret;
+pub use credentials::{MemberCredentials, MemberKeys};
+pub use join_token::{JoinToken, JoinTokenOptions};
+pub use member_tls::MemberTls;
+
+/// Builds the error for a failure of a library or of the operating system.
+pub(crate) fn internal_error(action: &str, error: impl std::fmt::Display) -> docent_types::Error {
+    docent_types::Error::new(docent_types::ErrorKind::Internal, format!("cannot {action}: {error}"))
+}
 
 /// Returns the cryptography that every TLS connection of Docent uses.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to every build")]

@@ -33,7 +33,14 @@ impl SecretFileKind {
     /// # Errors
     /// `Invalid` if the file cannot be written or exists already. A secret is never replaced.
     pub fn create(&self, path: &Path) -> Result<SecretBytes> {
-        write_new_secret(path).map_err(|error| self.io_error("create", path, &error))
+        let secret = Zeroizing::new(entropy::bytes().map_err(|error| self.io_error("create", path, &error))?);
+        self.create_with_text(path, &Zeroizing::new(format!("{}\n", encode(&secret).as_str())))?;
+        Ok(secret)
+    }
+
+    /// Writes `text` durably to a new file with mode 0600.
+    pub(crate) fn create_with_text(&self, path: &Path, text: &str) -> Result<()> {
+        write_new_file(path, text).map_err(|error| self.io_error("create", path, &error))
     }
 
     /// Reads a secret.
@@ -41,6 +48,12 @@ impl SecretFileKind {
     /// # Errors
     /// `Invalid` if the file is missing, malformed or accessible to other users.
     pub fn read(&self, path: &Path) -> Result<SecretBytes> {
+        let contents = self.read_contents(path)?;
+        decode(contents.trim_ascii()).ok_or_else(|| self.file_error(path, "must hold 64 hexadecimal digits"))
+    }
+
+    /// Reads the start of a file that only its owner can access.
+    pub(crate) fn read_contents(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>> {
         let file = File::open(path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => self.file_error(path, &format!("does not exist; {}", self.remedy_if_missing)),
             _ => self.io_error("read", path, &error),
@@ -54,13 +67,10 @@ impl SecretFileKind {
 
         let mut contents = Zeroizing::new(Vec::with_capacity(MAX_FILE_BYTES as usize));
         file.take(MAX_FILE_BYTES).read_to_end(&mut contents).map_err(|error| self.io_error("read", path, &error))?;
-        match blake3::Hash::from_hex(contents.trim_ascii()) {
-            Ok(bytes) => Ok(Zeroizing::new(bytes.into())),
-            Err(_) => Err(self.file_error(path, "must hold 64 hexadecimal digits")),
-        }
+        Ok(contents)
     }
 
-    fn file_error(&self, path: &Path, problem: &str) -> Error {
+    pub(crate) fn file_error(&self, path: &Path, problem: &str) -> Error {
         Error::invalid(self.setting, format!("{} {} {problem}", self.name, path.display()))
     }
 
@@ -69,18 +79,24 @@ impl SecretFileKind {
     }
 }
 
-fn write_new_secret(path: &Path) -> io::Result<SecretBytes> {
-    let secret = Zeroizing::new(entropy::bytes::<SECRET_BYTES>()?);
-    // `blake3::Hash` serves only as a hexadecimal codec for 32 bytes.
-    let text = Zeroizing::new(format!("{}\n", blake3::Hash::from_bytes(*secret)));
+/// Encodes a secret as hexadecimal digits. `blake3::Hash` serves only as a codec for 32 bytes.
+pub(crate) fn encode(secret: &SecretBytes) -> Zeroizing<String> {
+    Zeroizing::new(blake3::Hash::from_bytes(**secret).to_string())
+}
+
+/// Decodes exactly 64 hexadecimal digits.
+pub(crate) fn decode(digits: &[u8]) -> Option<SecretBytes> {
+    blake3::Hash::from_hex(digits).ok().map(|bytes| Zeroizing::new(bytes.into()))
+}
+
+fn write_new_file(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
 
     // Without this, a power loss could keep data that depends on the secret and lose the secret's directory entry.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(directory)?.sync_all()?;
-    Ok(secret)
+    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

@@ -18,6 +18,10 @@ pub enum HealthProblemKind {
     ReplicaLagging,
     /// A member has stopped sending heartbeats.
     MemberDown,
+    /// A member has failed to renew its certificate for a long time.
+    CertificateOverdue,
+    /// A rotation of the cluster secret has begun and is waiting for some members.
+    SecretRotation,
     /// A replica move is taking unusually long.
     SlowMove,
     /// A split cannot continue, because one of its new shards has no quorum.
@@ -42,6 +46,8 @@ impl HealthProblemKind {
             HealthProblemKind::UnderReplicated => "under_replicated",
             HealthProblemKind::ReplicaLagging => "replica_lagging",
             HealthProblemKind::MemberDown => "member_down",
+            HealthProblemKind::CertificateOverdue => "certificate_overdue",
+            HealthProblemKind::SecretRotation => "secret_rotation",
             HealthProblemKind::SlowMove => "slow_move",
             HealthProblemKind::SplitStalled => "split_stalled",
             HealthProblemKind::ModelLoadFailed => "model_load_failed",

@@ -22,6 +22,7 @@
 //! | [`import`] | the registry of imports, and the updates that they make |
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
 //! | [`api_key`] | API keys and their roles |
+//! | [`admission`] | join tokens, certificates and removed nodes |
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
 //! | [`health`] | problems that need an operator's attention |
@@ -33,6 +34,7 @@
 //! | [`limits`] | the size limits that clients can reach |
 //! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
+pub mod admission;
 pub mod anonymity;
 pub mod api_key;
 pub mod codec;

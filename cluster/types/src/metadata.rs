@@ -3,6 +3,7 @@
 //! This module holds only the data; `docent-coordinator` has the commands that change it. A watcher receives complete
 //! copies with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
 
+use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
@@ -32,6 +33,8 @@ pub struct ClusterMetadata {
     pub coordinators: BTreeMap<NodeId, ClusterMember>,
     /// Nodes, by id.
     pub nodes: BTreeMap<NodeId, ClusterMember>,
+    /// Who may join, and who may no longer connect.
+    pub admission: MemberAdmission,
     /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
     /// authoritative.
     pub shards: BTreeMap<ShardId, ShardPlacement>,

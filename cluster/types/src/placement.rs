@@ -106,6 +106,8 @@ pub struct PlacementPlan {
     pub splits: Vec<SplitStatus>,
     /// An index of the cluster metadata that reflects the change, unless it was a dry run.
     pub metadata_index: u64,
+    /// What the operator should know, such as that the join token of a removed node still admits nodes.
+    pub warnings: Vec<String>,
 }
 
 /// One replica move of a placement plan.

@@ -13,7 +13,7 @@ fn coordinator_peers(me: u64) -> CoordinatorPeers {
         local_id: NodeId(me),
         members,
         client: GrpcPeerClient::new(
-            Arc::new(ProcessIdentity::default()),
+            Arc::new(ProcessIdentity::new(Arc::new(docent_runtime::SystemClock::default()))),
             Arc::new(TcpNetwork),
             BackgroundRuntime::default(),
         ),

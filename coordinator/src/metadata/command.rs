@@ -4,6 +4,7 @@
 //! is deterministic.
 
 use docent_proto::internal::coordinator::TrainedModel;
+use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{
@@ -29,6 +30,12 @@ pub enum CoordinatorCommand {
     RegisterCoordinators(Vec<(NodeId, String)>),
     /// Admits a new node, or records that a known one has restarted.
     Join(JoinCommand),
+    /// Makes a join token admit no further node.
+    RevokeJoinToken(JoinTokenId),
+    /// Has the nodes get certificates from the authority of a new secret, which all coordinators hold.
+    IntroduceAuthority(CaFingerprint),
+    /// Ends a rotation: the certificates and join tokens of this authority's secret are refused from now on.
+    RetireAuthority(CaFingerprint),
     /// Marks members as alive or down.
     SetAlive(Vec<(NodeId, bool)>),
     /// Places the shards on the nodes that are alive. Has no effect once shards exist.
@@ -204,10 +211,12 @@ pub enum CoordinatorCommand {
 /// See [`CoordinatorCommand::Join`]. The proposer has verified the token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCommand {
-    /// The id of the join token.
-    pub token_id: u128,
-    /// A random number that the node generated once and stores in its data directory. It identifies the node if it
-    /// retries the join.
+    /// What the join token permits, or `None` if a returning node has sent none.
+    pub token: Option<JoinTokenClaims>,
+    /// The proposer's wall-clock time, against which the token's expiry is checked.
+    pub now_ms: i64,
+    /// The hash of a random number that the node generated once and stores in its data directory. It identifies the
+    /// node if it retries the join, restarts or renews its certificates.
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous_identity: Option<(ClusterId, NodeId)>,

@@ -1,16 +1,13 @@
 //! Cluster membership: bootstrap, joins and restarts, liveness, and the initial shard placement.
 
 use super::placement::{REPLICA_ID_SHIFT, clear_cancelled_moves_to_dead_nodes};
-use super::{
-    ApplyResult, Bookkeeping, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped,
-};
+use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped};
 use docent_placement::initial::{CandidateNode, place_shards};
+use docent_types::admission::{JoinTokenClaims, MAX_COORDINATOR_ID};
 use docent_types::metadata::{ClusterConfig, ClusterMember, JobState};
 use docent_types::placement::NodeState;
 use docent_types::{Error, ErrorKind, NodeId};
 
-/// The highest coordinator id. A coordinator's id is its position in the settings, counted from 1.
-pub const MAX_COORDINATOR_ID: u64 = 99;
 /// The first node's id. Later ids count up and are never reused.
 pub const FIRST_NODE_ID: u64 = 101;
 
@@ -51,12 +48,9 @@ impl CoordinatorState {
     pub(super) fn join(&mut self, join: JoinCommand) -> ApplyResult {
         let cluster = self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
         let cluster_id = cluster.id;
-        // A node whose first response was lost may retry with another token, so it is also looked up by its nonce.
-        let Bookkeeping { used_tokens, node_nonces, .. } = &self.bookkeeping;
-        let admitted_node = used_tokens
-            .get(&join.token_id)
-            .copied()
-            .or_else(|| node_nonces.iter().find(|(_, nonce)| **nonce == join.nonce).map(|(node, _)| *node));
+        // A node whose first response was lost retries with a token that is used by now, so its nonce identifies it.
+        let admitted_node =
+            self.bookkeeping.node_nonces.iter().find(|(_, nonce)| **nonce == join.nonce).map(|(node, _)| *node);
         let id = match (join.previous_identity, admitted_node) {
             (Some((other_cluster, _)), _) if other_cluster != cluster_id => {
                 return Err(conflict(format!(
@@ -73,9 +67,15 @@ impl CoordinatorState {
             }
             (Some((_, node)), _) => node,
             (None, Some(node)) => node,
-            (None, None) => return Ok(self.add_node(join, cluster_id)),
+            (None, None) => {
+                let token = self.check_token(join.token, join.now_ms)?;
+                return Ok(self.add_node(join, token, cluster_id));
+            }
         };
-        // The nonce distinguishes a restart or a retried join from another node that uses a copy of the token.
+        if self.metadata.admission.removed_nodes.contains(&id) {
+            return Err(node_removed_error(id));
+        }
+        // The nonce distinguishes a restart or a retried join from another node that claims the id.
         match self.bookkeeping.node_nonces.get(&id) {
             None => Err(conflict(format!(
                 "node {id} is not a member of cluster {cluster_id}. If it was removed, start it with an empty data \
@@ -83,20 +83,24 @@ impl CoordinatorState {
                  Replace a coordinator)"
             ))),
             Some(&nonce) if nonce == join.nonce => self.rejoin_node(id, join, cluster_id),
-            Some(_) if join.previous_identity.is_some() => Err(conflict(format!(
+            Some(_) => Err(conflict(format!(
                 "the data directory says node {id}, but it is not the one that joined as node {id}; \
                  start it with an empty data directory and a new token"
-            ))),
-            Some(_) => Err(conflict(format!(
-                "the join token was used by node {id}; create another with `docent token create`"
             ))),
         }
     }
 
-    fn add_node(&mut self, join: JoinCommand, cluster: docent_types::ClusterId) -> CommandEffect {
+    fn add_node(
+        &mut self,
+        join: JoinCommand,
+        token: JoinTokenClaims,
+        cluster: docent_types::ClusterId,
+    ) -> CommandEffect {
         self.bookkeeping.last_node_id = (self.bookkeeping.last_node_id + 1).max(FIRST_NODE_ID);
         let id = NodeId(self.bookkeeping.last_node_id);
-        self.bookkeeping.used_tokens.insert(join.token_id, id);
+        let record = self.metadata_mut().admission.join_tokens.entry(token.id).or_default();
+        record.claims = Some(token);
+        record.nodes.push(id);
         self.bookkeeping.node_nonces.insert(id, join.nonce);
         self.metadata_mut().data_key_fingerprint = Some(join.data_key_fingerprint);
         self.metadata_mut().nodes.insert(id, member_from_join(id, join));
@@ -174,7 +178,7 @@ impl CoordinatorState {
 }
 
 /// Builds the error for a removed node that tries to rejoin. Its replicas have been recreated elsewhere.
-fn node_removed_error(node: NodeId) -> Error {
+pub(super) fn node_removed_error(node: NodeId) -> Error {
     conflict(format!(
         "node {node} was removed from this cluster; start it with an empty data directory and a new token"
     ))

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`command`] | log entries and their results |
 //! | `members` | bootstrap, joins, liveness and the initial placement |
+//! | `admission` | join tokens, and the certificate authorities of rotations |
 //! | `placement` | draining and removing nodes, and replica moves |
 //! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
@@ -18,6 +19,7 @@
 //! | `traffic_split` | serving a second model version to a fraction of users |
 //! | `models` | the lifecycle of a model version |
 
+mod admission;
 mod api_keys;
 pub mod command;
 mod continuation;
@@ -39,7 +41,7 @@ pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAtte
 pub(crate) use continuation::expired_live_version;
 pub(crate) use jobs::can_queue_job;
 pub use jobs::{MAX_FAILED_ATTEMPTS, MAX_JOB_EPOCHS};
-pub use members::{FIRST_NODE_ID, MAX_COORDINATOR_ID};
+pub use members::FIRST_NODE_ID;
 pub(crate) use models::expired_versions;
 pub(crate) use placement::shards_on_node;
 pub(crate) use schedules::can_queue_scheduled_job;
@@ -68,9 +70,7 @@ struct Bookkeeping {
     last_import_number: u32,
     /// The highest shard index that a split has been given in each keyspace, even if the split was cancelled.
     last_shard_indexes: BTreeMap<Keyspace, u16>,
-    /// The node that each join token admitted, by token id.
-    used_tokens: BTreeMap<u128, NodeId>,
-    /// The nonce of each node's data directory.
+    /// The hash of the nonce of each node's data directory.
     node_nonces: BTreeMap<NodeId, u128>,
     /// The number of attempts that reported a failure, by job id.
     job_failure_counts: BTreeMap<u64, u32>,
@@ -120,6 +120,9 @@ impl CoordinatorState {
             CoordinatorCommand::Bootstrap(cluster) => self.bootstrap(cluster),
             CoordinatorCommand::RegisterCoordinators(members) => self.register_coordinators(&members),
             CoordinatorCommand::Join(join) => self.join(join),
+            CoordinatorCommand::RevokeJoinToken(id) => self.revoke_join_token(id),
+            CoordinatorCommand::IntroduceAuthority(authority) => self.introduce_authority(authority),
+            CoordinatorCommand::RetireAuthority(authority) => self.retire_authority(authority),
             CoordinatorCommand::SetAlive(changes) => Ok(self.set_alive(&changes)),
             CoordinatorCommand::PlaceShards => self.place_shards(index),
             CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),

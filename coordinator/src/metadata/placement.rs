@@ -31,6 +31,9 @@ impl CoordinatorState {
         if let Some(node) = self.metadata_mut().nodes.get_mut(&id) {
             node.state = state;
         }
+        if state == NodeState::Removed {
+            self.metadata_mut().admission.removed_nodes.insert(id);
+        }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use docent_proto::internal::coordinator::TrainedModel;
+use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::metadata::*;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::study::{SearchDimension, SearchRange, Study};
@@ -23,7 +24,13 @@ pub(crate) fn cluster_config(id: u128) -> ClusterConfig {
 
 pub(crate) fn join_command(token: u128, nonce: u128) -> JoinCommand {
     JoinCommand {
-        token_id: token,
+        token: Some(JoinTokenClaims {
+            id: JoinTokenId(token),
+            is_reusable: false,
+            expires_ms: None,
+            authority: CaFingerprint([0; 32]),
+        }),
+        now_ms: 0,
         nonce,
         previous_identity: None,
         internal_addr: format!("10.0.0.{}:7000", nonce % 250),

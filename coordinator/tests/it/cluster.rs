@@ -2,7 +2,7 @@
 //! separately.
 
 use bytes::Bytes;
-use docent_coordinator::{ClusterSecret, Coordinator, CoordinatorSettings};
+use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{
     CoordinatorRequest, CoordinatorResponse, Heartbeat, JoinRequest, WatchRequest,
@@ -11,6 +11,7 @@ use docent_rpc::peer_client::ChunkStream;
 use docent_rpc::{GrpcPeerClient, ProcessIdentity};
 use docent_runtime::net::{NetworkListener, NetworkProvider, Socket, TcpNetwork};
 use docent_runtime::{BackgroundRuntime, Deadline, Platform, Supervisor};
+use docent_security::{ClusterSecret, JoinTokenOptions, MemberKeys};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, NodeId, codec};
 use futures::future::BoxFuture;
@@ -77,7 +78,12 @@ impl CoordinatorTestCluster {
             settings
         });
         let settings: Vec<CoordinatorSettings> = settings.collect();
-        let identity = ProcessIdentity::default();
+        // The client has a coordinator's certificate, which lets it speak for any node.
+        let clock = Platform::real().clock;
+        let credentials =
+            secret.issue_credentials(NodeId(99), &["localhost".into()], clock.now_ms(), 10 * TEST_TIMEOUT);
+        let identity = ProcessIdentity::new(clock);
+        identity.tls().install(&credentials.unwrap()).unwrap();
         identity.set_cluster(secret.cluster_id()).unwrap();
         let client = GrpcPeerClient::new(Arc::new(identity), Arc::new(TcpNetwork), BackgroundRuntime::default());
         let processes =
@@ -173,19 +179,20 @@ impl CoordinatorTestCluster {
 
     pub(crate) fn join_request(&self, nonce: u128) -> JoinRequest {
         JoinRequest {
-            token: self.secret.create_token().unwrap().to_string(),
+            token: self.secret.create_token(JoinTokenOptions::SINGLE_USE_WITHOUT_EXPIRY).unwrap().to_string(),
             nonce,
             previous: None,
             internal_addr: format!("127.0.0.1:{}", 10_000 + nonce),
             query_addr: format!("127.0.0.1:{}", 20_000 + nonce),
             zone: String::new(),
             data_key_fingerprint: Default::default(),
+            certificate_request: MemberKeys::generate().unwrap().certificate_request(&["localhost".into()]),
         }
     }
 
     pub(crate) fn join(&self, nonce: u128) -> NodeId {
         match self.request(&CoordinatorRequest::Join(self.join_request(nonce))).unwrap() {
-            CoordinatorResponse::Joined { node, cluster } if cluster == self.cluster() => node,
+            CoordinatorResponse::Joined { node, cluster, .. } if cluster == self.cluster() => node,
             other => panic!("{other:?}"),
         }
     }

@@ -8,7 +8,7 @@ mod replaced;
 use cluster::{CoordinatorTestCluster, start_process};
 use docent_coordinator::CoordinatorSettings;
 use docent_proto::internal::coordinator::{
-    CoordinatorRequest, CoordinatorResponse, Heartbeat, JobReport, JobUpdate, JoinRequest, TrainedModel,
+    CoordinatorRequest, CoordinatorResponse, Heartbeat, JobReport, JobUpdate, JoinRequest, RenewalRequest, TrainedModel,
 };
 use docent_types::metadata::{JobState, ModelPart, ModelState};
 use docent_types::training::TrainSettings;
@@ -39,9 +39,20 @@ fn three_coordinators_bootstrap_one_cluster_that_survives_a_leader_change() {
 fn a_join_is_idempotent_and_a_token_admits_one_node() {
     let cluster = CoordinatorTestCluster::start(3, default_settings);
     let join = cluster.join_request(1);
-    let joined = cluster.request(&CoordinatorRequest::Join(join.clone())).unwrap();
-    assert_eq!(joined, CoordinatorResponse::Joined { cluster: cluster.cluster(), node: NodeId(101) });
-    assert_eq!(cluster.request(&CoordinatorRequest::Join(join.clone())).unwrap(), joined);
+    for _attempt in 0..2 {
+        let joined = cluster.request(&CoordinatorRequest::Join(join.clone())).unwrap();
+        let CoordinatorResponse::Joined { cluster: cluster_id, node, certificates } = joined else {
+            panic!("{joined:?}")
+        };
+        assert_eq!((cluster_id, node, certificates.len()), (cluster.cluster(), NodeId(101), 1));
+    }
+    let renew = |nonce| {
+        let renewal =
+            RenewalRequest { node: NodeId(101), nonce, certificate_request: join.certificate_request.clone() };
+        cluster.request(&CoordinatorRequest::RenewCertificates(renewal))
+    };
+    assert!(renew(1).is_ok());
+    assert_eq!(renew(2).unwrap_err().kind, ErrorKind::Unauthenticated);
     let expect_error = |join: JoinRequest| cluster.request(&CoordinatorRequest::Join(join)).unwrap_err();
     let error = expect_error(JoinRequest { nonce: 2, ..join.clone() });
     assert_eq!(error.kind, ErrorKind::Conflict);
@@ -263,7 +274,7 @@ fn a_startup_error_names_the_setting_to_change() {
     assert_eq!(field, "listen");
     assert!(message.contains("in use"), "{message}");
     cluster.kill(0);
-    let other = docent_coordinator::ClusterSecret::create(&cluster.dir.path().join("other")).unwrap();
+    let other = docent_security::ClusterSecret::create(&cluster.dir.path().join("other")).unwrap();
     let (field, message) =
         expect_error(CoordinatorSettings { secret_file: cluster.dir.path().join("other"), ..settings.clone() });
     assert_eq!(field, "data_dir");

@@ -6,6 +6,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`cluster`] | cluster status, readiness, placement, and the activation of models |
+//! | [`join_tokens`] | listing and revoking join tokens |
 //! | [`training`] | jobs, schedules and studies |
 //! | [`schema`], [`scenarios`] | the schema, and stored business rules |
 //! | [`keys`] | API keys |
@@ -15,6 +16,7 @@
 
 pub mod backup;
 pub mod cluster;
+pub mod join_tokens;
 pub mod keys;
 pub mod recovery;
 pub mod scenarios;

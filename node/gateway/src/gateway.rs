@@ -65,6 +65,11 @@ pub trait CoordinatorClient: Send + Sync + 'static {
         request: coordinator::CoordinatorRequest,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<coordinator::CoordinatorResponse>>;
+
+    /// Returns a problem if this node's certificate is overdue for renewal. It is shown while no leader can report it.
+    fn certificate_problem(&self) -> Option<docent_types::health::HealthProblem> {
+        None
+    }
 }
 
 /// The operations of a node's query port, independent of HTTP and gRPC. Clones are cheap and share all state.

@@ -1,6 +1,7 @@
 //! Requests from members to the coordinator. Any coordinator accepts a request; a follower responds with `NotLeader`
 //! and a leader hint.
 
+use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCertificates, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
@@ -22,6 +23,10 @@ use std::collections::BTreeMap;
 pub enum CoordinatorRequest {
     /// Admits a new node that has the cluster's join token, or readmits a known one.
     Join(JoinRequest),
+    /// Issues new certificates to a node. Like `Join`, it needs no valid certificate.
+    RenewCertificates(RenewalRequest),
+    /// Makes a join token admit no further node.
+    RevokeJoinToken(JoinTokenId),
     /// Reports that a node is alive, with the state of its replicas and model versions.
     Heartbeat(Heartbeat),
     /// A status report from a job's driver.
@@ -82,10 +87,10 @@ pub enum CoordinatorRequest {
 /// See [`CoordinatorRequest::Join`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The cluster's join token.
+    /// A join token. It is empty if the node has joined before.
     pub token: String,
     /// A random number that a node draws once and stores, so that a join repeated after a lost response gets the same
-    /// id.
+    /// id. It is a secret, because it authenticates the node whenever it asks for certificates.
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous: Option<(ClusterId, NodeId)>,
@@ -97,12 +102,24 @@ pub struct JoinRequest {
     pub zone: String,
     /// Names the node's data key, which must be that of the other nodes.
     pub data_key_fingerprint: DataKeyFingerprint,
+    pub certificate_request: CertificateRequest,
+}
+
+/// See [`CoordinatorRequest::RenewCertificates`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RenewalRequest {
+    pub node: NodeId,
+    /// The nonce with which the node joined.
+    pub nonce: u128,
+    pub certificate_request: CertificateRequest,
 }
 
 /// See [`CoordinatorRequest::Heartbeat`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub node: NodeId,
+    /// The state of the member's newest certificate.
+    pub certificate: Option<CertificateStatus>,
     /// The model versions that this node's replicas have loaded, verified and tested.
     pub staged_versions: Vec<(u64, Vec<ShardId>)>,
     /// The versions that the node cannot stage, each with the reason.
@@ -240,7 +257,11 @@ pub enum CoordinatorResponse {
         cluster: ClusterId,
         /// The node's id.
         node: NodeId,
+        /// The node's certificates from each authority that it must trust, newest first.
+        certificates: Vec<IssuedCertificates>,
     },
+    /// Reply to `RenewCertificates`, with the certificates as in `Joined`.
+    Certificates(Vec<IssuedCertificates>),
     /// Reply to `Heartbeat`, `ReportJob`, `ReportEventCounts` and changes of schedules and studies. Holds the log index
     /// of the cluster metadata, so that a watcher can tell when it lags.
     MetadataIndex(u64),

@@ -17,6 +17,7 @@ use crate::external_schemas::TrainSettings;
 use crate::imports::ListImportsResponse;
 use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
 use crate::jobs::{Job, ListJobsResponse};
+use crate::join_tokens::ListJoinTokensResponse;
 use crate::keys::{CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
 use crate::permission::{PUBLIC, read, stream, write};
@@ -833,6 +834,27 @@ operations! {
                 .returns::<ChangePlacementResponse>("The resulting moves and splits")
                 .error(NotFound, "There is no such node or shard")
                 .error(Conflict, "The current placement does not allow it"),
+        }
+        /// Lists the join tokens that have been used or revoked.
+        ListJoinTokens {
+            name: "list_join_tokens",
+            permission: read(&[Operate]),
+            rpcs: ["ListJoinTokens"],
+            GetJoinTokens: get("/v1/join-tokens", "get_join_tokens")
+                .summary("List the join tokens")
+                .description("Tokens are created offline, so the cluster knows only those that were used or revoked.")
+                .returns::<ListJoinTokensResponse>("The tokens"),
+        }
+        /// Revokes a join token.
+        RevokeJoinToken {
+            name: "revoke_join_token",
+            permission: write(&[Operate]).audit_admin(),
+            rpcs: ["RevokeJoinToken"],
+            DeleteJoinToken: delete("/v1/join-tokens/{token_id}", "delete_join_token")
+                .summary("Revoke a join token")
+                .description("This also works before the token's first use. Nodes that it has admitted stay members.")
+                .returns::<Empty>("The token admits no further node")
+                .error(Conflict, "Too many unused tokens are revoked already"),
         }
         /// Compares the state digests of each shard's replicas.
         VerifyShards { name: "verify_shards", permission: stream(&[Operate]).audit_admin(), rpcs: ["VerifyShards"], }

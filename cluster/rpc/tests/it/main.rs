@@ -9,11 +9,12 @@ use docent_proto::internal::ServiceId;
 use docent_rpc::peer_client::{BulkResponse, ChunkStream};
 use docent_rpc::{GrpcPeerClient, PeerClient, ProcessIdentity, RpcHandler, RpcServer, admission};
 use docent_runtime::net::{NetworkProvider, TcpNetwork};
-use docent_runtime::{BackgroundRuntime, BlockingExecutor, Deadline, LimitedListener, Supervisor};
+use docent_runtime::{BackgroundRuntime, BlockingExecutor, Clock, Deadline, LimitedListener, Supervisor, SystemClock};
+use docent_security::ClusterSecret;
 use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -21,7 +22,20 @@ use tokio::sync::watch;
 const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS: usize = 1_000;
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-const SERVER: NodeId = NodeId(7);
+const SERVER: NodeId = NodeId(107);
+const CLIENT: NodeId = NodeId(108);
+
+static SECRET: LazyLock<ClusterSecret> = LazyLock::new(|| ClusterSecret::generate().unwrap());
+
+/// Returns the identity of a member with a certificate from [`SECRET`].
+fn member_identity(cluster: ClusterId, node: NodeId) -> ProcessIdentity {
+    let clock = Arc::new(SystemClock::default());
+    let credentials = SECRET.issue_credentials(node, &["localhost".to_owned()], clock.now_ms(), 10 * TEST_TIMEOUT);
+    let identity = ProcessIdentity::new(clock);
+    identity.tls().install(&credentials.unwrap()).unwrap();
+    identity.set_cluster(cluster).unwrap();
+    identity
+}
 
 /// A handler whose behaviour is selected by the request's body. It counts the chunks that it produces for `held`.
 struct ChunkHandler {
@@ -66,8 +80,7 @@ async fn serve_with_background(
     background: &BackgroundRuntime,
 ) -> (Supervisor, GrpcPeerClient, watch::Receiver<usize>) {
     let (supervisor, address, produced_receiver) = serve_at("127.0.0.1:0", background).await;
-    let identity = ProcessIdentity::default();
-    identity.set_cluster(client_cluster).unwrap();
+    let identity = member_identity(client_cluster, CLIENT);
     identity.set_address(SERVER, &address);
     (supervisor, GrpcPeerClient::new(Arc::new(identity), Arc::new(TcpNetwork), background.clone()), produced_receiver)
 }
@@ -77,8 +90,7 @@ async fn serve_at(address: &str, background: &BackgroundRuntime) -> (Supervisor,
     let supervisor = Supervisor::new();
     let listener = TcpNetwork.listen(address).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let identity = ProcessIdentity::default();
-    identity.set_cluster(ClusterId(1)).unwrap();
+    let identity = member_identity(ClusterId(1), SERVER);
     let handler = Arc::new(ChunkHandler { produced_count });
     let handlers: Vec<(ServiceId, Arc<dyn RpcHandler>)> = vec![
         (ServiceId::Train, handler.clone()),

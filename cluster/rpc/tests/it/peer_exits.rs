@@ -1,8 +1,8 @@
 //! Tests the detection of another member's process exit, over real sockets.
 
-use crate::{SERVER, TEST_TIMEOUT, serve_at};
+use crate::{CLIENT, SERVER, TEST_TIMEOUT, member_identity, serve_at};
 use docent_raft::{GroupTransport, RaftMember};
-use docent_rpc::{GrpcPeerClient, ProcessIdentity, RaftTransport};
+use docent_rpc::{GrpcPeerClient, RaftTransport};
 use docent_runtime::net::TcpNetwork;
 use docent_runtime::{BackgroundRuntime, OnExit, Supervisor};
 use docent_types::ClusterId;
@@ -51,8 +51,7 @@ async fn a_process_exit_is_detected_but_a_broken_connection_is_not_mistaken_for_
     let process = Supervisor::new();
     process.spawn_cancellable("front", OnExit::Log, forward(proxy, address, broken, connection_count).map(Ok));
 
-    let identity = ProcessIdentity::default();
-    identity.set_cluster(ClusterId(1)).unwrap();
+    let identity = member_identity(ClusterId(1), CLIENT);
     let peers = GrpcPeerClient::new(Arc::new(identity), Arc::new(TcpNetwork), BackgroundRuntime::default());
     let transport = RaftTransport::new(peers, Supervisor::new());
     let mut peer_exit = transport.wait_for_peer_exit(&member);

@@ -1,9 +1,9 @@
 //! Tests that Raft's votes and heartbeats use a connection of their own.
 
-use crate::{SERVER, TEST_TIMEOUT, serve_at};
+use crate::{CLIENT, SERVER, TEST_TIMEOUT, member_identity, serve_at};
 use bytes::Bytes;
 use docent_raft::{GroupTransport, RaftMember, RaftMessageKind, TransportError};
-use docent_rpc::{GrpcPeerClient, ProcessIdentity, RaftTransport};
+use docent_rpc::{GrpcPeerClient, RaftTransport};
 use docent_runtime::net::{NetworkListener, NetworkProvider, Socket, TcpNetwork};
 use docent_runtime::{BackgroundRuntime, Supervisor};
 use docent_types::ClusterId;
@@ -82,8 +82,7 @@ impl AsyncWrite for CongestedSocket {
 #[tokio::test]
 async fn a_heartbeat_does_not_wait_behind_log_entries_on_a_congested_link() {
     let (_server, address, _) = serve_at("127.0.0.1:0", &BackgroundRuntime::default()).await;
-    let identity = ProcessIdentity::default();
-    identity.set_cluster(ClusterId(1)).unwrap();
+    let identity = member_identity(ClusterId(1), CLIENT);
     identity.set_address(SERVER, &address);
     let (is_full, mut seen) = watch::channel(false);
     let peers =

@@ -106,7 +106,8 @@ impl Gateway {
                     member: None,
                     message: message.to_owned(),
                 };
-                HealthReport { problems: vec![problem], ..HealthReport::default() }
+                let problems = std::iter::once(problem).chain(self.inner.coordinators.certificate_problem()).collect();
+                HealthReport { problems, ..HealthReport::default() }
             }
         }
     }

@@ -61,6 +61,11 @@ impl GrpcService {
     }
 }
 
+fn join_token(status: docent_types::admission::JoinTokenStatus) -> v1::JoinToken {
+    let docent_api::join_tokens::JoinToken { id, state, is_reusable, expires_ms, nodes } = status.into();
+    v1::JoinToken { id, state, is_reusable, expires_ms, nodes }
+}
+
 #[tonic::async_trait]
 impl Docent for GrpcService {
     async fn ingest_events(&self, request: Request<v1::IngestEventsRequest>) -> GrpcResult<v1::IngestEventsResponse> {
@@ -429,7 +434,23 @@ impl Docent for GrpcService {
             moves: encode_list(plan.moves),
             splits: encode_list(plan.splits),
             metadata_index: plan.metadata_index,
+            warnings: plan.warnings,
         })
+    }
+
+    async fn list_join_tokens(&self, _: Request<v1::ListJoinTokensRequest>) -> GrpcResult<v1::ListJoinTokensResponse> {
+        let result = self.gateway.list_join_tokens().await;
+        to_grpc_response(result, |tokens| v1::ListJoinTokensResponse {
+            tokens: tokens.into_iter().map(join_token).collect(),
+        })
+    }
+
+    async fn revoke_join_token(
+        &self,
+        request: Request<v1::RevokeJoinTokenRequest>,
+    ) -> GrpcResult<v1::RevokeJoinTokenResponse> {
+        let result = self.gateway.revoke_join_token(request.into_inner().id).await;
+        to_grpc_response(result, |()| v1::RevokeJoinTokenResponse {})
     }
 
     async fn inspect_replicas(

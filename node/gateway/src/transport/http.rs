@@ -18,6 +18,7 @@ pub(crate) mod body;
 mod data;
 pub(crate) mod error;
 mod experiments;
+mod join_tokens;
 mod json;
 mod keys;
 mod listing;
@@ -148,6 +149,8 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetJob => on(method, admin::job),
         Route::StartTraining => on(method, admin::start_training),
         Route::CancelJob => on(method, admin::cancel_job),
+        Route::GetJoinTokens => on(method, join_tokens::list),
+        Route::DeleteJoinToken => on(method, join_tokens::revoke),
         Route::GetSchedules => on(method, schedule::list),
         Route::PutSchedule => on(method, schedule::set),
         Route::DeleteSchedule => on(method, schedule::remove),

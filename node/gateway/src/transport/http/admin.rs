@@ -32,6 +32,7 @@ pub(super) async fn change_placement(
         moves: plan.moves.into_iter().map(Into::into).collect(),
         splits: plan.splits.into_iter().map(Into::into).collect(),
         dry_run: is_dry_run,
+        warnings: plan.warnings,
     }))
 }
 

@@ -1,9 +1,9 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    backup, completions, data_key, demo, evaluate, export, features, generate, import, imports, items, jobs, keys,
-    member, models, placement, recommend, recover, report, scenario, schedule, schema, secret, status, train, tune, up,
-    users, verify,
+    backup, completions, data_dir, data_key, demo, evaluate, export, features, generate, import, imports, items, jobs,
+    keys, member, models, placement, purge, recommend, recover, report, scenario, schedule, schema, secret, status,
+    train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -73,6 +73,11 @@ enum CliCommand {
     Recover(recover::RecoverArgs),
     /// Compare the replicas of every shard by digest
     Verify(verify::VerifyArgs),
+    /// Remove erased and deleted personal data from the files of all nodes
+    Purge(purge::PurgeArgs),
+    /// Search the files of a stopped member
+    #[command(subcommand)]
+    DataDir(data_dir::DataDirCommand),
     /// Create, list, show or restore backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -194,6 +199,8 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Shards(command) => placement::run_shards(flags, &command).await,
         CliCommand::Recover(args) => recover::run(flags, &args).await,
         CliCommand::Verify(args) => verify::run(flags, &args).await,
+        CliCommand::Purge(args) => purge::run(flags, &args).await,
+        CliCommand::DataDir(command) => data_dir::run(flags, &command),
         CliCommand::Backup(command) => backup::run(flags, &command).await,
         CliCommand::Recommend(args) => recommend::run_recommend(flags, &args).await,
         CliCommand::Explain(args) => recommend::run_explain(flags, &args).await,

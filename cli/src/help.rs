@@ -10,7 +10,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Manage data", &["import", "imports", "export", "schema", "users", "items", "generate"]),
     ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule"]),
     ("Recommend", &["recommend", "similar", "popular", "onboarding", "explain", "features", "scenario"]),
-    ("Operate a cluster", &["status", "keys", "nodes", "shards", "verify", "backup", "recover"]),
+    ("Operate a cluster", &["status", "keys", "nodes", "shards", "verify", "purge", "data-dir", "backup", "recover"]),
     ("Set up your shell", &["completions"]),
 ];
 

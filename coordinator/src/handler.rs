@@ -25,6 +25,7 @@ use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
+use docent_types::purge::PurgeReport;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -157,6 +158,15 @@ impl CoordinatorHandler {
             CoordinatorRequest::CheckReplicaLogs { node, logs } => self.check_replica_logs(node, &logs),
             CoordinatorRequest::Handshake(request) => self.handshake(request, deadline).await,
             CoordinatorRequest::ListProblems => self.problems(),
+            CoordinatorRequest::StartPurge => {
+                self.propose_update(CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms() }, deadline).await
+            }
+            CoordinatorRequest::ReportPurge { node, mut report } => {
+                if let PurgeReport::Progress(progress) = &mut report {
+                    truncate_utf8(&mut progress.message, MAX_TEXT_BYTES);
+                }
+                self.propose_update(CoordinatorCommand::RecordPurgeReport { node, report }, deadline).await
+            }
         }
     }
 
@@ -288,6 +298,7 @@ impl CoordinatorHandler {
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
             let mut problems = problems::detect(&self.policy, state, liveness, now);
             problems.extend(self.rotation.problem(state.metadata(), liveness));
+            problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
             problems.sort();
             HealthReport {
                 problems,
@@ -420,6 +431,7 @@ fn check_caller(caller: Caller, request: &CoordinatorRequest) -> Result<()> {
         | CoordinatorRequest::ReportJob(JobReport { update: JobUpdate::LowCpuShare { node, .. }, .. })
         | CoordinatorRequest::ReportJob(JobReport { driver: node, .. })
         | CoordinatorRequest::ReportEventCounts { node, .. }
+        | CoordinatorRequest::ReportPurge { node, .. }
         | CoordinatorRequest::CheckReplicaLogs { node, .. } => *node == caller,
         CoordinatorRequest::Handshake(_) => false,
         _ => true,
@@ -624,6 +636,8 @@ fn request_name(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::CheckReplicaLogs { .. } => "check_replica_logs",
         CoordinatorRequest::Handshake(_) => "handshake",
         CoordinatorRequest::ListProblems => "problems",
+        CoordinatorRequest::StartPurge => "start_purge",
+        CoordinatorRequest::ReportPurge { .. } => "report_purge",
         CoordinatorRequest::SetSchema(_) => "set_schema",
         CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",
         CoordinatorRequest::CreateApiKey(_) => "create_api_key",

@@ -41,6 +41,7 @@ pub mod planner;
 pub mod planner_policy;
 mod problems;
 pub mod proposer;
+mod purges;
 mod reconciler;
 mod secret_rotation;
 pub mod settings;

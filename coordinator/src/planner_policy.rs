@@ -35,4 +35,6 @@ pub struct PlannerPolicy {
     pub split_advice_events: u64,
     /// The number of items in an item shard above which a split is advised.
     pub split_advice_items: u64,
+    /// The time from one purge to the next, or `None` if purges run only on demand.
+    pub purge_interval: Option<Duration>,
 }

@@ -213,6 +213,7 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
             tracing::info!(%shard, index, ?nodes, "a shard's replicas changed");
         }
         CoordinatorCommand::StartSplit(shard) => tracing::info!(%shard, "starting a shard split"),
+        CoordinatorCommand::StartPurge { .. } => tracing::info!("starting a scheduled purge"),
         CoordinatorCommand::RemoveNode(node) => tracing::info!(%node, "removing a node from the cluster"),
         CoordinatorCommand::FailModel { version, error } => tracing::warn!(version, error, "a model version failed"),
         _ => {}
@@ -227,6 +228,7 @@ fn update_gauges(metadata: &ClusterMetadata, is_leader: bool) {
     metrics::gauge!("docent_cluster_nodes").set(metadata.nodes.len() as f64);
     metrics::gauge!("docent_cluster_nodes_alive").set(count_alive(&metadata.nodes));
     metrics::gauge!("docent_cluster_coordinators_alive").set(count_alive(&metadata.coordinators));
+    metrics::gauge!("docent_cluster_purge_pending_nodes").set(metadata.purges.pending_nodes().len() as f64);
     metrics::gauge!("docent_cluster_splits").set(metadata.shard_splits.len() as f64);
     metrics::gauge!("docent_cluster_models").set(metadata.models.len() as f64);
     metrics::gauge!("docent_cluster_live_version").set(metadata.live.map_or(0, |live| live.version) as f64);

@@ -71,6 +71,9 @@ pub struct CoordinatorSettings {
     pub split_advice_events: u64,
     /// `docent status` advises splitting an item shard that has more items than this.
     pub split_advice_items: u64,
+    /// The time from the start of one purge to the next; 0 purges only on demand. A purge removes erased and deleted
+    /// personal data from the nodes' files.
+    pub purge_interval_s: u64,
     /// The coordinators' raft group.
     pub raft: docent_raft::RaftOptions,
     /// The coordinator's journal.
@@ -121,6 +124,7 @@ impl Default for CoordinatorSettings {
             auto_balance: true,
             split_advice_events: 20_000_000,
             split_advice_items: 500_000,
+            purge_interval_s: 86_400,
             raft: docent_raft::RaftOptions::default(),
             journal: CoordinatorJournalSettings::default(),
             telemetry: telemetry::TelemetrySettings::default(),
@@ -239,6 +243,7 @@ impl CoordinatorSettings {
             auto_balance: self.auto_balance,
             split_advice_events: self.split_advice_events,
             split_advice_items: self.split_advice_items,
+            purge_interval: (self.purge_interval_s > 0).then_some(Duration::from_secs(self.purge_interval_s)),
         })
     }
 }

@@ -25,6 +25,9 @@
 //! | [`backup`] | streams a shard's state for a backup, and reports the status of a restore |
 //! | [`user_snapshots`] | pins a user shard's state for backups and exports |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
+//! | `purge` | removes erased and deleted personal data from this node's files |
+//! | `rejected_events` | keeps the events of erased and opted-out users out of the log |
+//! | [`data_dir_search`] | searches all files of a stopped member for a text |
 //! | [`split`] | splits the shards that this node leads |
 //! | `stale_data_dir` | detects a data directory that was rolled back |
 //! | `disk_monitor` | handles a full or corrupt disk |
@@ -40,6 +43,7 @@
 
 pub mod backup;
 mod certificates;
+pub mod data_dir_search;
 mod data_key;
 pub mod digest;
 mod disk_monitor;
@@ -56,8 +60,10 @@ mod outcomes;
 pub mod part_store;
 pub mod popularity_counter;
 mod popularity_refresher;
+mod purge;
 mod readiness;
 mod recommendation_store;
+mod rejected_events;
 mod replica_blocks;
 mod replica_manager;
 pub mod settings;

@@ -442,6 +442,8 @@ fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
         && a.coordinators == b.coordinators
         && a.shards == b.shards
         && a.shard_splits == b.shard_splits
+        && a.purges.latest == b.purges.latest
+        && a.purges.replicas == b.purges.replicas
         && a.live == b.live
         && a.models == b.models
         && a.schema == b.schema

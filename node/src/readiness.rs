@@ -7,6 +7,7 @@
 
 use crate::local_replica::{LocalReplicas, ReplicaState};
 use crate::membership::StagedModelsReceiver;
+use crate::purge::PurgeReadiness;
 use docent_gateway::Gateway;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{NodeId, Result, ShardId};
@@ -26,6 +27,8 @@ pub(crate) struct ReadinessMonitor {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) staged: StagedModelsReceiver,
     pub(crate) gateway: Gateway,
+    /// A node that missed a purge is not ready until it has purged.
+    pub(crate) purge: PurgeReadiness,
     /// A replica counts as caught up if it had all of its leader's committed entries this recently.
     pub(crate) max_lag_ms: u64,
     /// A replica without contact to a leader stops serving after this long.
@@ -79,6 +82,7 @@ impl ReadinessMonitor {
             .iter()
             .find_map(|shard| self.replica_not_ready_reason(*shard))
             .or_else(|| self.model_not_ready_reason(cluster_metadata, &local_shards))
+            .or_else(|| self.purge.not_ready_reason(cluster_metadata))
     }
 
     fn replica_not_ready_reason(&self, shard: ShardId) -> Option<String> {

@@ -37,6 +37,9 @@ pub struct NodeSettings {
     pub disk_reserve_bytes: u64,
     /// Interval between digest comparisons of each shard's replicas, which read the whole shard; 0 disables them.
     pub verify_interval_s: u64,
+    /// The longest time that a purge waits for the training jobs, backups and exports that began before it, at most a
+    /// week. After that, the jobs are cancelled and the others fail.
+    pub purge_wait_s: u64,
     /// Raft's timers and limits.
     pub raft: docent_raft::RaftOptions,
     /// The journal; its directory is always `data_dir/journal`.
@@ -159,6 +162,7 @@ impl Default for NodeSettings {
             shutdown_timeout_ms: 10_000,
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
+            purge_wait_s: 14_400,
             raft: docent_raft::RaftOptions::default(),
             journal: JournalSettings::default(),
             store: docent_store::StoreOptions::default(),
@@ -186,6 +190,9 @@ impl NodeSettings {
         }
         for (key, addr) in [("internal_listen", &self.internal_listen), ("query_listen", &self.query_listen)] {
             check_listen(key, addr)?;
+        }
+        if self.purge_wait_s > 604_800 {
+            return Err(Error::invalid("purge_wait_s", "purge_wait_s must be at most 604800, which is a week"));
         }
         if self.train.niceness > NICENESS_IDLE {
             return Err(Error::invalid("train.niceness", "train.niceness must be 0 to 20"));

@@ -9,6 +9,7 @@ use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserRe
 use crate::outcomes;
 use crate::popularity_counter::PopularityCounter;
 use crate::recommendation_store;
+use crate::rejected_events::RejectedEvents;
 use crate::replica_blocks;
 use crate::stubs;
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
@@ -31,6 +32,7 @@ use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_shard::event_view::{AppendView, UserCommandView};
+use docent_shard::purge::read_receipt;
 use docent_shard::record::try_decode;
 use docent_shard::split::SplitPhase;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -117,6 +119,11 @@ impl ShardService {
             }
             ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
             ShardRequest::GetUser { shard, tenant, user_id } => self.get_user(shard, tenant, user_id, deadline).await,
+            ShardRequest::GetReceipt { shard, tenant, id } => {
+                let (replica, _) = self.readable_user_replica(shard)?;
+                let (receipt, _) = replica.read_at_leader(deadline, |view| read_receipt(view, &tenant, id)).await?;
+                Ok(ShardResponse::Receipt(receipt))
+            }
             ShardRequest::MergeState { shard, tenant, user_id } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 let (state, _) =
@@ -295,13 +302,18 @@ impl ShardService {
         if !matches!(command, UserCommandView::Owned(UserCommand::Split(_))) {
             replica.wait_until_writable(deadline).await?;
         }
+        let rejected = match &command {
+            UserCommandView::Append(append) => RejectedEvents::find(&replica, &users, append, deadline).await?,
+            UserCommandView::Owned(_) => RejectedEvents::default(),
+        };
         // The memory is freed while it is still in the processor's cache, and is not held during replication.
         drop(command);
-        let (position, bytes) = replica.propose(ShardRequest::user_command(body)?, deadline).await?;
+        let payload = rejected.remove_from(ShardRequest::user_command(body)?)?;
+        let (position, bytes) = replica.propose(payload, deadline).await?;
         match codec::decode("a write's outcome", &bytes)? {
             UserOutcome::Restoring => Err(restoring_error(shard)),
             UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
-            outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
+            outcome => Ok(ShardResponse::WroteUsers { position, outcome: rejected.insert_into(outcome) }),
         }
     }
 

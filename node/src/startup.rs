@@ -14,6 +14,7 @@ use crate::membership::{
 use crate::part_store::{PartStore, PartsHandler};
 use crate::popularity_counter::PopularityCounter;
 use crate::popularity_refresher::PopularityRefresher;
+use crate::purge::{PurgeReadiness, Purger};
 use crate::readiness::ReadinessMonitor;
 use crate::recommendation_store::RecommendationExpiry;
 use crate::replica_manager::ReplicaManager;
@@ -335,8 +336,9 @@ impl NodeDependencies {
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
         let staged = self.spawn_model_stager(&shared);
         self.spawn_heartbeat_sender(&shared, &gateway, staged.clone(), deleted_replicas);
+        let purge = self.spawn_purger(&shared, &storage, &gateway, worker.clone());
         self.spawn_training_tasks(&shared, &gateway, worker);
-        self.spawn_readiness_monitor(&shared, &gateway, staged);
+        self.spawn_readiness_monitor(&shared, &gateway, staged, purge);
         self.spawn_periodic_tasks(&shared, &gateway);
 
         Ok(Node {
@@ -594,8 +596,44 @@ impl NodeDependencies {
         );
     }
 
-    fn spawn_readiness_monitor(&self, shared: &SharedComponents, gateway: &Gateway, staged: StagedModelsReceiver) {
+    /// Spawns the purger, and returns the handle that tells whether a purge delays readiness.
+    fn spawn_purger(
+        &self,
+        shared: &SharedComponents,
+        storage: &NodeStorage,
+        gateway: &Gateway,
+        worker: Arc<TrainingWorker>,
+    ) -> PurgeReadiness {
+        let readiness = PurgeReadiness::default();
+        let purger = Purger {
+            node: shared.node_id,
+            cluster_metadata: shared.cluster_metadata.clone(),
+            coordinators: self.coordinators.clone(),
+            gateway: gateway.clone(),
+            replicas: shared.replicas.clone(),
+            meta_store: self.meta_store.clone(),
+            journal: storage.journal.clone(),
+            store: storage.store.clone(),
+            reserve: storage.reserve.clone(),
+            worker,
+            threads: self.platform.threads,
+            supervisor: self.supervisor.clone(),
+            readiness: readiness.clone(),
+            reader_timeout: Duration::from_secs(self.settings.purge_wait_s),
+        };
+        self.supervisor.spawn_cancellable("purge", OnExit::Fatal, purger.run());
+        readiness
+    }
+
+    fn spawn_readiness_monitor(
+        &self,
+        shared: &SharedComponents,
+        gateway: &Gateway,
+        staged: StagedModelsReceiver,
+        purge: PurgeReadiness,
+    ) {
         let monitor = ReadinessMonitor {
+            purge,
             node: shared.node_id,
             cluster_metadata: shared.cluster_metadata.clone(),
             replicas: shared.replicas.clone(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
 use docent_shard::event_view::UserCommandView;
 use docent_shard::view::{StateView, Transaction};
-use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count};
+use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count, purge};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::{ErrorKind, UserId, codec};
@@ -116,7 +116,9 @@ fn apply_user_command(
         UserCommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
         _ => 0,
     };
+    let may_remove_data = purge::may_remove_data(&command);
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
+    purge::record_removal(tx, may_remove_data, &outcome).map_err(machine_error)?;
     ingest_count::record(tx, &outcome).map_err(machine_error)?;
     if effects.is_restored {
         // A restored cluster has no model, so schedules should count all of its events as new. The number of records

@@ -15,6 +15,9 @@ pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallO
     if response.status == 404 && error_kind(&response.body) == Some("not_found") {
         return CallOutcome::Ok(CallResponse::Absent {});
     }
+    if response.status == 200 && response.body["was_stored"] == false {
+        return CallOutcome::Ok(CallResponse::Absent {});
+    }
     if response.status != 200 {
         return decode_failure(&response.body);
     }

@@ -306,9 +306,15 @@ impl SimRun {
         let started = self.cluster.now();
         let mut nemesis = Nemesis::new(schedule.clone());
         let length = Duration::from_millis(CHAOS_MS.max(schedule.length_ms()));
+        // Every other seed starts a purge, at a point in the faults that varies with the seed.
+        let purge_eighths = (schedule.seed / 2 % 6 + 1) as u32;
+        let mut purge_at = schedule.seed.is_multiple_of(2).then_some(started + length * purge_eighths / 8);
         while self.cluster.now() < started + length {
             self.tick()?;
             let now = self.cluster.now();
+            if purge_at.take_if(|purge_at| *purge_at <= now).is_some() {
+                self.operator.submit(OperatorRequest { fault: None, path: "/v1/purges".to_owned(), body: json!({}) });
+            }
             let actions = nemesis.advance(&mut self.cluster, (now - started).as_millis() as u64);
             self.record_nemesis_actions(actions);
         }

@@ -84,7 +84,11 @@ impl LocalBackend {
             user_shards: requirements.user_shards.into(),
             item_shards: requirements.item_shards.into(),
             zones: requirements.zones.clone(),
-            coordinator_settings: format!("repair_after_ms = {}\n", requirements.repair_after_ms),
+            // Frequent purges make them coincide with the faults and with the workload's erasures.
+            coordinator_settings: format!(
+                "repair_after_ms = {}\npurge_interval_s = 20\n",
+                requirements.repair_after_ms
+            ),
             ..TestClusterOptions::default()
         })
     }

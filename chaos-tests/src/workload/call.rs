@@ -115,7 +115,6 @@ fn can_be_absent(call: &ClientCall) -> bool {
             | ClientCall::ReadUser { .. }
             | ClientCall::ReadConsent { .. }
             | ClientCall::ReadBlocks { .. }
-            | ClientCall::EraseUser { .. }
             | ClientCall::DeleteEvent { .. }
             | ClientCall::Similar { .. }
             | ClientCall::Activate { .. }
@@ -124,6 +123,7 @@ fn can_be_absent(call: &ClientCall) -> bool {
 
 fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde_json::Error> {
     Ok(match call {
+        ClientCall::EraseUser { .. } if body["was_stored"] == false => CallResponse::Absent {},
         ClientCall::ReadConsent { .. } => CallResponse::Consent(deserialize(body)?),
         ClientCall::ReadBlocks { .. } => CallResponse::Blocks(deserialize::<BlocksBody>(body)?.item_ids),
         ClientCall::ReadUser { .. } => {

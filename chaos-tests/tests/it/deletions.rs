@@ -87,7 +87,7 @@ fn importing_the_same_file_again_restores_no_deleted_item_or_user() {
     let erased_event_count = client.get(&format!("/v1/users/{ERASED_USER}")).unwrap().1["events"].as_u64().unwrap();
     cluster.run_cli(&["items", "take-down", DELETED_ITEMS[1]]).unwrap();
     DELETED_ITEMS.iter().for_each(|item| drop(cluster.run_cli(&["items", "delete", item]).unwrap()));
-    cluster.run_cli(&["users", "delete", ERASED_USER]).unwrap();
+    cluster.run_cli(&["users", "erase", ERASED_USER]).unwrap();
     assert_still_deleted(&cluster);
 
     let second = import(&cluster, path);
@@ -121,7 +121,7 @@ fn an_erased_user_stays_erased_when_old_events_are_sent_again() {
     let client = cluster.client(0);
     let old = [json!({ "event_id": "e", "user_id": "ann", "item_id": "lamp", "timestamp": 1_600_000_000_000u64 })];
     assert_eq!(client.ingest(&old).unwrap(), ["accepted"]);
-    cluster.run_cli(&["users", "delete", "ann"]).unwrap();
+    cluster.run_cli(&["users", "erase", "ann"]).unwrap();
     assert_eq!(client.get("/v1/users/ann").unwrap().0, 404);
     client.ingest(&old).unwrap();
     let (status, user) = client.get("/v1/users/ann").unwrap();

@@ -293,7 +293,7 @@ fn merging_a_visitor_into_an_account_moves_the_history_exactly_once() {
     assert_eq!(user("anna")["consent"], opt_out);
     // Erasure covers all of a person's ids. Resent events must not restore anything, even though they have no
     // timestamps.
-    cluster.run_cli(&["users", "delete", "anna"]).unwrap();
+    cluster.run_cli(&["users", "erase", "anna"]).unwrap();
     let queue = [like("2", "visitor", "desk"), like("4", "visitor", "rug")];
     assert_eq!(other.ingest(&queue).unwrap(), ["erased", "erased"]);
     assert_eq!((client.get("/v1/users/visitor").unwrap().0, client.get("/v1/users/anna").unwrap().0), (404, 404));

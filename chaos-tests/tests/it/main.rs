@@ -46,6 +46,7 @@ mod permissions;
 mod popular;
 mod proof;
 mod pseudonyms;
+mod purge;
 mod quorum;
 mod readme;
 mod recovery;

@@ -39,6 +39,12 @@ const MATRIX: &str = "
     ListUsers                                      | operate personal-data
     ChangeUser                                     | ingest personal-data
     DeleteUser                                     | personal-data
+    GET /v1/receipts/{receipt_id}                  | personal-data
+    GetErasureReceipt                              | personal-data
+    POST /v1/purges                                | operate personal-data
+    StartPurge                                     | operate personal-data
+    GET /v1/purges/latest                          | operate personal-data
+    GetPurge                                       | operate personal-data
     MergeUser                                      | ingest personal-data
     SetConsent                                     | personal-data
     SetBlocks                                      | ingest personal-data

@@ -61,8 +61,8 @@ fn popularity_counts_users_and_not_events() {
 
     // Deleted events no longer count, and restarting the whole cluster does not change the ranking.
     cluster.run_cli(&["users", "delete-events", "u0", "--item", "liked"]).unwrap();
-    cluster.run_cli(&["users", "delete", "u1"]).unwrap();
-    cluster.run_cli(&["users", "delete", "crawler"]).unwrap();
+    cluster.run_cli(&["users", "erase", "u1"]).unwrap();
+    cluster.run_cli(&["users", "erase", "crawler"]).unwrap();
     let after = ["old", "liked", "loud", "new", "mud"];
     wait_for_popular(&client, "n=10", &after);
     cluster.kill_all_and_restart().unwrap();

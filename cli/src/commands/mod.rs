@@ -2,9 +2,11 @@
 
 pub mod backup;
 pub mod completions;
+pub mod data_dir;
 pub mod data_key;
 pub mod demo;
 mod diversity_metrics;
+pub mod erasure;
 pub mod evaluate;
 pub mod experiments;
 pub mod export;
@@ -18,6 +20,7 @@ pub mod keys;
 pub mod member;
 pub mod models;
 pub mod placement;
+pub mod purge;
 mod query_flags;
 pub mod recommend;
 pub mod recover;

@@ -77,6 +77,9 @@ fn print_status(state: &v1::Cluster) {
     output::print_line(format!("cluster  {}  ({readiness})", state.cluster_id));
     output::print_line(format!("health   {health}"));
     output::print_line(format!("model    {live}"));
+    if let Some(purge) = &state.purge {
+        output::print_line(format!("purge    {}", super::purge::describe_purge(purge)));
+    }
     output::print_line(format!("format   {}", state.format));
     output::print_line(format!("source   node {}, at metadata index {}\n", state.node, state.metadata_index));
     print_members(state);

@@ -1,6 +1,6 @@
-//! `docent users list|get|delete|consent|events|history|delete-events|merge|block`.
+//! `docent users list|get|erase|receipt|consent|events|history|delete-events|merge|block`.
 
-use crate::commands::experiments;
+use crate::commands::{erasure, experiments};
 use crate::error::{CliError, Result};
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
@@ -29,11 +29,17 @@ pub enum UsersCommand {
         #[arg(allow_negative_numbers = true)]
         user: String,
     },
-    /// Erase all data stored about a user
-    Delete {
+    /// Erase all data stored about a user, under all of their ids, and print a receipt
+    #[command(alias = "delete")]
+    Erase {
         /// The user's id
         #[arg(allow_negative_numbers = true)]
         user: String,
+    },
+    /// Show which replicas have purged an erased user, and which model versions predate the erasure
+    Receipt {
+        /// The receipt's id, as `docent users erase` printed it
+        id: String,
     },
     /// Show or change a user's consent; in effect on every node when the command returns
     Consent {
@@ -122,11 +128,8 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
             let user = fetch_user(&cluster, user).await?;
             print_user(flags, &cluster, &user).await?;
         }
-        UsersCommand::Delete { user } => {
-            let request = v1::DeleteUserRequest { user_id: user.clone() };
-            cluster.call_idempotent(GrpcClient::delete_user, request).await?;
-            print_confirmation(flags, &format!("erased all data of user {user}"));
-        }
+        UsersCommand::Erase { user } => erasure::erase(flags, &cluster, user).await?,
+        UsersCommand::Receipt { id } => erasure::show_receipt(flags, &cluster, id).await?,
         UsersCommand::Consent { user, collect, recommend, train } => {
             if collect.is_some() || recommend.is_some() || train.is_some() {
                 let request = v1::ChangeUserRequest {

@@ -15,6 +15,7 @@ pub fn cluster(cluster: &v1::Cluster) -> Result<Cluster> {
         replication: narrow(cluster.replication)?,
         metadata_index: cluster.metadata_index,
         format: cluster.format,
+        purge: cluster.purge.as_ref().map(super::purge_status),
         coordinators: convert_all(&cluster.coordinators, member)?,
         nodes: convert_all(&cluster.nodes, member)?,
         shards: convert_all(&cluster.shards, shard)?,

@@ -9,11 +9,13 @@
 mod cluster;
 mod data;
 mod fields;
+mod purges;
 mod recommendations;
 mod training;
 
 pub use cluster::{cluster, replica_move, shard_split};
 pub use data::{event, item, user};
 pub use fields::convert_all;
+pub use purges::{erasure_receipt, purge_status};
 pub use recommendations::{explanation, outcomes, recommend_response, recommendation_history};
 pub use training::{job, model, schedule, study};

@@ -78,6 +78,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         SplitPhase
     );
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
+    inner!(docent_types::purge::PurgeReport);
     inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(
         coordinator::ReplicaCondition,
@@ -113,6 +114,7 @@ fn layouts_change_with_the_number() {
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
         layout::<SplitRecord>(),
+        layout::<(docent_shard::purge::PurgeRecord, docent_types::purge::ReceiptRecord)>(),
         layout::<(MergeActivity, MergeState)>(),
         layout::<(
             docent_shard::recommendation_store::RecommendationWindow,

@@ -1,6 +1,7 @@
 //! The state of the cluster (members, shards, replica moves, health problems) and changes of the placement.
 
 use crate::external_schemas;
+use crate::purges::PurgeStatus;
 use docent_types::health::{self, HealthProblemKind};
 use docent_types::metadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
@@ -31,6 +32,9 @@ pub struct Cluster {
     pub shards: Vec<Shard>,
     /// Problems that need an operator's attention, most severe first.
     pub problems: Vec<HealthProblem>,
+    /// The latest purge. Absent before the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purge: Option<PurgeStatus>,
 }
 
 /// A problem that needs an operator's attention.

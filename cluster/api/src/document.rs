@@ -228,6 +228,7 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
             (_, "key_id") => (String::schema(), "Id of the API key"),
             (_, "version") => (u64::schema(), "Version of the model"),
             (_, "token_id") => (text_schema(32), "The 32 hexadecimal digits with which the join token starts"),
+            (_, "receipt_id") => (String::schema(), "Id of the receipt"),
             (_, "job") => (u64::schema(), "Id of the job"),
             (_, "name") => (text_schema(MAX_NAME_BYTES), "Name of characters from `a-z`, `0-9`, `-` and `_`"),
             // A test fails for a parameter that is not described here.

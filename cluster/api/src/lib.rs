@@ -17,6 +17,7 @@
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
 //! | [`keys`] | API keys |
 //! | `permission` | the roles that may use an operation, and whether it is audited |
+//! | [`purges`] | purges, and the receipts of erasures |
 //! | [`errors`] | the error body and HTTP statuses |
 //! | `request_options` | the fields and parameters that are derived from the table of request options |
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
@@ -47,6 +48,7 @@ pub mod operations;
 mod page_limit;
 mod path;
 mod permission;
+pub mod purges;
 mod read_only;
 pub mod recommendations;
 mod reference;

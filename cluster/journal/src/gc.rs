@@ -55,7 +55,8 @@ impl JournalWriter {
 
     /// Queues the oldest segment's live records for relocation once the dead bytes exceed both the live bytes and the
     /// size of two segments. At that point each relocated byte frees more than one byte.
-    fn plan_relocation(&mut self) {
+    /// A compaction relocates its segments regardless.
+    pub(crate) fn plan_relocation(&mut self) {
         if !self.relocation_queue.is_empty() {
             return;
         }
@@ -63,7 +64,8 @@ impl JournalWriter {
         let live_bytes = self.disk_index.total_live_bytes();
         let total_bytes = self.sealed_segments.values().sum::<u64>() + self.active_segment.end;
         let dead_bytes = total_bytes.saturating_sub(live_bytes);
-        let is_worthwhile = dead_bytes >= live_bytes.max(2 * self.options.segment_bytes_max);
+        let is_being_compacted = Some(oldest) <= self.compaction.last_segment;
+        let is_worthwhile = is_being_compacted || dead_bytes >= live_bytes.max(2 * self.options.segment_bytes_max);
         if self.pinned_segment == Some(oldest) || !is_worthwhile || self.disk_index.live_bytes(oldest) == 0 {
             return;
         }

@@ -96,6 +96,20 @@ impl Journal {
         });
     }
 
+    /// Rewrites the journal so that no file holds a record that was purged, truncated or removed before this call.
+    /// Writes continue meanwhile. `on_complete` gets an error if the disk is full or a group is quarantined.
+    pub fn compact(&self, on_complete: CompletionCallback) {
+        // A change that is already visible may not be queued yet. Its group stays locked until it is.
+        let group_locks: Vec<_> = self.inner.group_locks.lock().values().cloned().collect();
+        for group_lock in group_locks {
+            drop(group_lock.lock());
+        }
+        let completion = PendingCompletion::new(Some(on_complete));
+        if let Err((error, completion)) = self.inner.enqueue(0, vec![JournalOp::Compact], completion) {
+            completion.complete(Err(error));
+        }
+    }
+
     /// Returns true if the disk is full apart from the journal's preallocated space (an eighth of a segment, at most 4
     /// MiB). Callers should then reject new proposals, so that votes and other small records still fit. It becomes
     /// false again when a later write finds free space.
@@ -159,6 +173,7 @@ fn recover_and_build_writer(
         options,
         relocation_queue: Default::default(),
         pinned_segment: None,
+        compaction: Default::default(),
         buffer: Vec::new(),
         buffered_record_count: 0,
         written_entries: Vec::new(),

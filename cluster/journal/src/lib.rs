@@ -16,7 +16,9 @@
 //! | `disk_index` | the location of every live record, shared by the writer and recovery |
 //! | `recovery` | rebuilding the disk index at startup, and distinguishing a torn tail from corruption |
 //! | `gc` | deleting old segments and relocating their live records |
+//! | `compaction` | removing all obsolete records on request |
 
+mod compaction;
 mod disk_index;
 mod error;
 mod gc;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crossbeam::channel::{Receiver, TryRecvError};
 use docent_runtime::disk::{Disk, DiskLock};
 
+use crate::compaction::Compaction;
 use crate::disk_index::{DiskIndex, LiveRecord, RecordLocation};
 use crate::memory_index::{EntryKey, MemoryIndex, TicketedEntry, WrittenEntry};
 use crate::record::{self, JournalRecordKind, RecordHeader, RecordOffset};
@@ -30,8 +31,13 @@ pub(crate) enum JournalOp {
     Vote(Bytes),
     Committed(Bytes),
     TruncateFrom(u64),
-    Purge { through: u64, marker: Bytes },
+    Purge {
+        through: u64,
+        marker: Bytes,
+    },
     Remove,
+    /// Starts a compaction, which completes later than the rest of its batch.
+    Compact,
     Close,
 }
 
@@ -79,7 +85,9 @@ impl QueuedWrite {
             JournalOp::Vote(value) | JournalOp::Committed(value) | JournalOp::Purge { marker: value, .. } => {
                 record::record_size(value.len())
             }
-            JournalOp::TruncateFrom(_) | JournalOp::Remove | JournalOp::Close => record::RECORD_HEADER_BYTES,
+            JournalOp::TruncateFrom(_) | JournalOp::Remove | JournalOp::Compact | JournalOp::Close => {
+                record::RECORD_HEADER_BYTES
+            }
         }
     }
 }
@@ -109,6 +117,7 @@ pub(crate) struct JournalWriter {
     /// The oldest segment, if it holds records of a quarantined group. Garbage collection skips it until a group is
     /// removed.
     pub(crate) pinned_segment: Option<u64>,
+    pub(crate) compaction: Compaction,
     /// Encoded records that have not been written yet.
     pub(crate) buffer: Vec<u8>,
     pub(crate) buffered_record_count: u64,
@@ -192,7 +201,11 @@ impl JournalWriter {
             self.poison(error);
         }
         for write in batch {
-            write.completion.complete(result.clone());
+            if matches!(write.op, JournalOp::Compact) && result.is_ok() {
+                self.compaction.request(write.completion);
+            } else {
+                write.completion.complete(result.clone());
+            }
         }
     }
 
@@ -215,6 +228,7 @@ impl JournalWriter {
     /// Makes all later writes fail, because the contents of the disk are unknown after a failed write or sync.
     fn poison(&mut self, error: &JournalError) {
         self.relocation_queue.clear();
+        self.compaction.finish(&Err(error.clone()));
         if self.failure().is_some() {
             return;
         }
@@ -231,15 +245,8 @@ impl JournalWriter {
     pub(crate) fn prepare_for_write(&mut self) -> Result<(), JournalError> {
         if self.active_segment.end >= self.options.segment_bytes_max {
             self.sync()?;
-            let id = self.active_segment.segment.id + 1;
-            match ActiveSegment::create(self.disk.as_ref(), &self.options, id, self.active_segment.end) {
-                Ok(next) => {
-                    let sealed = std::mem::replace(&mut self.active_segment, next);
-                    self.sealed_segments.insert(sealed.segment.id, sealed.end);
-                    self.memory_index.lock().add_segment(&self.active_segment.segment);
-                    self.is_sync_floor_due = false;
-                    metrics::gauge!("docent_journal_segments").set(self.sealed_segments.len() as f64 + 1.0);
-                }
+            match self.start_next_segment() {
+                Ok(()) => {}
                 // Keep appending to the current segment while its preallocated space lasts.
                 Err(JournalError::DiskFull { .. }) => self.set_disk_full(true),
                 Err(error) => return Err(error),
@@ -256,6 +263,18 @@ impl JournalWriter {
             };
             self.buffer_record(&header, &Bytes::new());
         }
+        Ok(())
+    }
+
+    /// Seals the active segment, which must be synced, and starts the next.
+    pub(crate) fn start_next_segment(&mut self) -> Result<(), JournalError> {
+        let id = self.active_segment.segment.id + 1;
+        let next = ActiveSegment::create(self.disk.as_ref(), &self.options, id, self.active_segment.end)?;
+        let sealed = std::mem::replace(&mut self.active_segment, next);
+        self.sealed_segments.insert(sealed.segment.id, sealed.end);
+        self.memory_index.lock().add_segment(&self.active_segment.segment);
+        self.is_sync_floor_due = false;
+        metrics::gauge!("docent_journal_segments").set(self.sealed_segments.len() as f64 + 1.0);
         Ok(())
     }
 
@@ -280,6 +299,7 @@ impl JournalWriter {
                 self.pinned_groups.remove(&group);
                 self.pinned_segment = None;
             }
+            JournalOp::Compact => {}
             // `collect_batch` never puts this into a batch.
             JournalOp::Close => {}
         }
@@ -366,7 +386,9 @@ impl JournalWriter {
     /// Collects garbage and, if no writes are waiting, writes a sync-floor record, which tells recovery how far the
     /// last sync reached.
     pub(crate) fn maintain_between_batches(&mut self) -> Result<(), JournalError> {
+        self.begin_compaction()?;
         self.collect_garbage()?;
+        self.continue_compaction();
         // On a full disk, save the remaining space for callers' writes.
         if self.is_sync_floor_due && self.queue.is_empty() && !self.memory_index.lock().is_full {
             self.prepare_for_write()?;

@@ -9,6 +9,7 @@ use docent_journal::GroupLog;
 use docent_runtime::BlockingExecutor;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
 
 use crate::disk_space::{self, SharedDiskReserve};
 use crate::lagging_replicas::{OutgoingSnapshots, min_replicated_index};
@@ -18,6 +19,13 @@ use crate::snapshot_store::RaftSnapshotStore;
 use crate::status::LogProgress;
 use crate::type_config::Raft;
 use crate::{GroupError, RaftOptions, StateMachine};
+
+/// How long a complete purge waits for live replicas to receive the entries, so that they need no snapshot.
+const REPLICATION_WAIT: Duration = Duration::from_secs(5);
+/// How long a complete purge waits for openraft, which postpones it while the entries are being sent.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval at which both waits poll.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Builds the snapshots and purges the log of one group.
 pub(crate) struct LogCompactor {
@@ -120,6 +128,35 @@ impl LogCompactor {
         let _compaction_guard = self.compaction_lock.lock().await;
         let progress = LogProgress::from_raft(&self.raft);
         let Some(limit) = progress.snapshot_index.and_then(|index| self.purge_limit(index)) else { return Ok(()) };
+        self.request_purge(limit).await
+    }
+
+    /// Builds a snapshot and purges every entry that it covers, without the margin for lagging replicas.
+    pub(crate) async fn purge_all_applied(&self) -> Result<(), GroupError> {
+        let Some(index) = self.build_snapshot().await? else { return Ok(()) };
+
+        let replication_deadline = Instant::now() + REPLICATION_WAIT;
+        while self.replicated_index().is_some_and(|replicated| replicated < index)
+            && Instant::now() < replication_deadline
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+
+        let _compaction_guard = self.compaction_lock.lock().await;
+        self.request_purge(index).await?;
+        let deadline = Instant::now() + PURGE_TIMEOUT;
+        while self.log.state().purged.is_none_or(|purged| purged.index < JournalLogStore::journal_index(index)) {
+            if Instant::now() >= deadline {
+                return Err(GroupError::TimedOut { group: self.group, operation: "purge its log" });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Makes the state durable and asks openraft to purge the log through `limit`, which a snapshot must cover.
+    async fn request_purge(&self, limit: u64) -> Result<(), GroupError> {
+        let progress = LogProgress::from_raft(&self.raft);
         if Some(limit) <= progress.purged_index {
             return Ok(());
         }
@@ -146,11 +183,15 @@ impl LogCompactor {
         Ok(())
     }
 
+    /// Returns the index that the slowest live replica has received, if this replica is the leader and has any.
+    fn replicated_index(&self) -> Option<u64> {
+        let liveness_window = Duration::from_millis(2 * self.options.election_timeout_max_ms);
+        min_replicated_index(&self.raft.metrics().borrow_watched(), &self.outgoing_snapshots, liveness_window)
+    }
+
     /// Returns the highest index that the retention settings allow to be purged, if any.
     fn purge_limit(&self, snapshot_index: u64) -> Option<u64> {
-        let liveness_window = Duration::from_millis(2 * self.options.election_timeout_max_ms);
-        let replicated_index =
-            min_replicated_index(&self.raft.metrics().borrow_watched(), &self.outgoing_snapshots, liveness_window);
+        let replicated_index = self.replicated_index();
         let margin_bytes_index = self.purge_index_retaining(snapshot_index, self.options.purge_margin_bytes);
         let catch_up_index = self.purge_index_retaining(snapshot_index, self.options.catch_up_bytes_max);
         last_purgeable_index(

@@ -568,6 +568,15 @@ impl RaftGroup {
         Ok(index)
     }
 
+    /// Replaces the snapshot with one of the current state, and removes all applied entries from the log. A replica
+    /// that lacks some of them then needs a snapshot. They stay in the journal's files until it is compacted.
+    ///
+    /// # Errors
+    /// The same as for [`RaftGroup::snapshot_now`], or [`GroupError::TimedOut`].
+    pub async fn truncate_applied_log(&self) -> Result<(), GroupError> {
+        self.inner.compactor.purge_all_applied().await
+    }
+
     /// Starts an election with a pre-vote, without waiting for the election timeout.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use crate::id::{EventId, ItemId, TenantId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
+use crate::purge::ReceiptId;
 use crate::recommendation_store::StoredRecommendation;
 use crate::shard::SlotRange;
 use crate::split::{SplitCommand, SplitCommandOutcome};
@@ -119,6 +120,10 @@ pub enum UserCommand {
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
     /// A command of a shard split.
     Split(SplitCommand),
+    /// Records that the purge with this number has begun, so that later receipts name the next one.
+    MarkPurge { number: u64 },
+    /// Stores the receipt of an erasure that was complete at `erased_ms`. It does not name the person.
+    StoreReceipt { tenant: TenantId, id: ReceiptId, erased_ms: i64 },
 }
 
 impl UserCommand {

@@ -26,6 +26,8 @@ pub enum HealthProblemKind {
     SlowMove,
     /// A split cannot continue, because one of its new shards has no quorum.
     SplitStalled,
+    /// A node's purge keeps failing or is overdue.
+    PurgeStalled,
     /// A node cannot serve the live model version.
     ModelLoadFailed,
     /// A model version that was meant to go live is held back.
@@ -50,6 +52,7 @@ impl HealthProblemKind {
             HealthProblemKind::SecretRotation => "secret_rotation",
             HealthProblemKind::SlowMove => "slow_move",
             HealthProblemKind::SplitStalled => "split_stalled",
+            HealthProblemKind::PurgeStalled => "purge_stalled",
             HealthProblemKind::ModelLoadFailed => "model_load_failed",
             HealthProblemKind::HeldBack => "held_back",
             HealthProblemKind::AtLimit => "at_limit",

@@ -25,6 +25,7 @@
 //! | [`admission`] | join tokens, certificates and removed nodes |
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
+//! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
 //! | [`health`] | problems that need an operator's attention |
 //! | [`training`] | the settings of a training job |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
@@ -53,6 +54,7 @@ pub mod metadata;
 pub mod outcomes;
 pub mod placement;
 pub mod pseudonym;
+pub mod purge;
 pub mod quality;
 pub mod query;
 pub mod recommendation_store;

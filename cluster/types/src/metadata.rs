@@ -9,6 +9,7 @@ use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
 use crate::pseudonym::DataKeyFingerprint;
+use crate::purge::PurgeState;
 use crate::rules::Scenario;
 use crate::schedule::ScheduleState;
 use crate::schema::Schema;
@@ -69,6 +70,8 @@ pub struct ClusterMetadata {
     pub shard_splits: BTreeMap<ShardId, ShardSplit>,
     /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
     pub retired_shards: BTreeMap<ShardId, SlotRange>,
+    /// The latest purge, and how far each replica is purged.
+    pub purges: PurgeState,
 }
 
 /// Parameters fixed at cluster creation.

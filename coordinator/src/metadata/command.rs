@@ -12,6 +12,7 @@ use docent_types::metadata::{
 };
 use docent_types::placement::{MoveCause, NodeState};
 use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::purge::PurgeReport;
 use docent_types::rules::ScenarioChanges;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
@@ -195,6 +196,12 @@ pub enum CoordinatorCommand {
     },
     /// Starts, changes or ends the traffic split.
     SetTrafficSplit(Option<TrafficSplit>),
+    /// Records the time from which the first scheduled purge is counted, by the proposer's clock.
+    StartPurgeSchedule { now_ms: i64 },
+    /// Starts the next purge at this time, by the proposer's clock.
+    StartPurge { now_ms: i64 },
+    /// Records a node's progress in a purge, or that it has finished one.
+    RecordPurgeReport { node: NodeId, report: PurgeReport },
     /// Queues the split of one shard, or of all shards of a keyspace.
     QueueSplits(SplitTarget),
     /// Starts a shard's queued split. The ids of the children's replicas are derived from this entry's log index.

@@ -10,6 +10,7 @@
 //! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
 //! | `continuation` | the version from which a job continues, and the full runs in between |
+//! | `purges` | purges, and how far each replica is purged |
 //! | `imports` | the import registry |
 //! | `api_keys` | the keys with which clients authenticate |
 //! | `schema` | the schema of events and attributes |
@@ -30,6 +31,7 @@ mod models;
 mod placement;
 #[cfg(test)]
 pub(crate) mod property_tests;
+mod purges;
 mod scenarios;
 mod schedules;
 mod schema;
@@ -109,7 +111,9 @@ impl CoordinatorState {
         Ok(match effect {
             CommandEffect::Unchanged(output) => output,
             CommandEffect::Changed(output) => {
-                Arc::make_mut(&mut self.metadata).index = index;
+                let metadata = self.metadata_mut();
+                metadata.index = index;
+                metadata.update_purge_state();
                 output
             }
         })
@@ -169,6 +173,9 @@ impl CoordinatorState {
             CoordinatorCommand::CancelSplit(parent) => self.cancel_split(parent),
             CoordinatorCommand::FinishSplit { parent, split } => Ok(self.finish_split(parent, split)),
             CoordinatorCommand::AbandonSplit { parent, split } => Ok(self.abandon_split(parent, split)),
+            CoordinatorCommand::StartPurgeSchedule { now_ms } => Ok(self.start_purge_schedule(now_ms)),
+            CoordinatorCommand::StartPurge { now_ms } => self.start_purge(now_ms),
+            CoordinatorCommand::RecordPurgeReport { node, report } => self.record_purge_report(node, report),
             CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
             CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
             CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {

@@ -20,6 +20,7 @@ pub(crate) fn policy() -> PlannerPolicy {
         moves_in_flight_max: 2,
         split_advice_events: 1_000,
         split_advice_items: 100,
+        purge_interval: None,
         repair_after: MS(10_000),
         auto_balance: true,
     }

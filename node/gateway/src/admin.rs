@@ -11,6 +11,7 @@
 //! | [`schema`], [`scenarios`] | the schema, and stored business rules |
 //! | [`keys`] | API keys |
 //! | [`backup`] | backup and restore of entire shards |
+//! | [`purges`] | purges, and the receipts of erasures |
 //! | [`verify`] | comparison of a shard's replicas by digest |
 //! | [`recovery`] | recovery of shards that have lost their quorum |
 
@@ -18,6 +19,7 @@ pub mod backup;
 pub mod cluster;
 pub mod join_tokens;
 pub mod keys;
+pub mod purges;
 pub mod recovery;
 pub mod scenarios;
 pub mod schema;

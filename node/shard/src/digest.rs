@@ -61,6 +61,8 @@ impl ContentHashChain {
             | RecordKind::StoredRecommendation
             | RecordKind::RecommendationWindow
             | RecordKind::IngestCount
+            | RecordKind::Purge
+            | RecordKind::Receipt
             | RecordKind::MergeActivity
             | RecordKind::PendingErasures
             | RecordKind::WriteOutcome

@@ -102,6 +102,11 @@ impl<'a> AppendView<'a> {
     pub(crate) fn new(tenant: TenantId, events: &'a [Event]) -> AppendView<'a> {
         AppendView { tenant, events: events.iter().map(EventView::from).collect() }
     }
+
+    /// Returns the number of events in the append.
+    pub fn event_count(&self) -> usize {
+        self.events.len()
+    }
 }
 
 /// The first variant of [`UserCommand`]. Variants and fields are encoded by position.

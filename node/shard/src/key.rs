@@ -7,6 +7,7 @@
 //! The layout must never change: existing clusters could no longer find their records.
 
 use docent_types::error::{Error, ErrorKind, Result};
+use docent_types::purge::ReceiptId;
 use docent_types::{EventId, ItemId, Keyspace, SLOTS, Slot, SlotRange, TenantId, UserId};
 use std::borrow::Cow;
 
@@ -67,6 +68,10 @@ pub enum RecordKind {
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
     UserSplit = 49,
+    /// Shard-wide: the latest purge of a user shard, and whether the next one has anything to remove.
+    Purge = 50,
+    /// Shard-wide: the receipt of an erasure, by its random id.
+    Receipt = 51,
 }
 
 impl RecordKind {
@@ -104,6 +109,8 @@ impl RecordKind {
             RecommendationWindow,
             IngestCount,
             UserSplit,
+            Purge,
+            Receipt,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -130,6 +137,16 @@ pub(crate) fn split_record(keyspace: Keyspace) -> Vec<u8> {
 /// Returns the key of the record that lists a user shard's unfinished merges and erasures.
 pub(crate) fn merge_activity() -> Vec<u8> {
     shard_wide(RecordKind::MergeActivity)
+}
+
+/// Returns the key of a user shard's record of purges.
+pub(crate) fn purge_record() -> Vec<u8> {
+    shard_wide(RecordKind::Purge)
+}
+
+/// Returns the key of an erasure's receipt. It has no slot, which would tell something about the person.
+pub(crate) fn receipt(tenant: &TenantId, id: ReceiptId) -> Vec<u8> {
+    [prefix(SHARD_WIDE, tenant, RecordKind::Receipt), id.0.to_be_bytes().to_vec()].concat()
 }
 
 /// Returns the key of the record that lists the hash keys of imported erasure marks.

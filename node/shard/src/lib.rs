@@ -28,6 +28,7 @@
 //! | [`merge`] | the state transitions of the protocol that merges a visitor into an account |
 //! | `forwarded_writes` | writes under an alias, applied to its account |
 //! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
+//! | [`purge`] | the marks of purges, the receipts of erasures, and the events that a leader rejects |
 //! | [`digest`] | digests for comparing replicas and verifying backups |
 //! | [`restore`] | reading a backup from a shard, and restoring a shard from one |
 //! | [`split`] | the phases of a split, and the copying of records from a parent to its children |
@@ -54,6 +55,7 @@ pub mod merge;
 mod outcomes;
 pub mod popularity_counts;
 pub mod possible_blocks;
+pub mod purge;
 pub mod recommendation_store;
 pub mod record;
 pub mod restore;

@@ -66,11 +66,12 @@ pub fn restore_status(view: &dyn StateView, keyspace: Keyspace) -> Result<Stored
     })
 }
 
-/// Returns true if the shard has no data. Splitting an empty shard gives two empty ones.
+/// Returns true if the shard has no data. Purging it adds none, and splitting it gives two empty ones.
 fn is_empty(view: &dyn StateView) -> Result<bool> {
     let mut is_empty = true;
     view.scan(b"", None, &mut |key, _| {
-        if key::parse(key).is_some_and(|parsed| matches!(parsed.kind, RecordKind::UserSplit | RecordKind::ItemSplit)) {
+        let kind = key::parse(key).map(|parsed| parsed.kind);
+        if matches!(kind, Some(RecordKind::UserSplit | RecordKind::ItemSplit | RecordKind::Purge)) {
             return Ok(ControlFlow::Continue(()));
         }
         is_empty = false;
@@ -126,6 +127,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         StoredRecommendation | RecommendationWindow => true,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
+        // Purges and receipts describe the disks of this cluster.
+        Purge | Receipt => true,
         // These records describe this cluster's log, and mean nothing in another cluster.
         IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
             true
@@ -316,6 +319,8 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         | RecordKind::StoredRecommendation
         | RecordKind::RecommendationWindow
         | RecordKind::IngestCount
+        | RecordKind::Purge
+        | RecordKind::Receipt
         | RecordKind::WriteOutcome
         | RecordKind::WriteExpiry
         | RecordKind::ItemWriteOutcome

@@ -5,7 +5,7 @@ use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
-use crate::{ApplyEffects, idempotency, restore, split};
+use crate::{ApplyEffects, idempotency, purge, restore, split};
 use docent_placement::SlotHasher;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
@@ -105,7 +105,9 @@ impl UserShard {
             return Ok((outcome, ApplyEffects::default()));
         }
         let (outcome, effects) = self.execute(tx, log_index, *command)?;
-        idempotency::store_outcome(tx, Keyspace::Users, ring_position, idempotency_key, &outcome)?;
+        if let Some(remembered) = purge::outcome_without_ids(&outcome) {
+            idempotency::store_outcome(tx, Keyspace::Users, ring_position, idempotency_key, &remembered)?;
+        }
         Ok((outcome, effects))
     }
 
@@ -168,6 +170,14 @@ impl UserShard {
                 Ok((UserOutcome::Deleted(expired_count), ApplyEffects::for_tenant(tenant)))
             }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
+            UserCommand::MarkPurge { number } => {
+                purge::mark_purge(tx, number)?;
+                Ok((UserOutcome::Done, ApplyEffects::default()))
+            }
+            UserCommand::StoreReceipt { tenant, id, erased_ms } => {
+                purge::store_receipt(tx, &tenant, id, erased_ms)?;
+                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
+            }
             UserCommand::Split(step) => {
                 let applied = split::apply_command(tx, Keyspace::Users, log_index, step)?;
                 Ok((UserOutcome::Split(applied.outcome), ApplyEffects::for_split_step()))

@@ -65,13 +65,7 @@ fn io_error(dir: &Path, action: &str, error: &std::io::Error) -> StoreError {
 pub(crate) fn remove_corrupt_store(dir: &Path, reason: &str) -> Result<()> {
     tracing::error!(dir = %dir.display(), reason, "the state store was corrupt: it is removed and rebuilt from snapshots and logs");
     metrics::counter!("docent_store_rebuilds_total").increment(1);
-    let to_store_error = |error: std::io::Error| io_error(dir, "remove the corrupt files of", &error);
-    if dir.exists() {
-        fs::remove_dir_all(dir).map_err(to_store_error)?;
-    }
-    if let Some(parent) = dir.parent() {
-        fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(to_store_error)?;
-    }
+    crate::engine::remove_all_generations(dir).map_err(|error| io_error(dir, "remove the corrupt files of", &error))?;
     remove_marker(dir, CorruptionKind::Suspected)?;
     remove_marker(dir, CorruptionKind::Confirmed)
 }

@@ -18,6 +18,7 @@
 //! | [`digest`] | [`DigestCache`] and [`PinnedState`]: the state at chosen log indexes |
 //! | [`options`] | memory and disk limits |
 //! | [`error`] | [`StoreError`] |
+//! | [`file_decoder`] | the contents of single files, for searches |
 //! | `engine` | the storage engines: fjall, and an in-memory fake for simulations |
 //! | `corruption` | marker files that make the next start verify or rebuild the store |
 
@@ -25,6 +26,7 @@ mod corruption;
 pub mod digest;
 mod engine;
 pub mod error;
+pub mod file_decoder;
 pub mod options;
 pub mod shard;
 pub mod snapshot;

@@ -13,7 +13,7 @@
 //! when the store is opened.
 
 use crate::corruption::{self, CorruptionKind};
-use crate::engine::{FjallEngine, InMemoryEngine, KeyRange, RecordWrite, StorageEngine, StoreUsage, TableKind};
+use crate::engine::{GenerationalEngine, InMemoryEngine, KeyRange, RecordWrite, StorageEngine, StoreUsage, TableKind};
 use crate::error::{Result, StoreError};
 use crate::options::StoreOptions;
 use crate::shard::{ShardProgress, ShardStore};
@@ -99,7 +99,7 @@ impl StateStore {
     }
 
     fn open_unverified(dir: &Path, options: &StoreOptions) -> Result<StateStore> {
-        let engine = FjallEngine::open(dir, options).map_err(|error| StoreError::from_fjall(dir, error))?;
+        let engine = GenerationalEngine::open(dir, options).map_err(|error| StoreError::from_fjall(dir, error))?;
         StateStore::with_engine(dir, Box::new(engine))
     }
 
@@ -175,6 +175,24 @@ impl StateStore {
             shard.record_flushed(mark);
         }
         Ok(())
+    }
+
+    /// Copies the current records into new files, which hold nothing that was deleted or overwritten before this call.
+    /// Reads and commits continue meanwhile. The disk needs space for the copy, and the old files stay until
+    /// [`Self::remove_replaced_files`] or the next start deletes them.
+    ///
+    /// # Errors
+    /// Returns the error of `check`, which is called every few milliseconds, or of the copy. The store is then
+    /// unchanged and usable.
+    pub fn rewrite(&self, check: &dyn Fn() -> std::io::Result<()>) -> Result<()> {
+        self.database.engine.rewrite(check).map_err(|error| self.database.rewrite_error(&error))
+    }
+
+    /// Deletes the files that rewrites have replaced, and returns false if some must stay because views still read
+    /// them. With `should_revoke_pins`, pinned views do not count, and their reads fail from then on.
+    pub fn remove_replaced_files(&self, should_revoke_pins: bool) -> Result<bool> {
+        let removal = self.database.engine.remove_replaced_files(should_revoke_pins);
+        removal.map_err(|error| self.database.rewrite_error(&error))
     }
 
     /// Returns the memory and disk usage of the state.
@@ -282,6 +300,15 @@ impl Database {
             self.engine.mark_corruption(kind, &error.to_string());
         }
         error
+    }
+
+    /// Converts the error of a rewrite. It may concern only the copy, so the store is not marked as failed.
+    fn rewrite_error(&self, error: &fjall::Error) -> StoreError {
+        let cause = match error {
+            fjall::Error::Io(error) => error.to_string(),
+            other => other.to_string(),
+        };
+        StoreError::Io { dir: self.dir.clone(), message: format!("the rewrite failed: {cause}") }
     }
 
     fn corrupt_error(&self, message: String) -> StoreError {

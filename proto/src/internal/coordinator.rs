@@ -8,6 +8,7 @@ use docent_types::import::ImportEntry;
 use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::purge::PurgeReport;
 use docent_types::rules::ScenarioChanges;
 use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
@@ -71,6 +72,13 @@ pub enum CoordinatorRequest {
     Handshake(HandshakeRequest),
     /// Lists problems that need an operator's attention; see `docent_types::health`.
     ListProblems,
+    /// Starts a purge. Repeating the request starts another one, which is harmless.
+    StartPurge,
+    /// Reports on a node's part of a purge.
+    ReportPurge {
+        node: NodeId,
+        report: PurgeReport,
+    },
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
     /// Records the start or the outcome of an import.

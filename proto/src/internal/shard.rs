@@ -14,6 +14,7 @@ use docent_types::listing::{ListPosition, PageBudget, ShardPage};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::outcomes::OutcomesByGroup;
+use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{FeatureContribution, PopularityScope, ScoredItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
@@ -136,6 +137,8 @@ pub enum ShardRequest {
     ListUsers(ListRequest),
     /// Asks a replica of a split's child whether it could serve, including these model versions; any replica.
     IsReadyToServe { shard: ShardId, versions: Vec<u64> },
+    /// Reads the receipt of an erasure; leader only, linearizable.
+    GetReceipt { shard: ShardId, tenant: TenantId, id: ReceiptId },
 }
 
 impl ShardRequest {
@@ -324,6 +327,8 @@ pub enum ShardResponse {
     /// Reply to `ListUsers`.
     UserPage(ShardPage<User>),
     IsReadyToServe(bool),
+    /// Reply to `GetReceipt`.
+    Receipt(Option<ReceiptRecord>),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.

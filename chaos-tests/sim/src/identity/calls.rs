@@ -61,9 +61,8 @@ pub(super) fn decode(call: &IdentityCall, response: &Result<http::HttpResponse, 
     let outcome = match (call, response.status) {
         (_, 409) => return IdentityOutcome::Conflict { message },
         (IdentityCall::Event { .. }, _) => Some(event_outcome(response)),
-        (IdentityCall::Erase {} | IdentityCall::DeleteEvent { .. } | IdentityCall::ReadUser {}, 404) => {
-            Some(IdentityOutcome::Absent {})
-        }
+        (IdentityCall::Erase {}, 200) if body["was_stored"] == false => Some(IdentityOutcome::Absent {}),
+        (IdentityCall::DeleteEvent { .. } | IdentityCall::ReadUser {}, 404) => Some(IdentityOutcome::Absent {}),
         (IdentityCall::ReadUser {}, 200) => user_state(body).map(IdentityOutcome::User),
         (IdentityCall::Recommend {}, 200) => decode_recommendation(body),
         (IdentityCall::ReadStoredRecommendations {}, 200) => {

@@ -21,6 +21,7 @@ use crate::join_tokens::ListJoinTokensResponse;
 use crate::keys::{CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
 use crate::permission::{PUBLIC, read, stream, write};
+use crate::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
 use crate::recommendations::{
     Explanation, RecommendBatchRequest, RecommendBatchResponse, RecommendRequest, RecommendResponse,
 };
@@ -171,11 +172,41 @@ operations! {
                 .summary("Erase a user")
                 .description(
                     "Removes the attributes, blocks and events of the person under all of their ids, given any one of \
-                     them. Events dated before the erasure are rejected.",
+                     them. Events dated before the erasure are rejected. The next purge removes the data from the \
+                     disks. Erasing an unknown or erased user succeeds too, so a retry always gets a receipt.",
                 )
-                .returns::<Empty>("The user is erased")
-                .with_if_match()
-                .error(NotFound, NO_SUCH_USER),
+                .returns::<DeleteUserResponse>("The user is erased")
+                .with_if_match(),
+        }
+        /// Returns where an erased person's data has been purged, and where it may remain.
+        GetErasureReceipt {
+            name: "get_erasure_receipt",
+            permission: read(&[PersonalData]).audit_personal(),
+            rpcs: ["GetErasureReceipt"],
+            GetErasureReceipt: get("/v1/receipts/{receipt_id}", "get_erasure_receipt")
+                .summary("Read the receipt of an erasure")
+                .returns::<ErasureReceipt>("The receipt")
+                .error(NotFound, "This cluster has issued no such receipt"),
+        }
+        /// Starts a purge, which removes erased and deleted personal data from the files of all nodes.
+        StartPurge {
+            name: "start_purge",
+            permission: write(&[Operate, PersonalData]).audit_admin(),
+            rpcs: ["StartPurge"],
+            StartPurge: post("/v1/purges", "start_purge")
+                .summary("Start a purge")
+                .description("The purge runs while the cluster serves. `GET /v1/purges/latest` shows its progress.")
+                .returns::<PurgeStatus>("The purge has started"),
+        }
+        /// Returns the progress of the latest purge.
+        GetPurge {
+            name: "get_purge",
+            permission: read(&[Operate, PersonalData]),
+            rpcs: ["GetPurge"],
+            GetPurge: get("/v1/purges/latest", "get_purge")
+                .summary("Read the latest purge")
+                .returns::<PurgeStatus>("The latest purge")
+                .error(NotFound, "No purge has started yet"),
         }
         /// Merges an anonymous visitor into a user's account.
         MergeUser {

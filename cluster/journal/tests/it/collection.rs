@@ -85,3 +85,33 @@ fn a_quarantined_group_keeps_its_segments_until_it_is_removed() {
     assert!(segments(&disk).len() <= 7);
     assert!(!segments(&disk)[0].ends_with("0000000000000001.journal"));
 }
+
+#[test]
+fn a_compaction_removes_every_obsolete_record_from_an_idle_journal() {
+    use docent_runtime::disk::atomic_file;
+
+    let disk = MemDisk::new();
+    let holds_purged_entry = || {
+        segments(&disk).iter().any(|path| {
+            let bytes = atomic_file::read(&disk, path, u64::MAX).unwrap().unwrap();
+            bytes.windows(100).any(|window| window == [201; 100])
+        })
+    };
+    let journal = open(&disk);
+    let idle = journal.group(1);
+    let purged = journal.group(2);
+    for index in 1..=60 {
+        append(&idle, index, index);
+    }
+    append(&purged, 201, 202);
+    purge(&purged, 201);
+    assert!(holds_purged_entry());
+
+    wait(|done| journal.compact(done)).unwrap();
+    disk.crash(CrashKind::DropUnsynced);
+    drop((idle, purged, journal));
+    assert!(!holds_purged_entry());
+    let journal = open(&disk);
+    assert_eq!(journal.group(1).read(1..61).unwrap(), entries(1, 60, 100));
+    assert_eq!(journal.group(2).read(202..203).unwrap(), entries(202, 202, 100));
+}

@@ -31,6 +31,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_cluster_models", Gauge, "Number of model versions in the cluster."),
     ("docent_cluster_nodes", Gauge, "Number of nodes in the cluster."),
     ("docent_cluster_nodes_alive", Gauge, "Number of nodes that the leading coordinator considers alive."),
+    ("docent_cluster_purge_pending_nodes", Gauge, "Number of nodes that have not finished the latest purge."),
     ("docent_cluster_splits", Gauge, "Shard splits that are queued or in progress."),
     ("docent_connections", Gauge, "Open client connections. On the internal port, connections from non-members."),
     (
@@ -76,6 +77,9 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
         "Clicks or purchases per impression in the whole cluster, with a 95% confidence interval.",
     ),
     ("docent_popularity_counts_total", Counter, "Recomputations of a user shard's popularity counts."),
+    ("docent_purge_number", Gauge, "Number of the last purge that this node has finished, or 0."),
+    ("docent_purge_seconds", Histogram, "Duration of this node's part of a purge."),
+    ("docent_purges_total", Counter, "Purges on this node, by outcome: rewritten, nothing_to_remove or failed."),
     ("docent_raft_applied_index", Gauge, "Index of the last log entry that this replica has applied."),
     ("docent_raft_apply_batch_commands", Histogram, "Commands per batch applied to the state machine."),
     ("docent_raft_is_leader", Gauge, "1 if this replica is the leader of its shard, otherwise 0."),

@@ -6,6 +6,7 @@ use crate::data::items::no_such_item;
 use crate::data::users::no_such_user;
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
+use docent_api::purges::DeleteUserResponse;
 use docent_placement::hash::user_revision;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, revision_mismatch_error};
 use docent_types::item::{Item, ItemChange};
@@ -148,7 +149,7 @@ impl Gateway {
     ///
     /// # Errors
     /// The same as [`Gateway::write_item_if_revision`].
-    pub async fn delete_user_if_revision(&self, user_id: UserId, revision: u64) -> Result<()> {
+    pub async fn delete_user_if_revision(&self, user_id: UserId, revision: u64) -> Result<DeleteUserResponse> {
         self.read_user_at_revision(&self.identify_user(&user_id)?, revision).await?;
         self.delete_user(user_id).await
     }

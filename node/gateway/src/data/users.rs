@@ -13,6 +13,7 @@ use crate::routing::batch;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
+use docent_api::purges::DeleteUserResponse;
 use docent_placement::hash::user_revision;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -364,13 +365,14 @@ impl Gateway {
     /// Erases a person under all of their ids, given any one of them. Earlier events are rejected from then on.
     ///
     /// # Errors
-    /// `NotFound` if nothing was stored. Earlier events are rejected in that case too.
-    pub async fn delete_user(&self, user_id: UserId) -> Result<()> {
+    /// Any error from the shards. It is safe to retry, and the retry gets a receipt even if nothing is left to erase.
+    pub async fn delete_user(&self, user_id: UserId) -> Result<DeleteUserResponse> {
         let work = async {
             let user_id = self.identify_user(&user_id)?;
             let shards = self.user_shards(self.write_deadline());
-            let was_known = protocol::erase_person(&shards, &user_id, self.inner.clock.now_ms()).await?;
-            if was_known { Ok(()) } else { Err(no_such_user()) }
+            let was_stored = protocol::erase_person(&shards, &user_id, self.inner.clock.now_ms()).await?;
+            let receipt_id = self.issue_receipt(&user_id).await?.to_string();
+            Ok(DeleteUserResponse { receipt_id, was_stored })
         };
         self.admit(Operation::DeleteUser, work).await
     }

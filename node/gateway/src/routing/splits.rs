@@ -143,6 +143,8 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::Restore(_)
         | UserCommand::RestoreDone(_)
         | UserCommand::ImportErasures { .. }
+        | UserCommand::MarkPurge { .. }
+        | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,
     };
     sole_owner(ids.into_iter().map(|id| view.user_shard(tenant, id)))

@@ -4,6 +4,7 @@ mod backup;
 mod convert;
 mod error_kind_header;
 mod keys;
+mod purges;
 
 pub(crate) use error_kind_header::add_error_kind;
 
@@ -147,7 +148,26 @@ impl Docent for GrpcService {
 
     async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> GrpcResult<v1::DeleteUserResponse> {
         let user_id = parse_user_id(request.into_inner().user_id)?;
-        to_grpc_response(self.gateway.delete_user(user_id).await, |()| v1::DeleteUserResponse {})
+        to_grpc_response(self.gateway.delete_user(user_id).await, |response| v1::DeleteUserResponse {
+            receipt_id: response.receipt_id,
+            was_stored: response.was_stored,
+        })
+    }
+
+    async fn get_erasure_receipt(
+        &self,
+        request: Request<v1::GetErasureReceiptRequest>,
+    ) -> GrpcResult<v1::ErasureReceipt> {
+        let receipt_id = request.into_inner().receipt_id;
+        to_grpc_response(self.gateway.get_erasure_receipt(&receipt_id).await, purges::encode_receipt)
+    }
+
+    async fn get_purge(&self, _: Request<v1::GetPurgeRequest>) -> GrpcResult<v1::PurgeStatus> {
+        to_grpc_response(self.gateway.get_purge().await, purges::encode_purge_status)
+    }
+
+    async fn start_purge(&self, _: Request<v1::StartPurgeRequest>) -> GrpcResult<v1::PurgeStatus> {
+        to_grpc_response(self.gateway.start_purge().await, purges::encode_purge_status)
     }
 
     async fn set_consent(&self, request: Request<v1::SetConsentRequest>) -> GrpcResult<v1::SetConsentResponse> {

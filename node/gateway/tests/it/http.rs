@@ -75,7 +75,7 @@ const CASES: &[HttpTestCase] = &[
     ("GET", "/v1/popular?explain=true", "", 400, "invalid", "explain"),
     ("GET", "/v1/users/nobody", "", 404, "not_found", "user_id"),
     ("GET", "/v1/users/nobody/consent", "", 404, "not_found", "user_id"),
-    ("DELETE", "/v1/users/nobody", "", 404, "not_found", "user_id"),
+    ("GET", "/v1/receipts/forged", "", 404, "not_found", "receipt_id"),
     ("PUT", "/v1/users/ann/consent", r#"{"collect":true}"#, 400, "invalid", "recommend"),
     ("PUT", "/v1/users/ann/blocks", r#"{"item_ids":[""]}"#, 400, "invalid", "item_ids[0]"),
     ("PUT", "/v1/users", r#"{"users":[{"user_id":"a"},{"user_id":""}]}"#, 400, "invalid", "users[1].user_id"),

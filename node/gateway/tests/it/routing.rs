@@ -70,7 +70,8 @@ async fn a_user_write_whose_response_is_lost_is_retried_and_applied_once() {
     fake.state().lose_next_response.insert(anns_shard());
     gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap();
     fake.state().lose_next_response.insert(anns_shard());
-    gateway.delete_user(user_id("ann")).await.expect("the retry should report that the first attempt found the user");
+    let erasure = gateway.delete_user(user_id("ann")).await.unwrap();
+    assert!(erasure.was_stored, "the retry should report that the first attempt found the user");
     assert_eq!(fake.state().user_write_outcomes.len(), 2, "a retry should reuse the idempotency key");
 }
 

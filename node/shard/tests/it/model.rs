@@ -129,6 +129,9 @@ impl Model {
             }
             UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
+            UserCommand::MarkPurge { .. } | UserCommand::StoreReceipt { .. } => {
+                unreachable!("these commands are tested beside their module")
+            }
             UserCommand::Split(_) => unreachable!("this command is tested in splits.rs"),
             UserCommand::Idempotent { command, .. } => self.apply(log_index, *command),
             UserCommand::IfRevision { .. } => unreachable!("this command is tested in users.rs"),

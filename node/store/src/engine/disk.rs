@@ -1,9 +1,8 @@
-//! The production storage engine, which keeps the tables in the LSM database fjall.
+//! One generation of the production storage engine, which keeps the tables in the LSM database fjall.
 
 use super::StoreUsage;
 use super::pinned_table::PinnedTable;
-use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, TableKind};
-use crate::corruption::{self, CorruptionKind};
+use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, TableKind};
 use crate::options::StoreOptions;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
@@ -12,7 +11,7 @@ use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
 use parking_lot::Mutex;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 
 #[derive(Clone)]
@@ -54,7 +53,6 @@ fn shard_table_options() -> KeyspaceCreateOptions {
 
 /// An open fjall database.
 pub(crate) struct FjallEngine {
-    dir: PathBuf,
     database: fjall::Database,
     tables: FjallTables,
     memtable_bytes: u64,
@@ -68,6 +66,8 @@ impl FjallEngine {
         let database = fjall::Database::builder(dir)
             .cache_size(options.cache_bytes)
             .max_journaling_size(options.journal_bytes_max)
+            // Only values above 4 KiB would be compressed, and a search of the files could not see them.
+            .journal_compression(fjall::CompressionType::None)
             .worker_threads(options.worker_threads)
             .max_cached_files(Some(options.files_max))
             .open()?;
@@ -75,7 +75,6 @@ impl FjallEngine {
         let users = database.keyspace("users", shard_table_options)?;
         let items = database.keyspace("items", shard_table_options)?;
         Ok(FjallEngine {
-            dir: dir.to_owned(),
             database,
             tables: FjallTables { meta, users, items },
             memtable_bytes: options.memtable_bytes,
@@ -99,12 +98,13 @@ impl FjallEngine {
     }
 }
 
-impl StorageEngine for FjallEngine {
-    fn snapshot(&self) -> Box<dyn EngineSnapshot> {
+/// The operations of a [`super::StorageEngine`] that concern one database.
+impl FjallEngine {
+    pub(super) fn snapshot(&self) -> Box<dyn EngineSnapshot> {
         Box::new(FjallSnapshot { snapshot: self.database.snapshot(), tables: self.tables.clone() })
     }
 
-    fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()> {
+    pub(super) fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()> {
         let table = self.tables.table(table);
         let mut batch = fjall::OwnedWriteBatch::with_capacity(self.database.clone(), writes.len())
             .durability(Some(PersistMode::Buffer));
@@ -118,15 +118,11 @@ impl StorageEngine for FjallEngine {
         self.rotate_memtable_if_full(table)
     }
 
-    fn sync(&self) -> Result<()> {
+    pub(super) fn sync(&self) -> Result<()> {
         self.database.persist(PersistMode::SyncAll)
     }
 
-    fn mark_corruption(&self, kind: CorruptionKind, reason: &str) {
-        corruption::write_marker(&self.dir, kind, reason);
-    }
-
-    fn usage(&self) -> Result<StoreUsage> {
+    pub(super) fn usage(&self) -> Result<StoreUsage> {
         let active = TableKind::ALL.into_iter().map(|table| self.tables.table(table).tree.active_memtable());
         let sealed: Vec<_> = self.sealed_memtables.lock().iter().filter_map(Weak::upgrade).collect();
         Ok(StoreUsage {

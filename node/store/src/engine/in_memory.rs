@@ -207,6 +207,22 @@ impl StorageEngine for InMemoryEngine {
         Ok(())
     }
 
+    fn rewrite(&self, check: &dyn Fn() -> io::Result<()>) -> Result<()> {
+        check()?;
+        // The new image has only the current records, but the file of commits still has the superseded commits.
+        self.sync()?;
+        let state = self.state.lock();
+        let offset = state.next_commit_offset.unwrap_or(0);
+        let superseded_bytes = self.commit_log.size()?.saturating_sub(offset);
+        self.commit_log.write_at(&vec![0; superseded_bytes as usize], offset)?;
+        self.commit_log.sync()?;
+        Ok(())
+    }
+
+    fn remove_replaced_files(&self, _should_revoke_pins: bool) -> Result<bool> {
+        Ok(true)
+    }
+
     fn mark_corruption(&self, _kind: CorruptionKind, _reason: &str) {
         // The image is replaced atomically, so it never needs to be verified or discarded.
     }

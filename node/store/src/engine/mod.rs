@@ -4,6 +4,7 @@
 //! `tests/it` run against both.
 
 mod disk;
+mod generations;
 mod in_memory;
 mod pinned_table;
 
@@ -11,7 +12,7 @@ use crate::corruption::CorruptionKind;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-pub(crate) use disk::FjallEngine;
+pub(crate) use generations::{GenerationalEngine, remove_all_generations};
 pub(crate) use in_memory::InMemoryEngine;
 
 /// All engines use fjall's error type. The in-memory fake returns only [`fjall::Error::Io`].
@@ -64,6 +65,12 @@ pub(crate) trait StorageEngine: Send + Sync {
 
     /// Returns the memory and disk space in use.
     fn usage(&self) -> Result<crate::StoreUsage>;
+
+    /// See [`crate::StateStore::rewrite`].
+    fn rewrite(&self, check: &dyn Fn() -> std::io::Result<()>) -> Result<()>;
+
+    /// See [`crate::StateStore::remove_replaced_files`].
+    fn remove_replaced_files(&self, should_revoke_pins: bool) -> Result<bool>;
 }
 
 /// The tables at one point in time. Keep it only briefly, because every memtable that fills up while it exists stays in

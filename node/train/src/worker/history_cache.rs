@@ -45,6 +45,10 @@ impl TrainingHistoryCache {
         *self.0.lock() = CachedHistories { read_at: now, schema_revision, items, users };
     }
 
+    pub(super) fn clear(&self) {
+        *self.0.lock() = CachedHistories::default();
+    }
+
     /// Empties the cache if it is older than the retention time.
     pub(super) fn expire(&self, now: Duration) {
         let mut cached = self.0.lock();

@@ -196,6 +196,19 @@ impl TrainingWorker {
         }
     }
 
+    /// Drops the cached histories and deletes the checkpoints of jobs that are no longer running, because both may
+    /// include users who have been erased since.
+    ///
+    /// # Errors
+    /// [`TrainError::Sink`] if a checkpoint cannot be deleted.
+    pub fn purge(&self, is_running: impl Fn(u64) -> bool) -> Result<(), TrainError> {
+        self.context.history_cache.clear();
+        if self.context.checkpoint_index.retain(is_running) {
+            self.context.delete_unreferenced_states()?;
+        }
+        Ok(())
+    }
+
     fn open(&self, request: OpenSessionRequest) -> Result<TrainResponse, TrainError> {
         request.assignment.validate()?;
         if let Some(parent) = &request.parent {

@@ -8,6 +8,7 @@ use crate::admin::schema::SchemaChangeResult;
 use crate::admin::training::JobStatus;
 use crate::data::events::{EventInput, EventResult, IngestResponse};
 use crate::data::export::{RecommendationPage, VectorPage};
+use docent_api::purges::PurgeStatus;
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
 use docent_proto::v1;
@@ -120,6 +121,7 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         live_version: cluster_metadata.live.map_or(0, |live| live.version),
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: codec::FORMAT_VERSION.into(),
+        purge: PurgeStatus::from_metadata(cluster_metadata).map(super::purges::encode_purge_status),
         problems: status.problems.iter().map(encode_health_problem).collect(),
     }
 }

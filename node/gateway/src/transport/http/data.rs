@@ -16,6 +16,7 @@ use docent_api::events::{
     DeleteEventsResponse, Event, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse,
 };
 use docent_api::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
+use docent_api::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
 use docent_api::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
 use docent_proto::convert::parse_item_ids;
 use docent_types::command::EventSelector;
@@ -171,15 +172,27 @@ pub(super) async fn delete_user(
     path: PathSegment,
     IfMatch(revision): IfMatch,
     _: EmptyBody,
-) -> EmptyResult {
+) -> JsonResult<DeleteUserResponse> {
     let user_id = parse_user_id(path)?;
-    match revision {
+    let response = match revision {
         Some(revision) => {
             app.gateway.delete_user_if_revision(user_id, revision).await.map_err(preconditions::to_http_error)?
         }
         None => app.gateway.delete_user(user_id).await?,
-    }
-    EMPTY_RESPONSE
+    };
+    Ok(axum::Json(response))
+}
+
+pub(super) async fn get_erasure_receipt(State(app): State<HttpState>, path: PathSegment) -> JsonResult<ErasureReceipt> {
+    Ok(axum::Json(app.gateway.get_erasure_receipt(&decode_segment(path)?).await?))
+}
+
+pub(super) async fn get_purge(State(app): State<HttpState>) -> JsonResult<PurgeStatus> {
+    Ok(axum::Json(app.gateway.get_purge().await?))
+}
+
+pub(super) async fn start_purge(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<PurgeStatus> {
+    Ok(axum::Json(app.gateway.start_purge().await?))
 }
 
 pub(super) async fn get_events(

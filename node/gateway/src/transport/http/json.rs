@@ -76,6 +76,7 @@ impl From<ClusterStatus> for Cluster {
             replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
             metadata_index: metadata.index,
             format: codec::FORMAT_VERSION.into(),
+            purge: docent_api::purges::PurgeStatus::from_metadata(metadata),
             coordinators: metadata.coordinators.values().map(|member| to_member(member, &status)).collect(),
             nodes: metadata.nodes.values().map(|member| to_member(member, &status)).collect(),
             shards: shards

@@ -1,0 +1,155 @@
+//! Schedules purges, and detects those that fail or take too long.
+
+use crate::metadata::CoordinatorCommand;
+use crate::planner_policy::PlannerPolicy;
+use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::metadata::ClusterMetadata;
+
+/// A purge that some node has not finished after this many hours is overdue.
+const OVERDUE_AFTER_HOURS: i64 = 6;
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// Returns the command that starts the schedule or the next scheduled purge, if one is due at `now_ms`.
+pub(crate) fn due_command(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    now_ms: i64,
+) -> Option<CoordinatorCommand> {
+    let interval = policy.purge_interval?;
+    if metadata.shards.is_empty() {
+        return None;
+    }
+    let Some(started_ms) = metadata.purges.started_ms else {
+        return Some(CoordinatorCommand::StartPurgeSchedule { now_ms });
+    };
+    // A start that lies far in the future came from a wrong clock, and must not suspend the schedule.
+    let is_due = u128::from(now_ms.abs_diff(started_ms)) >= interval.as_millis();
+    is_due.then_some(CoordinatorCommand::StartPurge { now_ms })
+}
+
+/// Reports each node whose purge keeps failing or is overdue at `now_ms`.
+pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthProblem> {
+    let purges = &metadata.purges;
+    let hours = purges.incomplete_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms) / HOUR_MS);
+    let mut problems = Vec::new();
+    for node in purges.pending_nodes() {
+        let is_failing = purges.progress.get(&node).is_some_and(|progress| progress.is_failing);
+        let condition = if hours >= OVERDUE_AFTER_HOURS {
+            format!("has not finished a purge that started {hours} hours ago")
+        } else if is_failing && metadata.is_node_alive(node) {
+            format!("cannot finish purge {}", purges.latest)
+        } else {
+            continue;
+        };
+        let cause = metadata.describe_pending_purge(node);
+        problems.push(HealthProblem {
+            kind: HealthProblemKind::PurgeStalled,
+            shard: None,
+            member: Some(node),
+            message: format!("node {node} {condition}, so erased data may remain on its disk: {cause}"),
+        });
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::CoordinatorState;
+    use crate::metadata::property_tests::join_command;
+    use crate::settings::CoordinatorSettings;
+    use docent_types::placement::MoveCause;
+    use docent_types::purge::{PurgeProgress, PurgeReport};
+    use docent_types::{ClusterId, Keyspace, NodeId, ReplicaId};
+
+    const DAY_MS: i64 = 24 * HOUR_MS;
+
+    fn policy() -> PlannerPolicy {
+        let settings = CoordinatorSettings { user_shards: 1, ..CoordinatorSettings::default() };
+        settings.planner_policy(ClusterId(1), [0; 16]).unwrap()
+    }
+
+    fn apply(state: &mut CoordinatorState, command: CoordinatorCommand) {
+        state.apply(state.metadata().index + 1, command).unwrap();
+    }
+
+    /// Returns a cluster of four nodes, three of which host its only user shard.
+    fn placed_cluster() -> CoordinatorState {
+        let mut state = CoordinatorState::default();
+        apply(&mut state, CoordinatorCommand::Bootstrap(policy().bootstrap_config));
+        for number in 1..=4 {
+            apply(&mut state, CoordinatorCommand::Join(join_command(number, number)));
+        }
+        apply(&mut state, CoordinatorCommand::PlaceShards);
+        state
+    }
+
+    fn finish(state: &mut CoordinatorState, node: NodeId) {
+        let purges = &state.metadata().purges;
+        let hosted: Vec<ReplicaId> = purges.replicas.keys().copied().collect();
+        let report = PurgeReport::Finished { number: purges.latest, hosted, deleted: Vec::new() };
+        apply(state, CoordinatorCommand::RecordPurgeReport { node, report });
+    }
+
+    #[test]
+    fn a_purge_starts_once_a_day() {
+        let mut state = placed_cluster();
+        for (now_ms, latest) in [(5, 0), (DAY_MS, 0), (DAY_MS + 5, 1), (DAY_MS + 6, 1), (2 * DAY_MS + 5, 2)] {
+            if let Some(command) = due_command(&policy(), state.metadata(), now_ms) {
+                apply(&mut state, command);
+            }
+            assert_eq!(state.metadata().purges.latest, latest, "at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_replica_that_is_added_during_a_purge_must_purge_too() {
+        let mut state = placed_cluster();
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
+        let hosts = state.metadata().purges.pending_nodes();
+        let spare = *state.metadata().nodes.keys().find(|node| !hosts.contains(node)).unwrap();
+        let shard = state.metadata().shards_in_keyspace(Keyspace::Users).next().unwrap().clone();
+        let old = Some(shard.replicas[0].id);
+        apply(&mut state, CoordinatorCommand::BeginMove { shard: shard.id, old, to: spare, cause: MoveCause::Command });
+
+        for node in hosts {
+            finish(&mut state, node);
+        }
+        assert_eq!(state.metadata().purges.pending_nodes(), [spare]);
+        assert_eq!(state.metadata().purges.completed, 0);
+        finish(&mut state, spare);
+        assert_eq!(state.metadata().purges.completed, 1);
+    }
+
+    #[test]
+    fn a_node_that_leaves_without_purging_is_remembered_and_no_longer_holds_up_the_purge() {
+        let mut state = placed_cluster();
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
+        let hosts = state.metadata().purges.pending_nodes();
+        finish(&mut state, hosts[0]);
+        finish(&mut state, hosts[1]);
+
+        let mut metadata = ClusterMetadata::clone(state.metadata());
+        metadata.nodes.remove(&hosts[2]);
+        metadata.update_purge_state();
+        assert_eq!(metadata.purges.completed, 1);
+        assert_eq!(metadata.purges.removed_nodes, [(hosts[2], 0)].into());
+    }
+
+    #[test]
+    fn a_failing_or_overdue_purge_is_a_problem() {
+        let mut state = placed_cluster();
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0 });
+        assert_eq!(problems(state.metadata(), HOUR_MS), []);
+
+        let node = state.metadata().purges.pending_nodes()[0];
+        let report = PurgeReport::Progress(PurgeProgress { message: "the disk is full".to_owned(), is_failing: true });
+        apply(&mut state, CoordinatorCommand::RecordPurgeReport { node, report });
+        let failing = problems(state.metadata(), HOUR_MS);
+        assert!(failing.len() == 1 && failing[0].message.ends_with("the disk is full"), "{failing:?}");
+
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: DAY_MS });
+        assert_eq!(problems(state.metadata(), DAY_MS).len(), 3, "a new purge must not hide an overdue one");
+    }
+}

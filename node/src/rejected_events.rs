@@ -56,12 +56,17 @@ impl RejectedEvents {
     }
 
     /// Turns the outcome of the shortened append into that of the original one.
-    pub(crate) fn insert_into(self, mut outcome: UserOutcome) -> UserOutcome {
-        if let UserOutcome::Events(outcomes) = &mut outcome {
-            for (index, rejection) in self.0 {
-                outcomes.insert(index, rejection);
-            }
+    pub(crate) fn insert_into(self, outcome: UserOutcome) -> UserOutcome {
+        let mut applied = match outcome {
+            UserOutcome::Events(applied) if !self.0.is_empty() => applied.into_iter(),
+            other => return other,
+        };
+        let mut outcomes = Vec::with_capacity(applied.len() + self.0.len());
+        for (index, rejection) in self.0 {
+            outcomes.extend(applied.by_ref().take(index - outcomes.len()));
+            outcomes.push(rejection);
         }
-        outcome
+        outcomes.extend(applied);
+        UserOutcome::Events(outcomes)
     }
 }

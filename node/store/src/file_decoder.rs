@@ -111,3 +111,31 @@ fn read_array<const N: usize>(reader: &mut impl Read) -> io::Result<[u8; N]> {
     reader.read_exact(&mut bytes)?;
     Ok(bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fjall::config::CompressionPolicy;
+
+    #[test]
+    fn an_overwritten_value_is_found_in_a_compressed_table() {
+        let secret = b"harbour-".repeat(8);
+        let contains_secret = |bytes: &[u8]| bytes.windows(secret.len()).any(|window| window == secret);
+        let dir = tempfile::tempdir().unwrap();
+        let database = fjall::Database::builder(dir.path()).open().unwrap();
+        let policy = CompressionPolicy::all(CompressionType::Lz4);
+        let options = fjall::KeyspaceCreateOptions::default().data_block_compression_policy(policy);
+        let table = database.keyspace("users", || options).unwrap();
+        table.insert("key", secret.as_slice()).unwrap();
+        table.rotate_memtable_and_wait().unwrap();
+        table.insert("key", "overwritten").unwrap();
+
+        let mut is_found = false;
+        for entry in std::fs::read_dir(table.path().join("tables")).unwrap() {
+            let path = entry.unwrap().path();
+            assert!(!contains_secret(&std::fs::read(&path).unwrap()), "a search of the bytes should miss the value");
+            visit_table(&path, &mut |bytes| is_found |= contains_secret(bytes)).unwrap();
+        }
+        assert!(is_found);
+    }
+}

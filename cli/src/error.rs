@@ -75,6 +75,11 @@ pub fn is_transient(error: &Error) -> bool {
     error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
 }
 
+/// Returns true if a node has refused the caller's key. Waiting does not change that.
+pub fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::PermissionDenied)
+}
+
 impl From<Error> for CliError {
     fn from(error: Error) -> CliError {
         if docent_client::is_cluster_unreachable(&error) {

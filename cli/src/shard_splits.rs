@@ -1,6 +1,6 @@
 //! Starts shard splits and waits for them, for `docent shards split` and for a restore.
 
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, is_refusal};
 use crate::local::readiness;
 use crate::output::ProgressReporter;
 use docent_client::{ClusterClient, GrpcClient};
@@ -46,6 +46,7 @@ pub async fn wait(cluster: &ClusterClient, plan: &v1::ChangePlacementResponse, t
                 let message = format!("{done} of {total} done; {}: {}", furthest.shard, describe_progress(furthest));
                 progress.update(finished_percent, message);
             }
+            Err(error) if is_refusal(&error) => return Err(error.into()),
             Err(error) => progress.update(finished_percent, error.message),
         }
         if Instant::now() >= deadline {

@@ -1,7 +1,7 @@
 //! `docent nodes list|drain|resume|remove` and `docent shards list|move|split|cancel`: show and change the placement.
 
 use crate::commands::status;
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, is_refusal};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
@@ -251,6 +251,7 @@ async fn wait_for_moves(cluster: &ClusterClient, change: &Change, timeout: Durat
                 max_remaining = max_remaining.max(remaining);
                 progress.update((max_remaining - remaining) as u64, format!("{remaining} to go"));
             }
+            Err(error) if is_refusal(&error) => return Err(error.into()),
             Err(error) => progress.update(0, error.message),
         }
         if Instant::now() >= deadline {

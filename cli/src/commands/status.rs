@@ -1,6 +1,6 @@
 //! `docent status`: shows the cluster's health, live model, members and shards.
 
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, is_refusal};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
@@ -56,7 +56,7 @@ async fn wait_until_ready(cluster: &ClusterClient, timeout: Duration) -> Result<
             Ok(state) if state.is_ready => return Ok(state),
             Ok(state) if has_timed_out => return Err(not_ready_error(&state)),
             Ok(state) => progress.update(0, readiness::not_ready_reason(&state)),
-            Err(error) if has_timed_out => return Err(CliError::from(error)),
+            Err(error) if has_timed_out || is_refusal(&error) => return Err(CliError::from(error)),
             Err(error) => progress.update(0, error.message),
         }
         tokio::time::sleep(POLL_INTERVAL).await;

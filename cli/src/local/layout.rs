@@ -312,7 +312,8 @@ impl LocalClusterLayout {
         loopback_addr(self.topology.base_port + PORT_STEP + number)
     }
 
-    fn secret_file(&self) -> PathBuf {
+    /// Returns the path of the cluster secret.
+    pub fn secret_file(&self) -> PathBuf {
         self.dir.join("secret")
     }
 

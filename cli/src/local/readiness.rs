@@ -4,8 +4,9 @@ use crate::error::{CliError, Result};
 use crate::local::children::{MemberProcesses, log_tail};
 use crate::local::layout::LocalClusterLayout;
 use crate::output::{self, ProgressReporter};
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::{ClientOptions, ClusterClient, ErrorKind, GrpcClient};
 use docent_proto::v1;
+use docent_security::ClusterSecret;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,6 +35,25 @@ pub fn not_ready_reason(state: &v1::Cluster) -> String {
     }
 }
 
+/// A node of a local cluster, with a client that presents no key.
+struct LocalNode {
+    addr: String,
+    client: ClusterClient,
+}
+
+/// Fetches a local node's status. If the node sets `gateway.require_keys`, the bootstrap key is presented.
+async fn fetch_local_status(layout: &LocalClusterLayout, node: &LocalNode) -> Result<v1::Cluster> {
+    match fetch_cluster_status(&node.client).await {
+        Err(error) if error.kind == ErrorKind::Unauthenticated => {
+            let key = ClusterSecret::read(&layout.secret_file())?.bootstrap_key().reveal();
+            let options = ClientOptions::new(STATUS_TIMEOUT).with_key(key.parse().ok());
+            let client = ClusterClient::with_options(std::slice::from_ref(&node.addr), options)?;
+            Ok(fetch_cluster_status(&client).await?)
+        }
+        result => Ok(result?),
+    }
+}
+
 /// Waits until every node reports that it is ready, and returns the cluster's status.
 ///
 /// # Errors
@@ -46,7 +66,7 @@ pub async fn wait_until_ready(
     let deadline = Instant::now() + timeout;
     let mut nodes = Vec::new();
     for addr in layout.query_addrs() {
-        nodes.push(ClusterClient::new(&[addr], STATUS_TIMEOUT)?);
+        nodes.push(LocalNode { client: ClusterClient::new(std::slice::from_ref(&addr), STATUS_TIMEOUT)?, addr });
     }
     let mut progress = ProgressReporter::new("starting", 0);
     loop {
@@ -54,13 +74,13 @@ pub async fn wait_until_ready(
         let mut ready_count = 0;
         let mut reason = String::new();
         for node in &nodes {
-            match fetch_cluster_status(node).await {
+            match fetch_local_status(layout, node).await {
                 Ok(status) if status.is_ready && status.nodes.len() == nodes.len() => {
                     ready_count += 1;
                     state = Some(status);
                 }
                 Ok(status) => reason = not_ready_reason(&status),
-                Err(error) => reason = error.message,
+                Err(failure) => reason = failure.error.message,
             }
         }
         if ready_count == nodes.len()

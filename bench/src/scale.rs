@@ -1,6 +1,6 @@
 //! `docent-bench scale`: the cost of the default model on generated data of a given size.
 //!
-//! Each round starts a new cluster with one replica per shard, imports the data, trains, and then sends queries. With
+//! Each round starts a new cluster, imports the data, trains, and then sends queries on persistent connections. With
 //! `--against`, two builds take turns, and the ratios of their costs are printed.
 
 use crate::cpu_usage::{CpuUsage, load_average, median, min_and_max};
@@ -8,6 +8,7 @@ use crate::memory_usage;
 use crate::queries::compare_builds::{measure_cpu_ms, run_cli};
 use crate::queries::query_and_validate;
 use anyhow::{Context, Result, ensure};
+use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::jobs;
 use docent_chaos::load::{LoadResult, open_loop, open_loop_while};
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
@@ -21,6 +22,8 @@ use std::time::Duration;
 
 /// The duration of each kind of query load.
 const QUERY_DURATION: Duration = Duration::from_secs(8);
+/// The time after which the item shards have fetched the popularity counts of an import.
+const POPULARITY_DELAY: Duration = Duration::from_secs(5);
 /// One event in this many names a user to query, so active users are queried more often.
 const EVENTS_PER_QUERIED_USER: usize = 97;
 /// The maximum number of queries in progress while a job trains.
@@ -39,7 +42,13 @@ pub(crate) struct ScaleArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 1)]
     nodes: usize,
-    /// Number of training jobs in a row
+    /// Replicas of each shard
+    #[arg(long, default_value_t = 1)]
+    replication: usize,
+    /// Run this build with TLS and API keys for clients. The build of --against runs without them
+    #[arg(long)]
+    secure: bool,
+    /// Number of training jobs in a row. With 0, the queries return popular items
     #[arg(long, default_value_t = 1)]
     jobs: u64,
     /// Queries per second while a job trains. Their CPU time counts as the job's
@@ -74,8 +83,8 @@ pub(crate) fn run_command(args: ScaleArgs) -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let data = generate(&args, &ours, args.data.clone().unwrap_or_else(|| temporary.path().join("data")))?;
     println!(
-        "{} users and items, {} events, {} node(s), one replica per shard",
-        args.size, data.event_count, args.nodes
+        "{} users and items, {} events, {} node(s), {} replica(s) per shard",
+        args.size, data.event_count, args.nodes, args.replication
     );
 
     let mut our_rounds = Vec::new();
@@ -84,13 +93,13 @@ pub(crate) fn run_command(args: ScaleArgs) -> Result<()> {
         // Alternate the order, so that neither build always runs first.
         let is_ours_first = round % 2 == 1;
         if is_ours_first {
-            our_rounds.push(measure_round(&args, &ours, &data)?);
+            our_rounds.push(measure_round(&args, &ours, args.secure, &data)?);
         }
         if let Some(other) = &args.against {
-            their_rounds.push(measure_round(&args, other, &data)?);
+            their_rounds.push(measure_round(&args, other, false, &data)?);
         }
         if !is_ours_first {
-            our_rounds.push(measure_round(&args, &ours, &data)?);
+            our_rounds.push(measure_round(&args, &ours, args.secure, &data)?);
         }
     }
     print_summary(&our_rounds, &their_rounds);
@@ -128,12 +137,13 @@ fn measure_cpu_seconds(cluster: &TestCluster, work: impl FnOnce() -> Result<()>)
     Ok(CpuUsage::measure(cluster)?.since(&before).member_seconds())
 }
 
-fn measure_round(args: &ScaleArgs, program: &Path, data: &GeneratedData) -> Result<RoundFigures> {
-    println!("{}", program.display());
+fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &GeneratedData) -> Result<RoundFigures> {
+    println!("{}{}", program.display(), if is_secure { ", with TLS and keys" } else { "" });
     let cluster = TestCluster::start(&TestClusterOptions {
         nodes: args.nodes,
         coordinators: 1,
-        replication: 1,
+        replication: args.replication,
+        is_secure,
         binary: Some(program.to_owned()),
         ..TestClusterOptions::default()
     })?;
@@ -169,7 +179,11 @@ fn measure_round(args: &ScaleArgs, program: &Path, data: &GeneratedData) -> Resu
         print_model(&cluster, job)?;
     }
 
-    let send_query = |number: usize| query_and_validate(&clients[number % clients.len()], user_for(number));
+    if args.jobs == 0 {
+        std::thread::sleep(POPULARITY_DELAY);
+    }
+    let query = if args.jobs == 0 { query_without_model } else { query_and_validate };
+    let send_query = |number: usize| query(&clients[number % clients.len()], user_for(number));
     record(&mut figures, "query, CPU-ms", measure_cpu_ms(&cluster, QUERY_DURATION, send_query)?);
     // These users were not queried before, so their model queries are not cached.
     let load = open_loop(args.rate, QUERY_DURATION, |number| send_query(data.users.len() / 2 + number))?;
@@ -181,8 +195,14 @@ fn measure_round(args: &ScaleArgs, program: &Path, data: &GeneratedData) -> Resu
     Ok(figures)
 }
 
+fn query_without_model(client: &NodeClient, user: &str) -> Result<()> {
+    let item_count = item_ids(&client.recommend(user, 10)?).len();
+    ensure!(item_count == 10, "{item_count} of 10 items");
+    Ok(())
+}
+
 fn record(figures: &mut RoundFigures, name: &str, value: f64) {
-    println!("  {name:<32} {value:>10.2}");
+    println!("  {name:<32} {value:>10.3}");
     figures.push((name.to_owned(), value));
 }
 
@@ -240,11 +260,11 @@ fn print_summary(our_rounds: &[RoundFigures], their_rounds: &[RoundFigures]) {
     for (index, (name, _)) in first_round.iter().enumerate() {
         let ours: Vec<f64> = our_rounds.iter().map(|figures| figures[index].1).collect();
         let theirs: Vec<f64> = their_rounds.iter().map(|figures| figures[index].1).collect();
-        print!("  {name:<32} {:>10.2}", median(&ours));
+        print!("  {name:<32} {:>10.3}", median(&ours));
         if !theirs.is_empty() {
             let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
             let (min, max) = min_and_max(&ratios);
-            print!(" {:>12.2}  {:.2} ({min:.2} to {max:.2})", median(&theirs), median(&ratios));
+            print!(" {:>12.3}  {:.2} ({min:.2} to {max:.2})", median(&theirs), median(&ratios));
         }
         println!();
     }

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """A client that puts a Docent cluster under load and records everything it observes, for checker.py to verify.
 
-    audit_client.py DIR DOCENT node-1=HOST:PORT ...
+    DOCENT_CA_FILE=ca.pem DOCENT_KEY=KEY audit_client.py DIR DOCENT node-1=HOST:PORT ...
 
-The script shares no code with Docent. It sends events, queries, opt-outs and a take-down to every node over HTTP, and
+The script shares no code with Docent. It sends events, queries, opt-outs and a take-down to every node over HTTPS, and
 uses the DOCENT binary only to export the stored events and the model's vectors. It writes these files to DIR:
 
     operations.jsonl   every write that was sent or acknowledged, and the time at which a node was killed
@@ -19,6 +19,7 @@ import json
 import os
 import random
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -78,6 +79,8 @@ class AuditClient:
         self.directory = directory
         self.docent = docent
         self.addresses = addresses
+        self.tls = ssl.create_default_context(cafile=os.environ["DOCENT_CA_FILE"])
+        self.headers = {"content-type": "application/json", "authorization": f"Bearer {os.environ['DOCENT_KEY']}"}
         self.killed_nodes = set()
         self.operations_file = open(f"{directory}/operations.jsonl", "w")
         self.responses_file = open(f"{directory}/responses.jsonl", "w")
@@ -116,10 +119,10 @@ class AuditClient:
         """Sends one request on this thread's connection. Returns the status, or 0 without a response, and the body."""
         connections = vars(self.connections)
         if node not in connections:
-            connections[node] = http.client.HTTPConnection(self.addresses[node], timeout=20)
+            connections[node] = http.client.HTTPSConnection(self.addresses[node], timeout=20, context=self.tls)
         connection = connections[node]
         try:
-            connection.request(method, path, body and json.dumps(body), {"content-type": "application/json"})
+            connection.request(method, path, body and json.dumps(body), self.headers)
             response = connection.getresponse()
             return response.status, json.loads(response.read())
         except (OSError, http.client.HTTPException, ValueError) as error:

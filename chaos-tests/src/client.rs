@@ -2,10 +2,11 @@
 //!
 //! Each request is a single attempt. Load that needs failover uses [`crate::grpc`].
 
-use crate::credentials;
+use crate::credentials::{self, ClientCredentials, TlsTrust};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 /// A blocking HTTP client for one node. The generic request methods return error statuses instead of failing.
 #[derive(Clone, Debug)]
@@ -29,14 +30,20 @@ impl NodeClient {
 
     /// Creates a client whose requests fail after `timeout`. A request that timed out may still have been applied.
     pub fn with_timeout(addr: &str, timeout: Duration) -> NodeClient {
+        NodeClient::with_credentials(addr, &credentials::for_address(addr), timeout)
+    }
+
+    /// Creates a client like [`NodeClient::with_timeout`], with other credentials than those registered for `addr`.
+    pub fn with_credentials(addr: &str, credentials: &ClientCredentials, timeout: Duration) -> NodeClient {
         let config = ureq::Agent::config_builder()
+            .tls_config(credentials.trust.as_ref().map(tls_config).unwrap_or_default())
             .timeout_global(Some(timeout))
             .http_status_as_error(false)
             // Keep as many connections as a load test uses. Opening one per request would exhaust the machine's ports.
             .max_idle_connections(MAX_IDLE_CONNECTIONS)
             .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
             .build();
-        NodeClient { base: format!("http://{addr}"), agent: config.into(), key: credentials::key_for(addr) }
+        NodeClient { base: credentials.url(addr), agent: config.into(), key: credentials.key.clone() }
     }
 
     /// Returns a client that shares this one's connections, and presents another key or none.
@@ -141,6 +148,14 @@ impl NodeClient {
         ensure!(status == 200, "events returned {status}: {body}");
         Ok(body["results"].as_array().context("no results")?.clone())
     }
+}
+
+fn tls_config(trust: &TlsTrust) -> TlsConfig {
+    let roots = trust.certificates.der_certificates().iter().map(|der| Certificate::from_der(der).to_owned());
+    TlsConfig::builder()
+        .unversioned_rustls_crypto_provider(docent_security::tls_provider())
+        .root_certs(RootCerts::new_with_certs(&roots.collect::<Vec<_>>()))
+        .build()
 }
 
 fn read_response(mut response: ureq::http::Response<ureq::Body>) -> Result<HttpResponse> {

@@ -11,6 +11,7 @@ pub mod cluster_file;
 pub mod process;
 
 use crate::client::NodeClient;
+use crate::credentials;
 use crate::logs::{self, LogReader};
 use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::{self, ClusterTopology};
@@ -59,6 +60,10 @@ impl DrillBackend {
         let mut gateways: Vec<(MemberName, String)> =
             cluster.members.iter().filter_map(|member| Some((member.name, member.query.clone()?))).collect();
         gateways.sort();
+        let client_credentials = cluster.credentials()?;
+        for (_, addr) in &gateways {
+            credentials::register(addr, &client_credentials);
+        }
         let drill = DrillBackend {
             processes: cluster.members.iter().map(|member| DrillProcess::new(cluster, member)).collect(),
             gateways,

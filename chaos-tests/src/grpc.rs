@@ -29,10 +29,12 @@ pub struct BlockingClient {
 impl BlockingClient {
     /// Creates a client whose attempts time out after `timeout`. If an address is malformed, every call fails.
     pub fn new(addresses: &[String], timeout: Duration) -> BlockingClient {
-        let key = addresses.first().and_then(|addr| credentials::key_for(addr));
-        let options = ClientOptions::new(timeout).with_key(key.and_then(|key| key.parse().ok()));
-        let clients =
-            (0..CONNECTIONS_PER_NODE).map(|_| ClusterClient::with_options(addresses, options.clone())).collect();
+        let credentials = addresses.first().map(|addr| credentials::for_address(addr)).unwrap_or_default();
+        let urls: Vec<String> = addresses.iter().map(|addr| credentials.url(addr)).collect();
+        let options = ClientOptions::new(timeout)
+            .with_ca(credentials.trust.map(|trust| trust.certificates))
+            .with_key(credentials.key.and_then(|key| key.parse().ok()));
+        let clients = (0..CONNECTIONS_PER_NODE).map(|_| ClusterClient::with_options(&urls, options.clone())).collect();
         BlockingClient { clients, call_count: AtomicUsize::new(0) }
     }
 

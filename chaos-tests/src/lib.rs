@@ -5,7 +5,7 @@
 //! | [`test_cluster`] | a local cluster of processes, each optionally with its own network, disk and clock |
 //! | [`client`] | an HTTP client for one node, without retries |
 //! | [`grpc`] | a blocking interface to `docent-client`, which fails over between nodes |
-//! | [`credentials`] | the API key with which the clients call each address |
+//! | [`credentials`] | the CA and the API key with which the clients call each address |
 //! | [`item_lists`] | per-user item lists and their train/test splits |
 //! | [`corpus`] | loading a dataset with its metadata into a cluster, training on it, and validated queries |
 //! | [`docs`] | extraction of the code blocks that tests run from the documentation |

@@ -2,7 +2,7 @@
 
 use crate::commands::{
     backup, completions, data_dir, data_key, demo, evaluate, export, features, generate, import, imports, items, jobs,
-    keys, member, models, placement, purge, recommend, recover, report, scenario, schedule, schema, secret, status,
+    keys, member, models, placement, profile, purge, recommend, recover, report, scenario, schedule, schema, secret, status,
     train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
@@ -139,6 +139,9 @@ enum CliCommand {
     Imports(imports::ImportsCommand),
     /// Generate a synthetic dataset
     Generate(generate::GenerateArgs),
+    /// Store the addresses, CA and API key of a cluster under a name
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
 }
@@ -224,6 +227,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Import(args) => import::run(flags, &args).await,
         CliCommand::Imports(command) => imports::run(flags, &command).await,
         CliCommand::Generate(args) => generate::run(&args),
+        CliCommand::Profile(command) => profile::run(flags, &command),
         CliCommand::Completions(args) => completions::run(&args),
     }
 }

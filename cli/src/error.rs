@@ -75,24 +75,31 @@ pub fn is_transient(error: &Error) -> bool {
     error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
 }
 
-/// Returns true if a node has refused the caller's key. Waiting does not change that.
+/// Returns true if a node has refused the caller's key, or disagrees with it about TLS. Waiting does not change that.
 pub fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::PermissionDenied)
+        || docent_client::is_tls_misconfigured(error)
 }
 
 impl From<Error> for CliError {
     fn from(error: Error) -> CliError {
         if docent_client::is_cluster_unreachable(&error) {
             return CliError::unreachable(error.message).with_hint(
-                "start a local cluster with `docent up`, or name a running node with --node host:port or DOCENT_NODES",
+                "start a local cluster with `docent up`, or name a running node with --node, DOCENT_NODES or --profile",
             );
+        }
+        if docent_client::is_tls_misconfigured(&error) {
+            let hint = "a TLS port needs https://host:port and, unless the system trusts its CA, --ca-file; \
+                        `docent secret ca` prints the cluster's own CA, which is also ca.pem in a member's data directory";
+            return CliError { exit_code: ExitStatusCode::Unreachable, error: Box::new(error), hint: Some(hint.to_owned()) };
         }
         let (exit_code, hint) = match error.kind {
             ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::WrongShard => {
                 (ExitStatusCode::Unreachable, Some("wait for the cluster with `docent status --wait`, then try again"))
             }
             ErrorKind::Unauthenticated if error.message.contains("API key") => {
-                let hint = "give a key with --key-file or DOCENT_KEY; `docent keys bootstrap` prints the first one";
+                let hint = "give a key with --key-file or DOCENT_KEY, or use a profile without --node; \
+                            `docent keys bootstrap` prints the first key";
                 (ExitStatusCode::Failed, Some(hint))
             }
             ErrorKind::PermissionDenied if error.message.contains("API key") => (
@@ -120,7 +127,7 @@ impl From<Error> for CliError {
 impl From<AddressError> for CliError {
     fn from(error: AddressError) -> CliError {
         CliError::usage(error.to_string())
-            .with_hint("give a node's query address as host:port in --node or DOCENT_NODES, such as 127.0.0.1:7501")
+            .with_hint("give a node's query address in --node or DOCENT_NODES, such as 127.0.0.1:7501 or https://10.0.0.11:7501")
     }
 }
 

@@ -11,7 +11,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule"]),
     ("Recommend", &["recommend", "similar", "popular", "onboarding", "explain", "features", "scenario"]),
     ("Operate a cluster", &["status", "keys", "nodes", "shards", "verify", "purge", "data-dir", "backup", "recover"]),
-    ("Set up your shell", &["completions"]),
+    ("Set up your shell", &["profile", "completions"]),
 ];
 
 /// Replaces the flat list of subcommands on the help page of `root` with the grouped one.

@@ -7,6 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`cli`], [`global_flags`], `help` | the dispatch of commands, the flags that all of them accept, and the help page |
+//! | `profiles` | the file that keeps the addresses, CA and key of each cluster |
 //! | [`commands`] | one file for each command |
 //! | [`export_manifest`] | the file in which a full export names its data key |
 //! | [`error`] | error messages, hints and exit codes |
@@ -47,6 +48,7 @@ pub mod output;
 pub mod output_file;
 mod page_stream;
 pub mod paging;
+mod profiles;
 pub mod report;
 pub mod scenarios;
 pub mod schedules;

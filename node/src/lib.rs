@@ -10,6 +10,7 @@
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | [`membership`] | joining the cluster, watching the cluster metadata, and heartbeats |
 //! | `certificates` | stores and renews the node's certificates |
+//! | `query_tls` | reloads the query port's certificate files |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
 //! | [`local_replica`] | the replicas on this node |
@@ -61,6 +62,7 @@ pub mod part_store;
 pub mod popularity_counter;
 mod popularity_refresher;
 mod purge;
+mod query_tls;
 mod readiness;
 mod recommendation_store;
 mod rejected_events;

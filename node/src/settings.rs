@@ -177,6 +177,11 @@ impl Default for NodeSettings {
 }
 
 impl NodeSettings {
+    /// Returns true if only this machine can reach the query port.
+    pub fn is_query_port_loopback(&self) -> bool {
+        self.query_listen.parse::<std::net::SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback())
+    }
+
     /// Validates the values.
     ///
     /// # Errors

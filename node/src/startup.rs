@@ -15,6 +15,7 @@ use crate::part_store::{PartStore, PartsHandler};
 use crate::popularity_counter::PopularityCounter;
 use crate::popularity_refresher::PopularityRefresher;
 use crate::purge::{PurgeReadiness, Purger};
+use crate::query_tls;
 use crate::readiness::ReadinessMonitor;
 use crate::recommendation_store::RecommendationExpiry;
 use crate::replica_manager::ReplicaManager;
@@ -47,6 +48,7 @@ use docent_runtime::{
     BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, RecentAlerts, StorageEngineKind, Supervisor,
 };
 use docent_security::data_key::DataKey;
+use docent_security::server_tls::{self, CertificateFiles};
 use docent_serving::models::LoadedModels;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
@@ -100,6 +102,8 @@ pub struct Node {
 struct NodeDependencies {
     settings: Arc<NodeSettings>,
     data_key: DataKey,
+    /// The query port's certificate, unless it uses the cluster's own.
+    certificate_files: Option<Arc<CertificateFiles>>,
     supervisor: Supervisor,
     platform: Platform,
     background: BackgroundRuntime,
@@ -152,6 +156,7 @@ impl Node {
         settings.validate()?;
         let settings = Arc::new(settings);
         let data_key = crate::data_key::load(&settings, &*platform.disk)?;
+        let certificate_files = query_tls::load_certificate_files(&settings.gateway)?;
 
         // Bind the ports first, so that a port in use is reported before anything is written or joined.
         let listener = listen(&platform, "internal_listen", &settings.internal_listen).await?;
@@ -202,6 +207,7 @@ impl Node {
         let dependencies = NodeDependencies {
             settings,
             data_key,
+            certificate_files,
             supervisor,
             platform,
             background,
@@ -330,7 +336,7 @@ impl NodeDependencies {
         let audit_writer = AuditWriter::open(&gateway, &self.settings.audit, &self.settings.data_dir, &self.platform)?;
         self.supervisor.spawn_cancellable("audit log", OnExit::Fatal, audit_writer.clone().run());
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
-        self.serve_queries(&gateway, query_listener, metrics);
+        self.serve_queries(&gateway, query_listener, metrics)?;
 
         // Start the background tasks.
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
@@ -704,9 +710,19 @@ impl NodeDependencies {
         settings
     }
 
-    fn serve_queries(&self, gateway: &Gateway, port: LimitedListener, metrics: Option<MetricsExporter>) {
+    fn serve_queries(&self, gateway: &Gateway, port: LimitedListener, metrics: Option<MetricsExporter>) -> Result<()> {
+        let tls = if let Some(files) = &self.certificate_files {
+            let reloads = query_tls::reload_on_change(files.clone(), self.platform.threads);
+            self.supervisor.spawn_cancellable("certificate files", OnExit::Fatal, reloads);
+            Some(server_tls::acceptor(files.clone())?)
+        } else if self.settings.gateway.uses_tls(self.settings.is_query_port_loopback()) {
+            Some(server_tls::acceptor(self.peers.identity().tls().server_certificate())?)
+        } else {
+            None
+        };
         let render = Arc::new(move || metrics.as_ref().map(MetricsExporter::render).unwrap_or_default());
-        docent_gateway::serve(gateway.clone(), render, port, &self.supervisor);
+        docent_gateway::serve(gateway.clone(), render, port, tls, &self.supervisor);
+        Ok(())
     }
 }
 

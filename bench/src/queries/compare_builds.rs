@@ -8,6 +8,7 @@ use crate::datasets::DatasetSplit;
 use crate::queries::catalog_size::GeneratedCatalog;
 use crate::queries::{QueryBenchArgs, query_and_validate};
 use anyhow::{Context, Result, ensure};
+use docent_chaos::credentials;
 use docent_chaos::item_lists;
 use docent_chaos::jobs;
 use docent_chaos::load::{open_loop, send_on_schedule};
@@ -111,7 +112,7 @@ fn parse_user_id(event_json: &str) -> Option<String> {
 
 /// Runs a build's own CLI against its cluster, because the CLI of another build may be incompatible with its API.
 pub(crate) fn run_cli(cluster: &TestCluster, program: &Path, arguments: &[&str]) -> Result<()> {
-    let output = Command::new(program).args(arguments).env("DOCENT_NODES", cluster.addresses().join(",")).output()?;
+    let output = credentials::direct_cli_to(Command::new(program).args(arguments), &cluster.addresses()).output()?;
     ensure!(
         output.status.success(),
         "{} {arguments:?}: {}",

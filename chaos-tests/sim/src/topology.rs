@@ -288,6 +288,7 @@ pub fn node_settings(
         "token_file": credentials.token_path(member),
         "disk_reserve_bytes": 64 << 10,
         "verify_interval_s": 0,
+        "gateway": { "tls": false },
         "journal": { "segment_bytes_max": 128 << 10, "cache_bytes_max": 1 << 20 },
         "serving": { "engine": "exact", "user_cache_bytes": 1 << 20, "item_cache_bytes": 1 << 20 },
         "train": { "threads": 1 },

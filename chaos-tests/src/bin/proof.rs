@@ -8,6 +8,7 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
+use docent_chaos::credentials;
 use docent_chaos::docs;
 use docent_chaos::leaders;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
@@ -56,11 +57,12 @@ fn main() -> Result<ExitCode> {
     // Let only the script handle Ctrl-C. When it exits, the cluster is shut down cleanly.
     SigSet::from(Signal::SIGINT).thread_block()?;
     let started = Instant::now();
-    println!("starting {NODES} coordinators and {NODES} nodes as separate processes");
+    println!("starting {NODES} coordinators and {NODES} nodes as separate processes, with TLS and API keys");
     let test_cluster = TestCluster::start(&TestClusterOptions {
         nodes: NODES,
         coordinators: NODES,
         binary: args.binary.clone(),
+        is_secure: true,
         ..TestClusterOptions::default()
     })?;
     let dir = args.keep.clone().unwrap_or_else(|| test_cluster.dir().join("proof"));
@@ -103,6 +105,7 @@ impl AuditCommandRunner {
         let nodes = self.cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.query_addr));
         let mut command = script("audit_client.py");
         command.arg(dir).arg(test_cluster::docent_binary()?).args(nodes).stdin(Stdio::piped()).stdout(Stdio::piped());
+        credentials::direct_cli_to(&mut command, &self.cluster.addresses());
         if is_short {
             command.env("SHORT", "1");
         }

@@ -2,6 +2,8 @@
 //!
 //! ```toml
 //! cluster_id = "8cab85a6c80ab35f79b2a4deccced3a2"      # optional: another cluster at these addresses is refused
+//! ca_file = "ca.pem"
+//! key_file = "admin.key"
 //!
 //! [commands]                                           # for every member without one of its own; {name} and {host} are put in
 //! kill = "ssh {host} systemctl kill -s KILL docent-{name}"
@@ -16,7 +18,9 @@
 //! query = "10.0.0.11:7501"
 //! ```
 
+use crate::credentials::{ClientCredentials, KEY_VARIABLE, TlsTrust};
 use anyhow::{Context, Result, bail, ensure};
+use docent_client::{ClientKey, NodeAddress};
 use docent_trial::{MemberKind, MemberName};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -28,6 +32,12 @@ use std::path::{Path, PathBuf};
 pub struct ClusterFile {
     /// The expected cluster id, as `GET /v1/cluster` reports it. If set, a drill rejects any other cluster.
     pub cluster_id: Option<String>,
+    /// Whether the query ports speak TLS. By default they do, unless all are on loopback and there is no `ca_file`.
+    pub tls: Option<bool>,
+    /// A PEM file with the CA of the nodes' certificates. By default the system's CAs are trusted.
+    pub ca_file: Option<PathBuf>,
+    /// A file with an API key that has the role `admin`. By default the key is the value of `DOCENT_KEY`, if any.
+    pub key_file: Option<PathBuf>,
     /// The path of the `docent` CLI. By default it is searched for next to this executable, then on `PATH`.
     pub tool: Option<PathBuf>,
     /// The members' `raft.election_timeout_max_ms`.
@@ -120,7 +130,27 @@ impl ClusterFile {
             }
         }
         ensure!(names.iter().any(|name| name.role == MemberKind::Node), "`members` has no node");
+        ensure!(cluster.tls != Some(false) || cluster.ca_file.is_none(), "`ca_file` has no effect with `tls = false`");
         Ok(cluster)
+    }
+
+    /// Reads the CA and the key with which to call the nodes.
+    ///
+    /// # Errors
+    /// Fails if an address is malformed, or if a file cannot be read or holds something else.
+    pub fn credentials(&self) -> Result<ClientCredentials> {
+        let mut is_tls_default = false;
+        for addr in self.members.iter().filter_map(|member| member.query.as_ref()) {
+            ensure!(!addr.contains("://"), "`query` {addr:?} must be host:port; `tls` chooses the scheme");
+            is_tls_default |= NodeAddress::parse(addr, self.ca_file.is_some())?.uses_tls();
+        }
+        let uses_tls = self.tls.unwrap_or(is_tls_default);
+        let trust = if uses_tls { Some(TlsTrust::load(self.ca_file.as_deref())?) } else { None };
+        let key = match &self.key_file {
+            Some(path) => Some(read_key(path)?),
+            None => std::env::var(KEY_VARIABLE).ok().filter(|key| !key.is_empty()),
+        };
+        Ok(ClientCredentials { trust, key })
     }
 
     /// Returns the member's own command, or else the default one, with the placeholders substituted.
@@ -129,6 +159,15 @@ impl ClusterFile {
         let pid = member.pid().map_or_else(|_| String::new(), |pid| pid.to_string());
         Some(text.replace("{name}", &member.name.to_string()).replace("{host}", &member.host).replace("{pid}", &pid))
     }
+}
+
+fn read_key(path: &Path) -> Result<String> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read `key_file` {}", path.display()))?;
+    let key = text.trim();
+    // Another file, such as the cluster secret, must not be sent to a node by mistake.
+    let is_key = key.starts_with("docent_") && key.parse::<ClientKey>().is_ok();
+    ensure!(is_key, "`key_file` {} does not hold an API key", path.display());
+    Ok(key.to_owned())
 }
 
 impl MemberEntry {

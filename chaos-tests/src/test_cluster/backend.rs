@@ -75,7 +75,7 @@ impl LocalBackend {
         })
     }
 
-    /// Starts a cluster that meets a scenario's requirements.
+    /// Starts a cluster that meets a scenario's requirements, with TLS and keys.
     pub fn for_requirements(requirements: &ClusterRequirements) -> Result<LocalBackend> {
         LocalBackend::start(&TestClusterOptions {
             nodes: requirements.nodes as usize,
@@ -84,6 +84,7 @@ impl LocalBackend {
             user_shards: requirements.user_shards.into(),
             item_shards: requirements.item_shards.into(),
             zones: requirements.zones.clone(),
+            is_secure: true,
             // Frequent purges make them coincide with the faults and with the workload's erasures.
             coordinator_settings: format!(
                 "repair_after_ms = {}\npurge_interval_s = 20\n",

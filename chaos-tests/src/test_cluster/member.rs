@@ -34,7 +34,7 @@ pub struct MemberProcess {
     pub(super) log: PathBuf,
     pub(super) child: Option<Child>,
     /// Arguments that follow the path of the settings file.
-    pub(super) arguments: Vec<&'static str>,
+    pub arguments: Vec<&'static str>,
     /// The binary to run at the next start.
     pub binary: PathBuf,
     /// The client-facing address; empty for a coordinator.

@@ -43,7 +43,7 @@ pub use capabilities::{FaultFacilities, HostCapabilities};
 pub use member::{MemberProcess, MemberSandbox};
 
 use crate::client::NodeClient;
-use crate::credentials;
+use crate::credentials::{self, ClientCredentials, TlsTrust};
 use anyhow::{Context, Result, bail, ensure};
 use disk::DiskImages;
 use duplicating_proxy::DuplicatingProxy;
@@ -90,8 +90,10 @@ pub struct TestClusterOptions {
     pub zones: Vec<String>,
     /// Whether to put a [`duplicating_proxy`] in front of every node. This works only on loopback.
     pub should_duplicate_requests: bool,
-    /// Whether the nodes require keys on loopback, as they always do in a network namespace. In both cases the harness's
-    /// clients and the CLI that it runs present the bootstrap key.
+    /// Whether the query ports require TLS and keys on loopback, as they always do in a network namespace. The harness's
+    /// clients and the CLI that it runs then trust the cluster's CA and present the bootstrap key.
+    pub is_secure: bool,
+    /// Whether the nodes require keys even without TLS, as they do behind a proxy.
     pub require_keys: bool,
     /// If given, members reach each other only through this proxy. This works only on loopback.
     pub recording_proxy: Option<Arc<RecordingProxy>>,
@@ -113,6 +115,7 @@ impl Default for TestClusterOptions {
             facilities: FaultFacilities::default(),
             zones: Vec::new(),
             should_duplicate_requests: false,
+            is_secure: false,
             require_keys: false,
             recording_proxy: None,
         }
@@ -134,8 +137,10 @@ pub struct TestCluster {
     dir: tempfile::TempDir,
     /// The coordinators' internal addresses, as settings files list them.
     coordinator_list: String,
-    /// The bootstrap key, if the members require keys.
-    admin_key: Option<String>,
+    /// The CA and the bootstrap key, as far as the members require them.
+    credentials: ClientCredentials,
+    /// False for a binary from before pseudonyms, with which benchmarks compare.
+    has_data_key: bool,
     /// The start-up options, also used for members added later.
     options: TestClusterOptions,
     /// The binary for new members.
@@ -197,7 +202,8 @@ impl TestCluster {
             duplicating_proxy: options.should_duplicate_requests.then(DuplicatingProxy::build).transpose()?,
             dir,
             coordinator_list: String::new(),
-            admin_key: None,
+            credentials: ClientCredentials::default(),
+            has_data_key: true,
             options: options.clone(),
             binary: options.binary.clone().map_or_else(docent_binary, Ok)?,
             ports: PortReservations::default(),
@@ -214,13 +220,20 @@ impl TestCluster {
     fn prepare(&mut self) -> Result<()> {
         let secret = self.dir.path().join("secret");
         run_docent(&self.binary, &["secret", "create", path_str(&secret)?])?;
+        self.has_data_key = run_docent(&self.binary, &["data-key", "--help"]).is_ok();
         std::fs::write(self.data_key_file(), &self.options.data_key)?;
         std::fs::set_permissions(self.data_key_file(), std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         let coordinator_count = self.options.coordinators;
         let has_namespaces = self.network.is_some();
-        if self.options.require_keys || has_namespaces {
+        let uses_tls = self.options.is_secure || has_namespaces;
+        if uses_tls {
+            let ca_file = self.dir.path().join("ca.pem");
+            std::fs::write(&ca_file, run_docent(&self.binary, &["secret", "ca", path_str(&secret)?])?)?;
+            self.credentials.trust = Some(TlsTrust::load(Some(&ca_file))?);
+        }
+        if uses_tls || self.options.require_keys {
             let key = run_docent(&self.binary, &["keys", "bootstrap", "--secret-file", path_str(&secret)?])?;
-            self.admin_key = Some(key.trim().to_owned());
+            self.credentials.key = Some(key.trim().to_owned());
         }
         // On loopback, each coordinator needs one port and each node two.
         let ports = if has_namespaces {
@@ -307,7 +320,7 @@ impl TestCluster {
             data_dir,
             sandbox,
         };
-        credentials::register_key(addr, self.admin_key.as_deref());
+        credentials::register(addr, &self.credentials);
         self.coordinators.push(MemberProcess::create(dir, spec)?);
         Ok(())
     }
@@ -328,7 +341,7 @@ impl TestCluster {
         let name = format!("node-{}", index + 1);
         let (host, data_dir, sandbox) = self.create_sandbox(&name)?;
         let token = self.write_token(&name)?;
-        let data_key_file = self.data_key_file();
+        let data_key = if self.has_data_key { format!("data_key_file = {:?}\n", self.data_key_file()) } else { String::new() };
         let zones = &self.options.zones;
         let zone = zone.or_else(|| zones.get(index % zones.len().max(1)).map(String::as_str));
         let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();
@@ -342,8 +355,7 @@ impl TestCluster {
         let advertised = proxy_addr.map(|addr| format!("advertise_internal = \"{addr}\"\n")).unwrap_or_default();
         let settings = format!(
             "data_dir = {data_dir:?}\n\
-             data_key_file = {data_key_file:?}\n\
-             internal_listen = \"{internal}\"\n\
+             {data_key}internal_listen = \"{internal}\"\n\
              {advertised}query_listen = \"{query_addr}\"\n\
              coordinators = [{}]\n\
              token_file = {token:?}\n\
@@ -353,11 +365,14 @@ impl TestCluster {
         let spec =
             MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };
         let mut node = MemberProcess::create(self.dir.path(), spec)?;
-        if self.options.require_keys {
-            // This is not in the settings file, where it would clash with a `[gateway]` table in `node_settings`.
-            node.arguments = vec!["--set", "gateway.require_keys=true"];
+        // These are not in the settings file, where they would clash with a `[gateway]` table in `node_settings`.
+        if self.options.is_secure {
+            node.arguments.extend(["--set", "gateway.tls=true"]);
         }
-        credentials::register_key(&node.query_addr, self.admin_key.as_deref());
+        if self.options.is_secure || self.options.require_keys {
+            node.arguments.extend(["--set", "gateway.require_keys=true"]);
+        }
+        credentials::register(&node.query_addr, &self.credentials);
         self.nodes.push(node);
         Ok(())
     }
@@ -401,7 +416,7 @@ impl TestCluster {
 
     /// Returns the bootstrap key, if the members require keys.
     pub fn admin_key(&self) -> Option<&str> {
-        self.admin_key.as_deref()
+        self.credentials.key.as_deref()
     }
 
     /// Returns the file from which every node reads the data key.

@@ -1,6 +1,7 @@
 //! Extra load in the chaos phase: a growing catalog, and clients that flood a node with requests.
 
 use super::{RETRY_PAUSE, RETRY_TIMEOUT, SEED_BATCH_SIZE, WorkloadRunner, is_acked};
+use crate::credentials;
 use anyhow::{Result, ensure};
 use docent_trial::history::ClientCall;
 use socket2::SockRef;
@@ -55,7 +56,7 @@ impl WorkloadRunner<'_> {
         }
         while !self.read_pacer.is_stopped() {
             let Ok((_, gateway)) = self.gateway_tracker.pick(number) else { continue };
-            let key = crate::credentials::key_for(&gateway.addr);
+            let key = credentials::for_address(&gateway.addr).key;
             let authorization = key.map(|key| format!("authorization: Bearer {key}\r\n")).unwrap_or_default();
             let request = format!("GET /v1/popular?n=200 HTTP/1.1\r\nhost: localhost\r\n{authorization}\r\n");
             let requests = request.repeat(PIPELINED_REQUESTS);
@@ -68,8 +69,9 @@ impl WorkloadRunner<'_> {
     }
 
     fn read_fast(&self, addr: &str, requests: &[u8]) -> std::io::Result<()> {
-        let mut stream = TcpStream::connect(addr)?;
-        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        let socket = TcpStream::connect(addr)?;
+        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+        let mut stream = credentials::for_address(addr).wrap(socket, addr)?;
         stream.write_all(requests)?;
         let mut buffer = vec![0; FAST_READ_BYTES];
         // Read until all responses have arrived and the read times out, or the node closes the connection.
@@ -78,11 +80,12 @@ impl WorkloadRunner<'_> {
     }
 
     fn read_slowly(&self, addr: &str, requests: &[u8]) -> std::io::Result<()> {
-        let mut stream = TcpStream::connect(addr)?;
+        let socket = TcpStream::connect(addr)?;
         // Without a small buffer the kernel would accept megabytes, and the node would see a flood of requests instead
         // of a slow reader.
-        SockRef::from(&stream).set_recv_buffer_size(SLOW_READ_BYTES)?;
-        stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        SockRef::from(&socket).set_recv_buffer_size(SLOW_READ_BYTES)?;
+        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+        let mut stream = credentials::for_address(addr).wrap(socket, addr)?;
         stream.write_all(requests)?;
         let mut buffer = [0; SLOW_READ_BYTES];
         while !self.read_pacer.is_stopped() {

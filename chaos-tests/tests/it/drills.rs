@@ -156,6 +156,9 @@ fn the_example_files_of_the_guide_parse_and_it_mentions_every_fault() {
 fn cluster_file_text(cluster: &TestCluster, dir: &Path) -> Result<String> {
     let id = cluster.client(0).get("/v1/cluster")?.1["cluster_id"].clone();
     let mut text = format!("cluster_id = {id}\ntool = {:?}\n", test_cluster::docent_binary()?);
+    let key_file = dir.join("admin.key");
+    std::fs::write(&key_file, cluster.admin_key().context("the cluster has no key")?)?;
+    writeln!(text, "ca_file = {:?}\nkey_file = {key_file:?}", cluster.dir().join("ca.pem"))?;
     for member in cluster.coordinators.iter().chain(&cluster.nodes) {
         let name = &member.name;
         let pid_file = dir.join(format!("{name}.pid"));
@@ -163,9 +166,10 @@ fn cluster_file_text(cluster: &TestCluster, dir: &Path) -> Result<String> {
         let kind = name.split('-').next().unwrap_or_default();
         let log = member.log_path().display();
         let start = format!(
-            "{} {kind} --config {} >> {log} 2>&1 & echo $! > {}",
+            "{} {kind} --config {} {} >> {log} 2>&1 & echo $! > {}",
             test_cluster::docent_binary()?.display(),
             cluster.dir().join(format!("{name}.toml")).display(),
+            member.arguments.join(" "),
             pid_file.display()
         );
         write!(
@@ -200,7 +204,7 @@ impl Drop for ProcessCleanupGuard<'_> {
 
 #[test]
 fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
-    let test_cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
+    let test_cluster = TestCluster::start(&TestClusterOptions { is_secure: true, ..TestClusterOptions::default() }).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let _cleanup = ProcessCleanupGuard(dir.path());
     let cluster = dir.path().join("cluster.toml");

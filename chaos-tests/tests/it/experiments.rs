@@ -261,7 +261,7 @@ fn the_experiments_guide_works_as_written() {
             let mut shell = Command::new("bash");
             shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
             let output =
-                shell.current_dir(cluster.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+                docent_chaos::credentials::isolate_cli(&mut shell).current_dir(cluster.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
             let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             assert!(output.status.success(), "{name}: {printed}");
             printed

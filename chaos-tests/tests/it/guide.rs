@@ -1,6 +1,7 @@
 //! Runs the commands of a guide against a new cluster.
 
 use crate::support::start_cluster;
+use docent_chaos::credentials;
 use docent_chaos::docs;
 use docent_chaos::test_cluster;
 use std::process::Command;
@@ -20,7 +21,8 @@ pub(crate) fn run(document: &str, steps: &[(&str, &[&str], &[&str])]) {
     for (block, (name, expected, forbidden)) in blocks.iter().zip(steps) {
         let mut shell = Command::new("bash");
         shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
-        let output = shell.current_dir(cluster.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+        credentials::direct_cli_to(&mut shell, std::slice::from_ref(node));
+        let output = shell.current_dir(cluster.dir()).env("PATH", &path).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         let normalized = printed.split_whitespace().collect::<Vec<_>>().join(" ");
         let is_output_expected = expected.iter().all(|part| normalized.contains(part))

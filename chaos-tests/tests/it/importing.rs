@@ -339,7 +339,8 @@ pub(crate) fn run(cluster: &TestCluster, dir: &Path, name: &str, commands: &str)
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
     command.args(["180", "bash", "-euo", "pipefail", "-c", commands]).current_dir(dir);
-    let output = command.env("PATH", path).env("DOCENT_NODES", cluster.addresses().join(",")).output().unwrap();
+    docent_chaos::credentials::direct_cli_to(&mut command, &cluster.addresses());
+    let output = command.env("PATH", path).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{name} ended with {}:\n{printed}", output.status);
     printed.split_whitespace().collect::<Vec<_>>().join(" ")

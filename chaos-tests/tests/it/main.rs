@@ -13,6 +13,7 @@ mod backup;
 mod blend;
 mod blocks_in_failover;
 mod business_rules;
+mod client_tls;
 mod clients;
 mod cluster_kills;
 mod concurrent_updates;

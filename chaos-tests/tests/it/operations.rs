@@ -1,5 +1,6 @@
 //! Runs every command of `docs/operations.md` against a cluster of four nodes, in the document's order.
 
+use docent_chaos::credentials;
 use docent_chaos::docs::{code_block, code_blocks};
 use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
@@ -10,8 +11,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DOCUMENT: &str = "docs/operations.md";
-/// The code blocks of the chapter about installing on several machines, which `readme.rs` runs.
-const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines"];
+/// The code blocks of the chapter about installing on several machines, which `readme.rs` and `client_tls.rs` run.
+const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines", "connect", "first-call", "own-certificate"];
 /// The blocks that are run, in order, and what each must print.
 const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("look", &["(ready)", "node 104", "users/7", "items/3"]),
@@ -54,7 +55,8 @@ fn run(cluster: &TestCluster, dir: &Path, name: &str) -> String {
     let path = format!("{}:{}", bin.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("timeout");
     command.args(["180", "bash", "-euo", "pipefail", "-c", &code_block(DOCUMENT, name).unwrap()]).current_dir(dir);
-    let output = command.env("PATH", path).env("DOCENT_NODES", cluster.addresses()[..2].join(",")).output().unwrap();
+    credentials::direct_cli_to(&mut command, &cluster.addresses()[..2]);
+    let output = command.env("PATH", path).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "block {name} ended with {}:\n{printed}\n{}", output.status, cluster.log_tails(5));
     printed.split_whitespace().collect::<Vec<_>>().join(" ")

@@ -126,7 +126,7 @@ fn the_proof_passes_and_its_checker_detects_every_kind_of_tampering() {
 
 #[test]
 fn the_scripts_import_only_the_standard_library() {
-    let allowed = "collections functools http.client json os random signal struct subprocess sys threading time";
+    let allowed = "collections functools http.client json os random signal ssl struct subprocess sys threading time";
     for name in SCRIPTS {
         let text = std::fs::read_to_string(script(name)).unwrap();
         for line in text.lines().map(str::trim_start) {

@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "drives real processes in real time")]
 
 use anyhow::{Context, Result, bail, ensure};
+use docent_chaos::credentials;
 use docent_chaos::docs::{self, CodeBlock, workspace_root};
 use docent_chaos::test_cluster;
 use nix::sys::signal::{Signal, kill};
@@ -175,7 +176,8 @@ impl ReaderShell {
 
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(self.dir.path()).env("PATH", &self.path).env_remove("DOCENT_NODES").stdin(Stdio::null());
+        credentials::isolate_cli(&mut command).env("XDG_CONFIG_HOME", self.dir.path().join("config"));
+        command.current_dir(self.dir.path()).env("PATH", &self.path).env("no_proxy", "*").stdin(Stdio::null());
         if let Some(nodes) = &self.nodes {
             command.env("DOCENT_NODES", nodes);
         }
@@ -254,6 +256,29 @@ fn the_tutorial_leads_from_a_csv_file_to_recommendations() {
     assert!(status.success(), "docent up ended with {status}");
 }
 
+#[test]
+fn a_secure_local_cluster_accepts_the_commands_that_it_prints_and_none_without_a_key() {
+    let _machine_lock = test_cluster::lock_machine().unwrap();
+    let base = [17_500, 27_500].into_iter().find(|base| are_ports_free(*base)).expect("no free ports for `docent up`");
+    let shell = ReaderShell::new(None).unwrap();
+    let bash = ["bash", "-euo", "pipefail", "-c"];
+    // The current profile names another cluster, which `docent up` must not call.
+    shell.run(&bash, "docent profile set elsewhere --node 127.0.0.1:1").unwrap();
+    let up = format!("docent up --secure --nodes 1 --coordinators 1 --base-port {base}");
+    let mut cluster = shell.start(&up, "up.log").unwrap();
+    let read_log = || std::fs::read_to_string(shell.dir.path().join("up.log")).unwrap();
+    crate::support::eventually("`docent up` is ready", || read_log().contains("profile elsewhere, not this one"));
+
+    let log = read_log();
+    let printed_command = |start: &str| log[log.find(start).unwrap()..].lines().next().unwrap();
+    shell.run(&bash, printed_command("docent profile set")).unwrap();
+    shell.run(&bash, "docent keys list --profile docent-up").unwrap();
+    assert!(shell.run(&bash, printed_command("curl ")).unwrap().contains("\"items\""));
+    let without_key = format!("curl -s --cacert docent-data/ca.pem https://127.0.0.1:{}/v1/popular", base + 1);
+    assert!(shell.run(&bash, &without_key).unwrap().contains("unauthenticated"));
+    assert!(cluster.stop(Signal::SIGINT).unwrap().success());
+}
+
 /// Adapts a documented settings file or command to one machine, with its own loopback address and directories. The
 /// documentation shows the first machine, `10.0.0.11`.
 fn adapt_to_machine(text: &str, machine: u16, dir: &Path) -> String {
@@ -286,9 +311,11 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     let dir = shell.dir.path();
     shell.run(&["bash", "-euo", "pipefail", "-c"], &docs::code_block(OPERATIONS, "secret").unwrap()).unwrap();
     let commands = docs::code_block(OPERATIONS, "machines").unwrap();
-    let [coordinator, node, status] = commands.lines().collect::<Vec<_>>()[..] else {
-        panic!("expected three commands: {commands}")
+    let [coordinator, node] = commands.lines().collect::<Vec<_>>()[..] else {
+        panic!("expected two commands: {commands}")
     };
+    // These are the defaults on the documented addresses, but not on loopback.
+    let node = &format!("{node} --set gateway.tls=true --set gateway.require_keys=true");
     let mut nodes = Vec::new();
     let mut coordinators = Vec::new();
     for machine in 1..=3 {
@@ -309,10 +336,16 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
             shell.start(&adapt_to_machine(coordinator, machine, dir), &format!("coordinator-{machine}.log")).unwrap(),
         );
     }
-    let printed = shell.run(&["bash", "-euo", "pipefail", "-c"], &adapt_to_machine(status, 1, dir)).unwrap();
+    let run_block = |name| {
+        let script = adapt_to_machine(&docs::code_block(OPERATIONS, name).unwrap(), 1, dir);
+        shell.run(&["bash", "-euo", "pipefail", "-c"], &script).unwrap()
+    };
+    let printed = run_block("connect");
     for part in ["(ready)", "127.0.0.11:7501", "127.0.0.12:7501", "127.0.0.13:7501", "rack-3 ┆ up"] {
         assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
+    let printed = run_block("first-call");
+    assert!(printed.contains("\"outcome\":\"accepted\"") && printed.contains("┆ shop ┆"), "{printed}");
     for mut member in nodes.into_iter().chain(coordinators) {
         let status = member.stop(Signal::SIGTERM).unwrap();
         assert!(status.success(), "a member ended with {status} on SIGTERM");

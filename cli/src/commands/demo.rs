@@ -11,7 +11,7 @@ use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
 use crate::local::children::MemberProcesses;
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
-use crate::local::readiness;
+use crate::local::{access, readiness};
 use crate::model_summary;
 use crate::output;
 use docent_client::ClusterClient;
@@ -116,11 +116,12 @@ pub async fn run(args: &DemoArgs) -> Result<()> {
 }
 
 fn print_next_steps(layout: &LocalClusterLayout) {
-    let node = layout.query_addr(1);
     print_heading("The cluster keeps running until you press Ctrl-C. Try these in another terminal:");
-    print_indented(&format!("docent status --node {node}"));
-    print_indented(&format!("docent recommend USER --explain --node {node}"));
-    print_indented(&format!("curl -s http://{node}/v1/popular"));
+    let subcommands = ["status", "recommend USER --explain"];
+    for command in access::example_commands(&layout.query_addr(1), layout.credentials.as_ref(), &subcommands) {
+        print_indented(&command);
+    }
+    access::warn_about_current_profile(layout);
     print_indented(&format!("To restart it later: docent up --data-dir {}", layout.dir.display()));
 }
 
@@ -134,15 +135,14 @@ async fn run_demo_steps(args: &DemoArgs, layout: &LocalClusterLayout, children: 
         state.replication
     ));
 
-    let nodes = layout.query_addrs();
-    let first_node = ClusterClient::new(&nodes[..1], CALL_TIMEOUT)?;
-    import_data(args, &first_node, &nodes[0]).await?;
+    let first_node = layout.client(1, CALL_TIMEOUT)?;
+    import_data(args, &first_node, &layout.query_addr(1)).await?;
     train_model(args, &first_node).await?;
     let user = match &args.user {
         Some(user) => user.clone(),
         None => pick_user(&first_node, args.data.is_some()).await,
     };
-    recommend_from_every_node(&nodes, &user).await
+    recommend_from_every_node(layout, &user).await
 }
 
 /// Imports the MovieLens directory, or else a generated dataset. `node` is the address that `cluster` connects to.
@@ -213,11 +213,11 @@ async fn pick_user(cluster: &ClusterClient, is_movielens: bool) -> String {
 
 /// Requests recommendations for the same user from every node. A list is printed only if it differs from the previous
 /// node's.
-async fn recommend_from_every_node(nodes: &[String], user: &str) -> Result<()> {
+async fn recommend_from_every_node(layout: &LocalClusterLayout, user: &str) -> Result<()> {
     print_heading(&format!("Requesting recommendations for user {user} from every node"));
     let mut previous_ids = Vec::new();
-    for (number, node) in (1..).zip(nodes) {
-        let cluster = ClusterClient::new(std::slice::from_ref(node), CALL_TIMEOUT)?;
+    for (number, node) in (1..).zip(layout.query_addrs()) {
+        let cluster = layout.client(number, CALL_TIMEOUT)?;
         let request =
             v1::RecommendRequest { user_id: user.to_owned(), n: 5, explain: true, ..v1::RecommendRequest::default() };
         let response = recommend::request_recommendations(&cluster, request).await?;

@@ -53,6 +53,13 @@ pub fn coordinator_settings(config: PathBuf) -> Result<docent_coordinator::Coord
 pub async fn run_node(args: &MemberArgs) -> Result<()> {
     let settings: docent_node::NodeSettings = load_settings(args, "DOCENT_NODE__")?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
+    if settings.gateway.tls == Some(false) && !settings.is_query_port_loopback() {
+        tracing::warn!(
+            query_listen = settings.query_listen,
+            "gateway.tls is false, so API keys and personal data cross the network unencrypted; let only the proxy that \
+             terminates TLS reach this port"
+        );
+    }
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());

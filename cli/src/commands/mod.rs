@@ -21,6 +21,7 @@ pub mod member;
 pub mod models;
 pub mod placement;
 pub mod purge;
+pub mod profile;
 mod query_flags;
 pub mod recommend;
 pub mod recover;

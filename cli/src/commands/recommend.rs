@@ -22,7 +22,7 @@ pub struct RecommendArgs {
     explain: bool,
     /// Show the milliseconds that each stage took
     #[arg(long)]
-    profile: bool,
+    timings: bool,
 }
 
 /// Flags of `docent similar`.
@@ -106,7 +106,7 @@ pub async fn run_explain(flags: &GlobalFlags, args: &ExplainArgs) -> Result<()> 
 pub async fn run_recommend(flags: &GlobalFlags, args: &RecommendArgs) -> Result<()> {
     let request = v1::RecommendRequest {
         explain: args.explain,
-        profile: args.profile,
+        profile: args.timings,
         ..args.list.to_request(args.user.clone().unwrap_or_default())
     };
     let cluster = flags.cluster_client()?;

@@ -6,7 +6,7 @@ use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::local::children::{MemberProcesses, log_tail};
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
-use crate::local::readiness;
+use crate::local::{access, readiness};
 use crate::output;
 use docent_proto::v1;
 use serde_json::json;
@@ -45,6 +45,10 @@ pub struct UpArgs {
     /// Use a backup's placement key and shards and require its data key, in preparation for `docent backup restore DIR`
     #[arg(long, value_name = "DIR", conflicts_with = "placement_key")]
     from_backup: Option<PathBuf>,
+    /// Require TLS and API keys, as a cluster on several machines does, and print how to connect. A cluster that is
+    /// created with this flag keeps it
+    #[arg(long)]
+    secure: bool,
     /// Time limit for the cluster to become ready
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     wait_timeout: u64,
@@ -59,6 +63,7 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
         replication: args.replication,
         placement_key: args.placement_key.clone(),
         data_key_file: args.data_key_file.clone(),
+        is_secure: args.secure,
         ..RequestedTopology::default()
     };
     if let Some(dir) = &args.from_backup {
@@ -156,21 +161,25 @@ fn print_cluster_info(
         members.push(MemberInfo { name: member.name(), query, internal, pid, log });
     }
     if flags.is_json() {
-        output::print_json(
-            &json!({ "cluster_id": state.cluster_id, "dir": layout.dir.display().to_string(), "members": members }),
-        );
+        let mut info =
+            json!({ "cluster_id": state.cluster_id, "dir": layout.dir.display().to_string(), "members": members });
+        if let Some(credentials) = &layout.credentials {
+            info["ca_file"] = json!(credentials.ca_file.display().to_string());
+            info["key_file"] = json!(credentials.key_file.display().to_string());
+        }
+        output::print_json(&info);
         return;
     }
     let rows = members
         .into_iter()
         .map(|member| vec![member.name, member.query, member.internal, member.pid.to_string(), member.log]);
     output::print_table(&["member", "query", "internal", "pid", "log"], &["pid"], rows);
-    let node = layout.query_addr(1);
-    output::print_line(
-        "ready: gRPC and HTTP at every query address; Ctrl-C stops everything, `docent up` starts it again\n",
-    );
+    let requirements = if layout.credentials.is_some() { ", with TLS and API keys" } else { "" };
     output::print_line(format!(
-        "try    docent import generated --node {node}\n       docent train --wait --node {node}\n       \
-         docent recommend u1 --explain --node {node}\n       curl -s http://{node}/v1/popular"
+        "ready: gRPC and HTTP at every query address{requirements}; Ctrl-C stops everything, `docent up` starts it again\n"
     ));
+    let subcommands = ["import generated", "train --wait", "recommend u1 --explain"];
+    let commands = access::example_commands(&layout.query_addr(1), layout.credentials.as_ref(), &subcommands);
+    output::print_line(format!("try    {}", commands.join("\n       ")));
+    access::warn_about_current_profile(layout);
 }

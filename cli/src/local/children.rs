@@ -135,7 +135,11 @@ fn spawn_process(
     member: LocalMember,
     log: File,
 ) -> std::io::Result<tokio::process::Child> {
-    tokio::process::Command::new(std::env::current_exe()?)
+    let mut command = tokio::process::Command::new(std::env::current_exe()?);
+    if layout.credentials.is_some() {
+        command.env("DOCENT_NODE__GATEWAY__TLS", "true").env("DOCENT_NODE__GATEWAY__REQUIRE_KEYS", "true");
+    }
+    command
         .arg(member.kind.subcommand())
         .arg("--config")
         .arg(layout.config_path(member))

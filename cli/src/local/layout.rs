@@ -4,6 +4,7 @@
 //! DIR.key                     the data key (mode 0600), unless another file is given
 //! DIR/cluster.toml            the topology; marks the directory as a local cluster's
 //! DIR/secret                  signs certificates and join tokens (mode 0600)
+//! DIR/ca.pem, DIR/admin.key   what clients need if the cluster runs with `--secure` (mode 0600)
 //! DIR/.lock                   locked by the running `docent up`
 //! DIR/coordinator-1/          config.toml, data/
 //! DIR/node-1/                 config.toml, token (mode 0600), data/
@@ -13,13 +14,16 @@
 //! The settings files are written only once, so the operator can edit them.
 
 use crate::error::{CliError, Result};
+use crate::local::access::{self, LocalCredentials};
 use crate::local::data_key::LocalDataKey;
+use docent_client::ClusterClient;
 use docent_security::{ClusterSecret, JoinTokenOptions};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use toml::{Table, Value};
 
 const TOPOLOGY_FILE: &str = "cluster.toml";
@@ -62,6 +66,9 @@ pub struct LocalTopology {
     /// The file of the data key, if it is not the default one beside the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_key_file: Option<PathBuf>,
+    /// Whether the cluster was created with `--secure`. It then always requires TLS and keys.
+    #[serde(default)]
+    pub is_secure: bool,
 }
 
 /// The topology requested on the command line. An absent value falls back to the directory's, then to the default.
@@ -85,6 +92,8 @@ pub struct RequestedTopology {
     pub data_key_file: Option<PathBuf>,
     /// Names the data key that the cluster must have to restore a backup.
     pub data_key_fingerprint: Option<String>,
+    /// Whether clients need TLS and keys.
+    pub is_secure: bool,
 }
 
 impl RequestedTopology {
@@ -124,6 +133,7 @@ impl RequestedTopology {
             item_shards: self.item_shards,
             data_key_fingerprint: data_key.fingerprint,
             data_key_file: self.data_key_file.is_some().then_some(data_key.path),
+            is_secure: self.is_secure,
         })
     }
 
@@ -198,6 +208,8 @@ pub struct LocalClusterLayout {
     pub topology: LocalTopology,
     /// The absolute path of the data key, which may have moved since the nodes' settings were written.
     pub data_key_file: PathBuf,
+    /// What clients need, or `None` if the nodes accept plaintext without a key.
+    pub credentials: Option<LocalCredentials>,
     /// Whether this process created the cluster.
     pub is_new: bool,
     /// Keeps a second `docent up` from using the directory.
@@ -230,8 +242,12 @@ impl LocalClusterLayout {
         };
         let given_path = requested.data_key_file.as_deref().or(topology.data_key_file.as_deref());
         let data_key_file = LocalDataKey::open(&dir, given_path, Some(&topology.data_key_fingerprint))?.path;
-        let layout = LocalClusterLayout { dir, topology, data_key_file, is_new, _lock: lock };
+        let mut layout = LocalClusterLayout { dir, topology, data_key_file, credentials: None, is_new, _lock: lock };
         layout.write_missing_files()?;
+        if requested.is_secure || layout.topology.is_secure {
+            let secret = ClusterSecret::read(&layout.secret_file())?;
+            layout.credentials = Some(LocalCredentials::write(&layout.dir, &secret)?);
+        }
         Ok(layout)
     }
 
@@ -342,6 +358,11 @@ impl LocalClusterLayout {
     /// Returns the client-facing address of node `number`.
     pub fn query_addr(&self, number: u16) -> String {
         loopback_addr(self.topology.base_port + number)
+    }
+
+    /// Creates a client for node `number`.
+    pub fn client(&self, number: u16, timeout: Duration) -> Result<ClusterClient> {
+        access::client(self.query_addr(number), self.credentials.as_ref(), timeout)
     }
 
     /// Returns the client-facing addresses of all nodes.

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | [`layout`] | the data directory: ports, settings files, the secret and join tokens |
 //! | [`data_key`] | the data key beside that directory |
+//! | [`access`] | the CA and key of `--secure`, and the commands that call the cluster |
 //! | [`children`] | starting, watching and stopping the processes |
 //! | [`readiness`] | waiting until the cluster is ready |
 
+pub mod access;
 pub mod children;
 pub mod data_key;
 pub mod layout;

@@ -35,7 +35,7 @@ pub fn not_ready_reason(state: &v1::Cluster) -> String {
     }
 }
 
-/// A node of a local cluster, with a client that presents no key.
+/// A node of a local cluster, with a client that presents a key only under `--secure`.
 struct LocalNode {
     addr: String,
     client: ClusterClient,
@@ -44,7 +44,7 @@ struct LocalNode {
 /// Fetches a local node's status. If the node sets `gateway.require_keys`, the bootstrap key is presented.
 async fn fetch_local_status(layout: &LocalClusterLayout, node: &LocalNode) -> Result<v1::Cluster> {
     match fetch_cluster_status(&node.client).await {
-        Err(error) if error.kind == ErrorKind::Unauthenticated => {
+        Err(error) if error.kind == ErrorKind::Unauthenticated && layout.credentials.is_none() => {
             let key = ClusterSecret::read(&layout.secret_file())?.bootstrap_key().reveal();
             let options = ClientOptions::new(STATUS_TIMEOUT).with_key(key.parse().ok());
             let client = ClusterClient::with_options(std::slice::from_ref(&node.addr), options)?;
@@ -65,8 +65,8 @@ pub async fn wait_until_ready(
 ) -> Result<v1::Cluster> {
     let deadline = Instant::now() + timeout;
     let mut nodes = Vec::new();
-    for addr in layout.query_addrs() {
-        nodes.push(LocalNode { client: ClusterClient::new(std::slice::from_ref(&addr), STATUS_TIMEOUT)?, addr });
+    for (number, addr) in (1..).zip(layout.query_addrs()) {
+        nodes.push(LocalNode { client: layout.client(number, STATUS_TIMEOUT)?, addr });
     }
     let mut progress = ProgressReporter::new("starting", 0);
     loop {
@@ -80,6 +80,9 @@ pub async fn wait_until_ready(
                     state = Some(status);
                 }
                 Ok(status) => reason = not_ready_reason(&status),
+                Err(failure) if docent_client::is_tls_misconfigured(&failure.error) => {
+                    return Err(failure.with_hint("start with --secure, and set no TLS in the nodes' config.toml"));
+                }
                 Err(failure) => reason = failure.error.message,
             }
         }

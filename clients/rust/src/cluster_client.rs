@@ -1,7 +1,9 @@
 //! The connections to a cluster's nodes and the failover between them.
 
-use crate::error::{AddressError, root_cause, server_error, unreachable_error};
+use crate::address::NodeAddress;
+use crate::error::{AddressError, root_cause, server_error, tls_error, unreachable_error};
 use crate::options::{ClientOptions, KeyInterceptor};
+use crate::tls::{self, CONNECT_TIMEOUT, CaCertificates, TlsSetupError};
 use docent_proto::v1::docent_client::DocentClient;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind};
@@ -9,12 +11,11 @@ use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
+use tokio_rustls::TlsConnector;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Response, Status};
 
-/// Within one data center a connection succeeds quickly or not at all, so waiting longer only delays the failover.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
@@ -39,7 +40,7 @@ pub struct ClusterClient {
 }
 
 impl ClusterClient {
-    /// Creates a client for nodes given as `host:port` or `http://host:port`. Connections are opened on first use.
+    /// Creates a client for addresses in the forms that [`NodeAddress`] lists. Connections are opened on first use.
     ///
     /// `timeout` limits each attempt, so a call that tries several nodes can take a multiple of it. A client
     /// with a single address makes exactly one attempt for each call.
@@ -50,7 +51,7 @@ impl ClusterClient {
         ClusterClient::with_options(addresses, ClientOptions::new(timeout))
     }
 
-    /// Creates a client like [`ClusterClient::new`], with options such as an API key.
+    /// Creates a client like [`ClusterClient::new`], with options such as a CA and an API key.
     ///
     /// # Errors
     /// Fails if `addresses` is empty or one of them is malformed.
@@ -58,7 +59,15 @@ impl ClusterClient {
         if addresses.is_empty() {
             return Err(AddressError::NoNodes);
         }
-        let nodes = addresses.iter().map(|address| NodeConnection::new(address, &options)).collect::<Result<_, _>>()?;
+        let addresses = addresses.iter().map(|address| NodeAddress::parse(address, options.ca.is_some()));
+        let addresses: Vec<NodeAddress> = addresses.collect::<Result<_, _>>()?;
+        let tls = if addresses.iter().any(NodeAddress::uses_tls) {
+            Some(options.ca.clone().unwrap_or_else(CaCertificates::from_system).grpc_connector())
+        } else {
+            None
+        };
+        let nodes = addresses.into_iter().map(|address| NodeConnection::new(address, tls.as_ref(), &options));
+        let nodes = nodes.collect::<Result<_, _>>()?;
         Ok(ClusterClient { nodes, preferred_index: AtomicUsize::new(0), timeout: options.timeout })
     }
 
@@ -125,7 +134,8 @@ impl ClusterClient {
     /// - A node's error is returned immediately if it is not retryable, or if the cluster is overloaded.
     /// - [`ErrorKind::Unknown`] means that an attempt under [`CallRetryPolicy::Never`] got no response.
     /// - When all nodes have failed, the result is the last error response. If there was none, it is an error for
-    ///   which [`is_cluster_unreachable`](crate::is_cluster_unreachable) returns true.
+    ///   which [`is_cluster_unreachable`](crate::is_cluster_unreachable) or
+    ///   [`is_tls_misconfigured`](crate::is_tls_misconfigured) returns true.
     pub async fn call_starting_at<T, F, Fut>(
         &self,
         first_index: usize,
@@ -138,13 +148,15 @@ impl ClusterClient {
     {
         let mut last_server_error = None;
         let mut transport_failures = Vec::new();
+        let mut tls_failure_count = 0;
         for offset in 0..self.nodes.len() {
             let node_index = first_index.wrapping_add(offset) % self.nodes.len();
             let node = &self.nodes[node_index];
-            let client = match node.client().await {
+            let client = match node.client(self.timeout.max(CONNECT_TIMEOUT)).await {
                 Ok(client) => client,
-                Err(reason) => {
-                    transport_failures.push(format!("{} ({reason})", node.address));
+                Err(failure) => {
+                    transport_failures.push(format!("{} ({})", node.address, failure.reason));
+                    tls_failure_count += usize::from(failure.is_tls_setup_error);
                     continue;
                 }
             };
@@ -161,7 +173,7 @@ impl ClusterClient {
                         continue;
                     }
                     Some(error) => return Err(error),
-                    None => root_cause(&status),
+                    None => root_cause(&status).to_string(),
                 },
                 Err(_) => format!("timed out after {} s", self.timeout.as_secs_f64()),
             };
@@ -172,46 +184,62 @@ impl ClusterClient {
             }
             transport_failures.push(format!("{} ({reason})", node.address));
         }
+        if tls_failure_count == self.nodes.len() {
+            return Err(tls_error(&transport_failures));
+        }
         Err(last_server_error.unwrap_or_else(|| unreachable_error(&transport_failures)))
     }
 }
 
 /// One node's address and its lazily opened connection.
 struct NodeConnection {
-    /// The address as `host:port`, for messages.
-    address: String,
+    address: NodeAddress,
     endpoint: Endpoint,
+    /// `None` if the node is reached in plaintext.
+    tls: Option<TlsConnector>,
     interceptor: KeyInterceptor,
     client: OnceCell<GrpcClient>,
 }
 
-impl NodeConnection {
-    fn new(address: &str, options: &ClientOptions) -> Result<NodeConnection, AddressError> {
-        let address = address.trim().trim_end_matches('/');
-        let host_and_port = address.strip_prefix("http://").unwrap_or(address);
-        let is_well_formed =
-            host_and_port.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-        if !is_well_formed {
-            return Err(AddressError::Malformed(address.to_owned()));
-        }
+/// Why no connection to a node was opened.
+struct ConnectFailure {
+    reason: String,
+    is_tls_setup_error: bool,
+}
 
-        let endpoint = Endpoint::from_shared(format!("http://{host_and_port}"))
-            .map_err(|_| AddressError::Malformed(address.to_owned()))?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
+impl NodeConnection {
+    fn new(address: NodeAddress, tls: Option<&TlsConnector>, options: &ClientOptions) -> Result<NodeConnection, AddressError> {
+        let endpoint = Endpoint::from_shared(address.url())
+            .map_err(|_| AddressError::Malformed(address.to_string()))?
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .initial_stream_window_size(STREAM_WINDOW_BYTES);
+        let tls = tls.filter(|_| address.uses_tls()).cloned();
         let interceptor = KeyInterceptor(options.key.clone());
-        Ok(NodeConnection { address: host_and_port.to_owned(), endpoint, interceptor, client: OnceCell::new() })
+        Ok(NodeConnection { address, endpoint, tls, interceptor, client: OnceCell::new() })
     }
 
-    /// Returns the node's client, connecting first if no earlier attempt has succeeded.
-    async fn client(&self) -> Result<GrpcClient, String> {
-        self.client.get_or_try_init(|| self.connect()).await.cloned()
+    /// Returns the node's client, connecting first if no earlier attempt has succeeded. Concurrent calls connect in
+    /// turn, so `timeout` also limits the wait for the others.
+    async fn client(&self, timeout: Duration) -> Result<GrpcClient, ConnectFailure> {
+        match tokio::time::timeout(timeout, self.client.get_or_try_init(|| self.connect())).await {
+            Ok(Ok(client)) => Ok(client.clone()),
+            Ok(Err(error)) => {
+                let cause = root_cause(&error);
+                Err(ConnectFailure { reason: cause.to_string(), is_tls_setup_error: cause.is::<TlsSetupError>() })
+            }
+            Err(_) => Err(ConnectFailure { reason: "timed out while connecting".to_owned(), is_tls_setup_error: false }),
+        }
     }
 
-    async fn connect(&self) -> Result<GrpcClient, String> {
-        let channel = self.endpoint.connect().await.map_err(|error| root_cause(&error))?;
+    async fn connect(&self) -> Result<GrpcClient, tonic::transport::Error> {
+        let channel = match self.tls.clone() {
+            Some(connector) => {
+                let address = self.address.clone();
+                let connect = tower::service_fn(move |_: Uri| tls::connect(connector.clone(), address.clone()));
+                self.endpoint.connect_with_connector(connect).await?
+            }
+            None => self.endpoint.clone().connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect().await?,
+        };
         // Pages of exports can exceed tonic's default limit of 4 MiB.
         Ok(DocentClient::with_interceptor(channel, self.interceptor.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -222,7 +250,8 @@ impl NodeConnection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{is_cluster_unreachable, v1};
+    use crate::{is_cluster_unreachable, is_tls_misconfigured, v1};
+    use tokio::io::AsyncWriteExt;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -277,6 +306,21 @@ mod tests {
     async fn a_rejected_request_is_not_sent_to_another_node() {
         let result = fail_once(&connected_client(3), CallRetryPolicy::Idempotent, Status::invalid_argument("n")).await;
         assert!(result.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_port_without_tls_is_reported_as_a_mistake_and_not_as_an_outage() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let cluster = ClusterClient::new(&[format!("https://{}", listener.local_addr().unwrap())], TIMEOUT).unwrap();
+        let respond_in_plaintext = async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
+            socket
+        };
+        let call = cluster.call_idempotent(GrpcClient::list_jobs, v1::ListJobsRequest::default());
+        let (result, _socket) = tokio::join!(call, respond_in_plaintext);
+        let error = result.unwrap_err();
+        assert!(is_tls_misconfigured(&error) && error.message.contains("use http://"), "{error}");
     }
 
     #[tokio::test]

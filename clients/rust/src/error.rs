@@ -6,6 +6,8 @@ use tonic::{Code, Status};
 
 /// The value of [`Error::field`] that marks an error as made by [`unreachable_error`] rather than by a node.
 const UNREACHABLE_MARKER_FIELD: &str = "node";
+/// The value of [`Error::field`] for a mismatch in TLS. A node uses it too, when it rejects a plaintext request.
+const TLS_FIELD: &str = "tls";
 
 /// The reason why a list of node addresses was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,7 +15,7 @@ pub enum AddressError {
     /// The list is empty.
     #[error("no node was specified")]
     NoNodes,
-    /// The address is neither `host:port` nor `http://host:port`.
+    /// The address has none of the forms that [`NodeAddress`](crate::NodeAddress) lists.
     #[error("{0:?} is not the address of a node")]
     Malformed(String),
 }
@@ -21,6 +23,17 @@ pub enum AddressError {
 /// Returns true if a call failed because no node responded, as opposed to a node responding with an error.
 pub fn is_cluster_unreachable(error: &Error) -> bool {
     error.kind == ErrorKind::Unavailable && error.field.as_deref() == Some(UNREACHABLE_MARKER_FIELD)
+}
+
+/// Returns true if a call failed because the client and the nodes disagree about TLS, or the client does not accept their
+/// certificates. Nothing was executed, and a retry will fail in the same way.
+pub fn is_tls_misconfigured(error: &Error) -> bool {
+    error.kind == ErrorKind::Invalid && error.field.as_deref() == Some(TLS_FIELD)
+}
+
+/// Builds the error for a call whose TLS handshake failed on every node. Each entry of `failures` names one.
+pub(crate) fn tls_error(failures: &[String]) -> Error {
+    Error::invalid(TLS_FIELD, format!("no node of the cluster is reachable over TLS: {}", failures.join(", ")))
 }
 
 /// Builds the error for a call that reached no node. Each entry of `failures` names a node and its failure.
@@ -41,13 +54,13 @@ pub fn server_error(status: &Status) -> Option<Error> {
     is_from_node.then(|| convert::error::from_status(status))
 }
 
-/// Returns the innermost message of an error chain: "Connection refused" is more useful than "transport error".
-pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+/// Returns the innermost error of a chain: "Connection refused" is more useful than "transport error".
+pub(crate) fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
     }
-    innermost.to_string()
+    innermost
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! use std::time::Duration;
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let nodes = ["10.0.0.1:7501".to_owned(), "10.0.0.2:7501".to_owned()];
+//! let nodes = ["127.0.0.1:7501".to_owned(), "127.0.0.1:7502".to_owned()];
 //! let cluster = ClusterClient::new(&nodes, Duration::from_secs(2))?;
 //!
 //! let request = v1::RecommendRequest { user_id: "u1".to_owned(), n: 10, ..Default::default() };
@@ -20,7 +20,8 @@
 //! # }
 //! ```
 //!
-//! A node that does not listen on loopback requires an API key, which [`ClientOptions`] supplies.
+//! A node that does not listen on loopback requires TLS and an API key. [`ClientOptions`] supplies the key and the CA,
+//! and [`NodeAddress`] says which addresses are reached over TLS.
 //!
 //! When a connection breaks during a call, the client cannot know whether the node executed it.
 //! [`ClusterClient::call_idempotent`] then sends the request to the next node. [`ClusterClient::call_at_most_once`]
@@ -44,12 +45,16 @@
 //! # }
 //! ```
 
+mod address;
 mod cluster_client;
 mod error;
 mod options;
+mod tls;
 
+pub use address::NodeAddress;
 pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient};
 pub use docent_proto::v1;
 pub use docent_types::{Error, ErrorKind};
-pub use error::{AddressError, is_cluster_unreachable, server_error};
+pub use error::{AddressError, is_cluster_unreachable, is_tls_misconfigured, server_error};
 pub use options::{ClientKey, ClientOptions, KeyInterceptor, MalformedKeyError};
+pub use tls::{CaCertificates, MalformedCaError};

@@ -1,5 +1,6 @@
 //! The options of a client, and the API key that it presents.
 
+use crate::tls::CaCertificates;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -10,25 +11,33 @@ const MAX_KEY_BYTES: usize = 1_024;
 
 /// How a [`ClusterClient`](crate::ClusterClient) calls its nodes.
 ///
-/// ```
-/// use docent_client::{ClientKey, ClientOptions, ClusterClient};
+/// ```no_run
+/// use docent_client::{CaCertificates, ClientKey, ClientOptions, ClusterClient};
 /// use std::time::Duration;
 ///
-/// let key: ClientKey = "the-secret-from-docent-keys-create".parse()?;
-/// let options = ClientOptions::new(Duration::from_secs(2)).with_key(Some(key));
-/// let cluster = ClusterClient::with_options(&["10.0.0.1:7501".to_owned()], options)?;
+/// let key: ClientKey = std::fs::read_to_string("shop.key")?.parse()?;
+/// let ca = CaCertificates::from_pem(&std::fs::read("ca.pem")?)?;
+/// let options = ClientOptions::new(Duration::from_secs(2)).with_ca(Some(ca)).with_key(Some(key));
+/// let cluster = ClusterClient::with_options(&["https://10.0.0.1:7501".to_owned()], options)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     pub(crate) timeout: Duration,
     pub(crate) key: Option<ClientKey>,
+    pub(crate) ca: Option<CaCertificates>,
 }
 
 impl ClientOptions {
     /// Creates options without a key. `timeout` limits each attempt on one node.
     pub fn new(timeout: Duration) -> ClientOptions {
-        ClientOptions { timeout, key: None }
+        ClientOptions { timeout, key: None, ca: None }
+    }
+
+    /// Sets the CAs whose certificates are accepted from nodes, in place of the operating system's.
+    #[must_use]
+    pub fn with_ca(self, ca: Option<CaCertificates>) -> ClientOptions {
+        ClientOptions { ca, ..self }
     }
 
     /// Sets the API key that is sent with every call.

@@ -12,6 +12,7 @@
 //! | `certificate_authority` | the authority that derives from the secret, and the certificates that it issues |
 //! | `credentials` | a member's keys and certificates |
 //! | [`member_tls`] | TLS between members |
+//! | [`server_tls`] | TLS for clients, and certificate files |
 
 pub mod api_key;
 mod certificate_authority;
@@ -22,6 +23,7 @@ mod join_token;
 pub mod member_tls;
 pub mod pseudonym;
 pub mod secret_file;
+pub mod server_tls;
 
 pub use certificate_authority::{CertificateAuthority, MAX_SERVER_NAMES, check_certificate_request, server_names};
 pub use cluster_secret::ClusterSecret;

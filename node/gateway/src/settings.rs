@@ -4,6 +4,7 @@ use docent_api::NodeLimits;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
 
 /// Enough memory for one request of the maximum size and its decoded form, and as much again for other requests.
 const MIN_MEMORY_BYTES: usize = 4 * MAX_REQUEST_BYTES;
@@ -59,17 +60,26 @@ pub struct GatewaySettings {
     /// Memory budget for all requests and responses in flight. When it is exhausted, stalled clients are disconnected
     /// first, and then requests are rejected with a retry hint.
     pub memory_bytes_max: usize,
-    /// Timeout for the first request on a new connection.
+    /// Timeout for the TLS handshake and the first request on a new connection.
     pub first_request_timeout_ms: u64,
     /// Timeout for a connection without requests.
     pub idle_timeout_ms: u64,
     /// Maximum time a client may stall while sending a body or reading a response.
     pub stall_timeout_ms: u64,
+    /// Whether the port speaks TLS. By default it does, unless it is on a loopback address and has no certificate file.
+    /// Set it to `false` only behind a proxy that terminates TLS.
+    pub tls: Option<bool>,
+    /// A PEM file with the port's certificate, followed by any intermediate ones. It is reloaded when it changes. Without
+    /// it, the port uses a certificate from the cluster's own CA.
+    pub tls_certificate_file: Option<PathBuf>,
+    /// A PEM file with the private key of `tls_certificate_file`, without a passphrase.
+    pub tls_key_file: Option<PathBuf>,
     /// Requires an API key even on a loopback port, as is needed behind a proxy on the same machine. On any other
     /// address, keys are always required.
     pub require_keys: bool,
     /// Host names that a loopback port accepts in addition to IP addresses and `localhost`, such as those that a proxy
-    /// on the same machine forwards. A port that requires keys accepts any name.
+    /// on the same machine forwards. A port that requires keys accepts any name. A certificate from the cluster's
+    /// own CA is valid for these names too.
     pub allowed_hosts: Vec<String>,
     /// Origins whose pages may request recommendations, such as `https://shop.example`.
     pub cors_origins: Vec<String>,
@@ -100,6 +110,9 @@ impl Default for GatewaySettings {
             first_request_timeout_ms: 10_000,
             idle_timeout_ms: 90_000,
             stall_timeout_ms: 60_000,
+            tls: None,
+            tls_certificate_file: None,
+            tls_key_file: None,
             require_keys: false,
             allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
@@ -111,6 +124,11 @@ impl GatewaySettings {
     /// Returns the settings that the OpenAPI document states as limits.
     pub fn node_limits(&self) -> NodeLimits {
         NodeLimits { default_deadline_ms: self.deadline_ms_default, max_deadline_ms: self.deadline_ms_max }
+    }
+
+    /// Returns true if a port with these settings speaks TLS. `is_loopback` says whether its address is a loopback one.
+    pub fn uses_tls(&self, is_loopback: bool) -> bool {
+        self.tls.unwrap_or(!is_loopback || self.tls_certificate_file.is_some())
     }
 
     /// Checks the constraints that serde cannot. `refuse_after_ms` is `serving.refuse_after_ms`, which is the same on
@@ -132,6 +150,14 @@ impl GatewaySettings {
                 format!("gateway.memory_bytes_max must be at least {MIN_MEMORY_BYTES}, or large batches never fit");
             return Err(Error::invalid("gateway.memory_bytes_max", message));
         }
+        if self.tls_certificate_file.is_some() != self.tls_key_file.is_some() {
+            let message = "gateway.tls_certificate_file and gateway.tls_key_file belong together; set both or neither";
+            return Err(Error::invalid("gateway.tls_key_file", message));
+        }
+        if self.tls == Some(false) && self.tls_certificate_file.is_some() {
+            let message = "gateway.tls is false, so gateway.tls_certificate_file would be ignored; remove one of them";
+            return Err(Error::invalid("gateway.tls", message));
+        }
         self.cors_origins.iter().try_for_each(|origin| crate::transport::cors::validate_origin(origin))
     }
 }
@@ -139,6 +165,19 @@ impl GatewaySettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tls_is_the_default_everywhere_but_on_loopback_and_certificate_files_are_never_ignored() {
+        let default = GatewaySettings::default();
+        assert!(default.uses_tls(false) && !default.uses_tls(true));
+        assert!(!GatewaySettings { tls: Some(false), ..default.clone() }.uses_tls(false));
+
+        let without_key = GatewaySettings { tls_certificate_file: Some("tls.crt".into()), ..default };
+        assert!(without_key.validate(0).is_err());
+        let with_files = GatewaySettings { tls_key_file: Some("tls.key".into()), ..without_key };
+        assert!(with_files.validate(0).is_ok() && with_files.uses_tls(true));
+        assert!(GatewaySettings { tls: Some(false), ..with_files }.validate(0).is_err());
+    }
 
     #[test]
     fn a_take_down_waits_at_least_as_long_as_a_stale_replica_serves() {

@@ -5,6 +5,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`service`] | accepts connections, and combines both protocols in one router |
+//! | `tls` | completes the TLS handshake, and tells a plaintext client to use TLS |
 //! | `request_count` | counts requests, including malformed ones |
 //! | `connection_handler`, `memory_budget` | charge request and response bytes to a shared memory budget |
 //! | `large_body_queue` | makes large uploads take turns |
@@ -29,3 +30,4 @@ mod origin;
 mod reflection;
 pub(crate) mod request_count;
 pub mod service;
+mod tls;

@@ -13,6 +13,7 @@ use crate::transport::large_body_queue::LargeBodyQueue;
 use crate::transport::origin::{self, AllowedHosts, OriginPolicy};
 use crate::transport::reflection;
 use crate::transport::request_count;
+use crate::transport::tls;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware;
@@ -28,6 +29,8 @@ use hyper_util::server::conn::auto::Builder;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
@@ -108,8 +111,9 @@ pub fn connection_limits(settings: &GatewaySettings, connections_max: usize) -> 
     }
 }
 
-/// Serves both protocols on `port` until the supervisor is cancelled. Requests in flight are then completed.
-pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedListener, supervisor: &Supervisor) {
+/// Serves both protocols on `port` until the supervisor is cancelled. Requests in flight are then completed. With
+/// `tls`, the port serves no request in plaintext.
+pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedListener, tls: Option<TlsAcceptor>, supervisor: &Supervisor) {
     let memory_budget = gateway.inner.memory_budget.clone();
     let is_loopback = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
     let scope = if is_loopback { ListenScope::Loopback } else { ListenScope::Network };
@@ -137,7 +141,7 @@ pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedL
                 connection: socket.connection().clone(),
                 large_body_queue: large_body_queue.clone(),
             };
-            let connection = serve_connection(http.clone(), socket, handler, client_supervisor.clone());
+            let connection = serve_client(http.clone(), socket, tls.clone(), handler, client_supervisor.clone());
             client_supervisor.spawn("client", OnExit::Log, connection);
         }
     });
@@ -169,10 +173,29 @@ fn connection_builder(settings: &GatewaySettings) -> Builder<TokioExecutor> {
     http
 }
 
+/// Completes the TLS handshake, if the port has one, and serves the connection.
+async fn serve_client(
+    http: Builder<TokioExecutor>,
+    socket: EvictableSocket,
+    acceptor: Option<TlsAcceptor>,
+    handler: ConnectionHandler,
+    supervisor: Supervisor,
+) -> docent_types::Result<()> {
+    let Some(acceptor) = acceptor else { return serve_connection(http, socket, handler, supervisor).await };
+    let stream = tokio::select! {
+        stream = tls::accept(&acceptor, socket, &http) => stream,
+        () = supervisor.cancelled() => None,
+    };
+    match stream {
+        Some(stream) => serve_connection(http, stream, handler, supervisor).await,
+        None => Ok(()),
+    }
+}
+
 /// Serves one connection until the client closes it or the process shuts down.
 async fn serve_connection(
     http: Builder<TokioExecutor>,
-    socket: EvictableSocket,
+    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     handler: ConnectionHandler,
     supervisor: Supervisor,
 ) -> docent_types::Result<()> {

@@ -14,7 +14,7 @@ async fn serve(settings: GatewaySettings) -> (Supervisor, String) {
     let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
-    docent_gateway::serve(FakeCluster::new().gateway_with(settings), Arc::new(String::new), port, &supervisor);
+    docent_gateway::serve(FakeCluster::new().gateway_with(settings), Arc::new(String::new), port, None, &supervisor);
     (supervisor, addr)
 }
 

@@ -48,7 +48,7 @@ impl GatewayFixture {
         let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
         let gateway = fake.gateway_with(settings);
         let supervisor = Supervisor::new();
-        docent_gateway::serve(gateway.clone(), Arc::new(String::new), port, &supervisor);
+        docent_gateway::serve(gateway.clone(), Arc::new(String::new), port, None, &supervisor);
         let channel = Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
         GatewayFixture { gateway, supervisor, addr, channel }
     }

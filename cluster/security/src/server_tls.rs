@@ -1,0 +1,182 @@
+//! TLS on a port that serves clients, and certificate files that are reloaded when they change.
+
+use crate::{internal_error, tls_provider};
+use docent_types::{Error, Result};
+use parking_lot::RwLock;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio_rustls::TlsAcceptor;
+use zeroize::Zeroizing;
+
+const CERTIFICATE_SETTING: &str = "gateway.tls_certificate_file";
+const KEY_SETTING: &str = "gateway.tls_key_file";
+/// The size limit of each file. A chain of large certificates takes a few kilobytes.
+const MAX_FILE_BYTES: u64 = 256 << 10;
+
+/// Returns an acceptor for TLS 1.2 and 1.3 that offers HTTP/2 and HTTP/1.1, and asks for no client certificate.
+///
+/// # Errors
+/// `Internal` if the TLS library supports neither version.
+pub fn acceptor(certificate: Arc<dyn ResolvesServerCert>) -> Result<TlsAcceptor> {
+    let mut config = rustls::ServerConfig::builder_with_provider(tls_provider())
+        .with_protocol_versions(rustls::ALL_VERSIONS)
+        .map_err(|error| internal_error("configure TLS", error))?
+        .with_no_client_auth()
+        .with_cert_resolver(certificate);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// A certificate chain and its private key from two PEM files, which may be the same file.
+#[derive(Debug)]
+pub struct CertificateFiles {
+    certificate_path: PathBuf,
+    key_path: PathBuf,
+    loaded: RwLock<LoadedCertificate>,
+}
+
+#[derive(Debug)]
+struct LoadedCertificate {
+    certified_key: Arc<CertifiedKey>,
+    /// The digest of the files from which it was parsed.
+    digest: blake3::Hash,
+}
+
+impl CertificateFiles {
+    /// Reads both files.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the file, if one is unreadable or malformed, or if the key is not the first certificate's.
+    pub fn load(certificate_path: &Path, key_path: &Path) -> Result<CertificateFiles> {
+        let loaded = PemContents::read(certificate_path, key_path)?.parse()?;
+        Ok(CertificateFiles {
+            certificate_path: certificate_path.to_owned(),
+            key_path: key_path.to_owned(),
+            loaded: RwLock::new(loaded),
+        })
+    }
+
+    /// Reads the files again, and returns true if they have changed. Later handshakes then use the new certificate.
+    ///
+    /// It compares contents and not modification times, so it also notices a symbolic link that points elsewhere.
+    ///
+    /// # Errors
+    /// Those of [`CertificateFiles::load`]. The previous certificate stays in use.
+    pub fn reload(&self) -> Result<bool> {
+        let contents = PemContents::read(&self.certificate_path, &self.key_path)?;
+        if contents.digest() == self.loaded.read().digest {
+            return Ok(false);
+        }
+        let loaded = contents.parse()?;
+        *self.loaded.write() = loaded;
+        Ok(true)
+    }
+}
+
+impl ResolvesServerCert for CertificateFiles {
+    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.loaded.read().certified_key.clone())
+    }
+}
+
+/// The unparsed contents of both files.
+struct PemContents<'a> {
+    certificate_path: &'a Path,
+    key_path: &'a Path,
+    certificates: Zeroizing<Vec<u8>>,
+    key: Zeroizing<Vec<u8>>,
+}
+
+impl<'a> PemContents<'a> {
+    fn read(certificate_path: &'a Path, key_path: &'a Path) -> Result<PemContents<'a>> {
+        let certificates = read_file(certificate_path)
+            .map_err(|error| file_error(CERTIFICATE_SETTING, certificate_path, &format!("cannot be read: {error}")))?;
+        let key = read_file(key_path)
+            .map_err(|error| file_error(KEY_SETTING, key_path, &format!("cannot be read: {error}")))?;
+        Ok(PemContents { certificate_path, key_path, certificates, key })
+    }
+
+    fn digest(&self) -> blake3::Hash {
+        blake3::Hasher::new().update(blake3::hash(&self.certificates).as_bytes()).update(&self.key).finalize()
+    }
+
+    /// The errors of the PEM parser are not passed on, because they can quote a line of the key.
+    fn parse(&self) -> Result<LoadedCertificate> {
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.certificates).collect();
+        let chain = chain.unwrap_or_default();
+        if chain.is_empty() || chain.iter().any(|certificate| webpki::anchor_from_trusted_cert(certificate).is_err()) {
+            let problem = "must hold complete certificates in PEM, the server's own first";
+            return Err(file_error(CERTIFICATE_SETTING, self.certificate_path, problem));
+        }
+        let Ok(key) = PrivateKeyDer::from_pem_slice(&self.key) else {
+            return Err(file_error(KEY_SETTING, self.key_path, "must hold a private key in PEM, without a passphrase"));
+        };
+
+        let certificate_path = self.certificate_path.display();
+        let problem = match CertifiedKey::from_der(chain, key, &tls_provider()) {
+            Ok(certified) => return Ok(LoadedCertificate { certified_key: Arc::new(certified), digest: self.digest() }),
+            Err(rustls::Error::InconsistentKeys(_)) => {
+                format!("is not the key of the first certificate in {certificate_path}")
+            }
+            Err(error) => format!(
+                "cannot be used with {certificate_path}: {error}; use an X.509 v3 certificate, and a key of type ECDSA \
+                 P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits"
+            ),
+        };
+        Err(file_error(KEY_SETTING, self.key_path, &problem))
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
+    // Opening a pipe would block, and a pipe could not be read a second time.
+    let metadata = std::fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
+        return Err(io::Error::other(format!("it is not a regular file of at most {} KiB", MAX_FILE_BYTES >> 10)));
+    }
+    let mut contents = Zeroizing::new(Vec::with_capacity(metadata.len() as usize));
+    std::fs::File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut contents)?;
+    Ok(contents)
+}
+
+fn file_error(setting: &'static str, path: &Path, problem: &str) -> Error {
+    Error::invalid(setting, format!("{setting} {} {problem}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_or_mismatched_pair_is_rejected_and_the_previous_one_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let certificate_path = dir.path().join("tls.crt");
+        let key_path = dir.path().join("tls.key");
+        let first = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let second = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        std::fs::write(&certificate_path, first.cert.pem()).unwrap();
+        assert_eq!(CertificateFiles::load(&certificate_path, &key_path).unwrap_err().field.unwrap(), KEY_SETTING);
+        std::fs::write(&key_path, first.signing_key.serialize_pem()).unwrap();
+        let files = CertificateFiles::load(&certificate_path, &key_path).unwrap();
+        assert!(!files.reload().unwrap());
+
+        let truncated_chain = first.cert.pem() + &second.cert.pem()[..200];
+        for (text, problem) in [
+            (String::new(), "complete certificates"),
+            (truncated_chain, "complete certificates"),
+            (second.cert.pem(), "is not the key"),
+        ] {
+            std::fs::write(&certificate_path, text).unwrap();
+            assert!(files.reload().unwrap_err().message.contains(problem), "{problem}");
+            assert_eq!(&files.loaded.read().certified_key.cert[0], first.cert.der());
+        }
+
+        std::fs::write(&key_path, second.signing_key.serialize_pem()).unwrap();
+        assert!(files.reload().unwrap());
+        assert_eq!(&files.loaded.read().certified_key.cert[0], second.cert.der());
+    }
+}

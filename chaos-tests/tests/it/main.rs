@@ -12,6 +12,7 @@ mod api_keys;
 mod backup;
 mod blend;
 mod blocks_in_failover;
+mod browsers;
 mod business_rules;
 mod client_tls;
 mod clients;

@@ -1,24 +1,29 @@
 //! The permission matrix: calls every operation over every protocol with every kind of credential, and compares the
 //! outcome with a table that is written by hand.
 
+use crate::browsers::{now_ms, sign_token};
 use crate::support::{eventually, must};
 use docent_api::operations::{Operation, Route};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_security::user_token::SigningKey;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint};
 
 const ROLES: [&str; 8] = ["ingest", "query", "catalog", "train", "operate", "metrics", "personal-data", "admin"];
+const BROWSER_CREDENTIALS: [&str; 2] = ["publishable", "token"];
 
-/// Each row has an HTTP route or a gRPC method, and the roles that may call it besides `admin`. `any` stands for every
-/// role, and `public` also admits callers without a valid key. A method without a service is one of `docent.v1.Docent`.
+/// Each row has an HTTP route or a gRPC method, and the roles and browser credentials that may call it besides `admin`.
+/// `any` stands for every role, and `public` also admits browsers and callers without a valid key.
+///
+/// A method without a service is one of `docent.v1.Docent`.
 const MATRIX: &str = "
-    POST /v1/events                                | ingest
+    POST /v1/events                                | ingest publishable token
     GET /v1/users/{id}/events                      | personal-data
     DELETE /v1/users/{id}/events                   | ingest operate personal-data
     DELETE /v1/users/{id}/events/{event_id}        | ingest operate personal-data
-    IngestEvents                                   | ingest
+    IngestEvents                                   | ingest publishable token
     ListUserEvents                                 | personal-data
     DeleteUserEvents                               | ingest operate personal-data
 
@@ -65,18 +70,18 @@ const MATRIX: &str = "
     DeleteItem                                     | catalog
     TakeDownItem                                   | catalog
 
-    POST /v1/recommend                             | query
-    POST /v1/recommend:batch                       | query
-    GET /v1/users/{id}/recommendations             | query
-    GET /v1/items/{id}/similar                     | query
-    GET /v1/onboarding                             | query
-    GET /v1/popular                                | query
+    POST /v1/recommend                             | query publishable token
+    POST /v1/recommend:batch                       | query publishable token
+    GET /v1/users/{id}/recommendations             | query publishable token
+    GET /v1/items/{id}/similar                     | query publishable token
+    GET /v1/onboarding                             | query publishable token
+    GET /v1/popular                                | query publishable token
     GET /v1/explain/{user}/{item}                  | personal-data
-    Recommend                                      | query
-    RecommendBatch                                 | query
-    Similar                                        | query
-    Onboarding                                     | query
-    Popular                                        | query
+    Recommend                                      | query publishable token
+    RecommendBatch                                 | query publishable token
+    Similar                                        | query publishable token
+    Onboarding                                     | query publishable token
+    Popular                                        | query publishable token
     Explain                                        | personal-data
 
     GET /v1/scenarios                              | catalog operate personal-data
@@ -196,7 +201,7 @@ enum AccessOutcome {
 
 /// A credential under test.
 struct TestCredential {
-    /// The key's only role, or what is wrong with the credential.
+    /// The key's only role, the kind of a browser's credential, or what is wrong with the credential.
     name: &'static str,
     key: Option<String>,
 }
@@ -205,6 +210,8 @@ impl TestCredential {
     fn expected_outcome(&self, allowed: &[&str]) -> AccessOutcome {
         if allowed == ["public"] {
             AccessOutcome::Admitted
+        } else if BROWSER_CREDENTIALS.contains(&self.name) {
+            if allowed.contains(&self.name) { AccessOutcome::Admitted } else { AccessOutcome::Denied }
         } else if !ROLES.contains(&self.name) {
             AccessOutcome::Unauthenticated
         } else if self.name == "admin" || allowed == ["any"] || allowed.contains(&self.name) {
@@ -224,6 +231,8 @@ fn matrix_rows() -> Vec<(&'static str, Vec<&'static str>)> {
 /// Creates a key for each role, and the credentials that must not work.
 fn create_credentials(cluster: &TestCluster) -> Vec<TestCredential> {
     let admin = cluster.client(0);
+    // These come first, so that they have expired once the expiring admin key has.
+    let browser_credentials = create_browser_credentials(cluster);
     let secret_of = |created: &Value| created["secret"].as_str().map(str::to_owned);
     let expired = must(admin.post("/v1/keys", &json!({ "roles": ["admin"], "expires_in": "1s" })));
     let revoked = must(admin.post("/v1/keys", &json!({ "roles": ["admin"] })));
@@ -236,6 +245,7 @@ fn create_credentials(cluster: &TestCluster) -> Vec<TestCredential> {
         TestCredential { name: "revoked", key: secret_of(&revoked) },
         TestCredential { name: "wrong", key: Some(format!("{admin_key_without_secret}_{}", "0".repeat(64))) },
     ];
+    credentials.extend(browser_credentials);
     for role in ROLES {
         let created = must(admin.post("/v1/keys", &json!({ "roles": [role] })));
         credentials.push(TestCredential { name: role, key: secret_of(&created) });
@@ -243,6 +253,49 @@ fn create_credentials(cluster: &TestCluster) -> Vec<TestCredential> {
     let expiring = admin.with_key(expired["secret"].as_str());
     eventually("the key expires", || expiring.get("/v1/cluster").unwrap().0 == 401);
     credentials
+}
+
+/// Creates a publishable key, a token for the user `1`, and variants of both that must not work. Some of these expire
+/// only after a second.
+fn create_browser_credentials(cluster: &TestCluster) -> Vec<TestCredential> {
+    let admin = cluster.client(0);
+    let create = |request: Value| must(admin.post("/v1/keys", &request))["secret"].as_str().unwrap().to_owned();
+    let create_revoked = |kind: &str| {
+        let created = must(admin.post("/v1/keys", &json!({ "kind": kind })));
+        must(admin.delete(&format!("/v1/keys/{}", created["key"]["id"].as_str().unwrap())));
+        created["secret"].as_str().unwrap().to_owned()
+    };
+    let with_wrong_secret = |key: &str| format!("{}_{}", key.rsplit_once('_').unwrap().0, "0".repeat(64));
+    let token_of = |signing_key: &str| sign_token(signing_key, "1", None);
+
+    let publishable = create(json!({ "kind": "publishable" }));
+    let signing_text = create(json!({ "kind": "signing" }));
+    let signing_key = SigningKey::parse(&signing_text).unwrap();
+    let sign = |alg: &str, exp: i64| {
+        signing_key
+            .sign_json(&json!({ "alg": alg, "kid": signing_key.id().to_string() }), &json!({ "sub": "1", "exp": exp }))
+    };
+    let now_s = now_ms() / 1_000;
+    let unsigned = format!("{}.", sign("none", now_s + 3_600).rsplit_once('.').unwrap().0);
+
+    let credentials = [
+        ("publishable", publishable.clone()),
+        ("expired publishable", create(json!({ "kind": "publishable", "expires_in": "1s" }))),
+        ("revoked publishable", create_revoked("publishable")),
+        ("wrong publishable", with_wrong_secret(&publishable)),
+        ("publishable as secret", publishable.replace("_pk_", "_sk_")),
+        ("secret as publishable", cluster.admin_key().unwrap().replace("_sk_", "_pk_")),
+        ("signing key itself", signing_text.clone()),
+        ("token", token_of(&signing_text)),
+        ("expired token", sign("HS256", now_s - 1)),
+        ("long-lived token", sign("HS256", now_s + 100_000)),
+        ("token with alg none", unsigned),
+        ("wrongly signed token", token_of(&with_wrong_secret(&signing_text))),
+        ("token signed with publishable", token_of(&publishable.replace("_pk_", "_sig_"))),
+        ("token of expired key", token_of(&create(json!({ "kind": "signing", "expires_in": "1s" })))),
+        ("token of revoked key", token_of(&create_revoked("signing"))),
+    ];
+    credentials.into_iter().map(|(name, key)| TestCredential { name, key: Some(key) }).collect()
 }
 
 /// Replaces every parameter in a path template with `1`, which is a valid id, name and number.

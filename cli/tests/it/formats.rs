@@ -89,6 +89,7 @@ fn layout<T: Deserialize<'static>>() -> String {
         shard::ReadKind
     );
     inner!(FieldName, FieldValue, PriorState);
+    inner!(docent_types::api_key::ApiKeyKind);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));

@@ -26,6 +26,8 @@ const ERROR_RESPONSE_NAME: &str = "Error";
 
 /// The name of the security scheme of API keys.
 const KEY_SCHEME_NAME: &str = "api_key";
+/// The name of the security scheme of publishable keys and user tokens.
+const BROWSER_SCHEME_NAME: &str = "browser_credential";
 
 /// The field and query parameter whose limit is a setting of the node.
 const DEADLINE_FIELD: &str = "deadline_ms";
@@ -76,6 +78,7 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
     let mut components = ComponentsBuilder::new()
         .response(ERROR_RESPONSE_NAME, error_response)
         .security_scheme(KEY_SCHEME_NAME, key_scheme())
+        .security_scheme(BROWSER_SCHEME_NAME, browser_scheme())
         .schemas_from_iter(schemas)
         // Replaces the schema that the routes collected, which knows no algorithms.
         .schema(TrainSettings::name(), TrainSettings::schema_for_algorithms(algorithms))
@@ -116,6 +119,13 @@ fn key_scheme() -> SecurityScheme {
     SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build())
 }
 
+fn browser_scheme() -> SecurityScheme {
+    let description = "A publishable key from `docent keys create --publishable`, or a JSON Web Token for one user that \
+                       is signed with a key from `docent keys create --signing`. It cannot set business rules, has lower \
+                       limits, and gets no warnings and no results per event.";
+    SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build())
+}
+
 /// Adds the roles that may use a route, each as an alternative, and the responses to a refused caller.
 fn add_permission(
     mut operation: OperationBuilder,
@@ -125,6 +135,9 @@ fn add_permission(
     let Some(roles) = permission.roles else { return operation };
     for role in roles {
         operation = operation.security(SecurityRequirement::new(KEY_SCHEME_NAME, [role.name()]));
+    }
+    if permission.is_open_to_browsers {
+        operation = operation.security(SecurityRequirement::new(BROWSER_SCHEME_NAME, Vec::<String>::new()));
     }
     let refusals = [
         ("401", "The API key is missing, wrong, expired or revoked".to_owned()),
@@ -299,7 +312,9 @@ mod tests {
     #[test]
     fn a_route_names_its_roles_unless_it_is_public() {
         let paths = &document_as_json()["paths"];
-        assert_eq!(paths["/v1/events"]["post"]["security"], serde_json::json!([{ "api_key": ["ingest"] }]));
+        assert_eq!(paths["/v1/items"]["put"]["security"], serde_json::json!([{ "api_key": ["catalog"] }]));
+        let with_browsers = serde_json::json!([{ "api_key": ["ingest"] }, { "browser_credential": [] }]);
+        assert_eq!(paths["/v1/events"]["post"]["security"], with_browsers);
         assert!(paths["/v1/events"]["post"]["responses"]["401"].is_object());
         assert!(paths["/healthz"]["get"]["security"].is_null());
     }

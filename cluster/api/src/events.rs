@@ -100,7 +100,7 @@ impl From<docent_types::event::Event> for Event {
     "warnings": []
 })))]
 pub struct IngestEventsResponse {
-    /// Results in the order of the events.
+    /// Results in the order of the events. Empty for a publishable key or a user token.
     pub results: Vec<EventResult>,
     /// Warnings about events that were stored, at most 50.
     pub warnings: Vec<EventWarning>,

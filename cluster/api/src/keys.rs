@@ -1,6 +1,6 @@
 //! API keys, with which clients authenticate.
 
-use docent_types::api_key::{self, ApiKeySpec, RoleSet};
+use docent_types::api_key::{self, ApiKeySpec, BrowserScope, RoleSet};
 use docent_types::{Error, Result};
 use jiff::{Span, SpanRelativeTo};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,12 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"roles": ["ingest", "query"], "name": "shop", "expires_in": "90d", "rate_limit": 500})))]
 pub struct CreateKeyRequest {
+    /// `secret` (the default), `publishable` for web pages, or `signing` for user tokens. Only a secret key has roles,
+    /// and only the others have origins, scenarios and attributes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
     /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`.
+    #[serde(default)]
     pub roles: Vec<String>,
     /// A label for listings and the audit log, of characters from `a-z`, `0-9`, `-` and `_`. Default: the roles.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -22,17 +27,28 @@ pub struct CreateKeyRequest {
     /// Requests per second that each node accepts with this key, 1 to 1,000,000. Default: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
+    /// Up to 32 origins whose pages may use the key or its tokens, such as `https://shop.example`. Default: any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<String>,
+    /// Up to 32 scenarios, of which each request for a list must name one. Default: any scenario, or none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scenarios: Vec<String>,
+    /// Up to 64 item attributes that responses include. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attributes: Vec<String>,
 }
 
 impl CreateKeyRequest {
-    /// Parses the roles and the lifetime.
+    /// Parses the kind, the roles and the lifetime.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn into_spec(self) -> Result<ApiKeySpec> {
         Ok(ApiKeySpec {
             name: self.name,
+            kind: self.kind.as_deref().map(str::parse).transpose()?.unwrap_or_default(),
             roles: RoleSet::parse(&self.roles)?,
+            scope: BrowserScope { origins: self.origins, scenarios: self.scenarios, attributes: self.attributes },
             expires_in_ms: self.expires_in.as_deref().map(parse_lifetime_ms).transpose()?,
             rate_limit: self.rate_limit,
         })
@@ -56,6 +72,8 @@ pub struct ApiKey {
     /// The public part of the key: 16 hexadecimal digits.
     pub id: String,
     pub name: String,
+    /// One of `secret`, `publishable` and `signing`.
+    pub kind: String,
     pub roles: Vec<String>,
     /// One of `active`, `expired` and `revoked`.
     pub state: String,
@@ -70,6 +88,15 @@ pub struct ApiKey {
     /// Requests per second that each node accepts with this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
+    /// The only origins whose pages may use the key or its tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<String>,
+    /// The scenarios of which each request for a list must name one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scenarios: Vec<String>,
+    /// The item attributes that responses to browsers include.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attributes: Vec<String>,
 }
 
 impl ApiKey {
@@ -78,6 +105,7 @@ impl ApiKey {
         ApiKey {
             id: key.id.to_string(),
             name: key.name.clone(),
+            kind: key.kind.name().to_owned(),
             roles: key.roles.names(),
             state: key.state(now_ms).name().to_owned(),
             created_ms: key.created_ms,
@@ -85,6 +113,9 @@ impl ApiKey {
             revoked_ms: key.revoked_ms,
             last_used_ms: key.last_used_ms,
             rate_limit: key.rate_limit,
+            origins: key.scope.origins.clone(),
+            scenarios: key.scope.scenarios.clone(),
+            attributes: key.scope.attributes.clone(),
         }
     }
 }
@@ -93,7 +124,8 @@ impl ApiKey {
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CreateKeyResponse {
     pub key: ApiKey,
-    /// The text to send as `Authorization: Bearer`. It is shown only this once.
+    /// The text to send as `Authorization: Bearer`, or for a signing key the HMAC key of its tokens. It is shown
+    /// only this once.
     pub secret: String,
 }
 

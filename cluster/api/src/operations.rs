@@ -6,7 +6,7 @@
 //!
 //! - the gateway's HTTP router, and which routes accept a query string or `If-Match`;
 //! - the check of the caller's roles, the audit log, and the `method` label of the request metrics;
-//! - the routes that browsers may call across origins (CORS);
+//! - what the credentials of browsers may call, and the routes that pages may call across origins (CORS);
 //! - the OpenAPI document ([`document`](crate::document())) and `docs/api.md` ([`reference_page`](crate::reference_page)).
 //!
 //! To add an operation, add its entry to the table. The compiler then asks for a handler for each new route, and tests
@@ -146,15 +146,6 @@ mod tests {
             assert!(ids.insert(spec.id), "{route:?} repeats an id");
             assert!(request_lines.insert((spec.method, spec.path)), "{route:?} repeats a method and path");
             assert!(!spec.summary.is_empty(), "{route:?} has no summary");
-        }
-    }
-
-    #[test]
-    fn browsers_can_only_read() {
-        for route in Route::ALL {
-            if route.spec().is_open_to_browsers {
-                assert_eq!(route.operation().permission().kind, AccessKind::Read, "{route:?}");
-            }
         }
     }
 }

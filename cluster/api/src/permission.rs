@@ -42,15 +42,18 @@ pub struct Permission {
     pub kind: AccessKind,
     /// A caller needs any one of these roles, or `admin`. `None` means that the operation needs no key.
     pub roles: Option<&'static [Role]>,
+    /// Whether a publishable key or a user token may use the operation, and pages may call it across origins.
+    pub is_open_to_browsers: bool,
     /// The file of the audit log that records each call, if any.
     pub audit: Option<AuditCategory>,
 }
 
 /// Anybody may call the operation, even without a key.
-pub(crate) const PUBLIC: Permission = Permission { kind: AccessKind::Read, roles: None, audit: None };
+pub(crate) const PUBLIC: Permission =
+    Permission { kind: AccessKind::Read, roles: None, is_open_to_browsers: false, audit: None };
 
 pub(crate) const fn read(roles: &'static [Role]) -> Permission {
-    Permission { kind: AccessKind::Read, roles: Some(roles), audit: None }
+    Permission { roles: Some(roles), ..PUBLIC }
 }
 
 pub(crate) const fn write(roles: &'static [Role]) -> Permission {
@@ -62,6 +65,11 @@ pub(crate) const fn stream(roles: &'static [Role]) -> Permission {
 }
 
 impl Permission {
+    /// Admits the credentials of browsers too. The operation must apply the gateway's rules for browsers.
+    pub(crate) const fn open_to_browsers(self) -> Permission {
+        Permission { is_open_to_browsers: true, ..self }
+    }
+
     /// Records each call as an administrative one.
     pub(crate) const fn audit_admin(self) -> Permission {
         Permission { audit: Some(AuditCategory::Administration), ..self }

@@ -14,8 +14,8 @@ The JSON types are described by the OpenAPI document at `/v1/openapi.json`, and 
 [`docent.v1`](../proto/docent/v1/docent.proto). See the [reference](reference.md) for limits and errors.
 
 A caller's [API key](security.md) must have one of the roles that an operation needs, or `admin`. The column *audit* names
-the file of the audit log that records each call. Routes marked CORS may be called by pages from the origins in
-`gateway.cors_origins`.
+the file of the audit log that records each call. A *browser credential* is a publishable key or a user token; pages may
+call those routes [from other origins](browsers.md).
 ";
 
 /// Renders all operations and their routes as Markdown.
@@ -44,7 +44,10 @@ pub fn reference_page() -> String {
 
 fn operation_row(operation: Operation) -> String {
     let permission = operation.permission();
-    let roles = permission.describe_roles();
+    let mut roles = permission.describe_roles();
+    if permission.is_open_to_browsers {
+        roles += ", or a browser credential";
+    }
     let audit = permission.audit.map_or("", |category| category.name());
     let rpcs = code_list(operation.rpcs().iter().copied());
     format!("| `{}` | {roles} | {audit} | {rpcs} | {} |\n", operation.name(), operation.description())
@@ -63,7 +66,7 @@ fn route_row(operation: Operation, route: &RouteSpec) -> String {
     if route.accepts_if_match {
         notes.push("accepts `If-Match`");
     }
-    if route.is_open_to_browsers {
+    if operation.permission().is_open_to_browsers {
         notes.push("CORS");
     }
     let notes = notes.join("; ");

@@ -90,8 +90,6 @@ pub struct RouteSpec {
     pub path: &'static str,
     /// The route's unique `operationId` in the OpenAPI document. Client generators derive method names from it.
     pub id: &'static str,
-    /// Whether pages from the origins in `gateway.cors_origins` may call the route.
-    pub is_open_to_browsers: bool,
     /// Whether the route honours `If-Match`. All other routes reject that header.
     pub accepts_if_match: bool,
     pub(crate) returns_etag: bool,
@@ -115,7 +113,6 @@ impl RouteSpec {
             method,
             path,
             id,
-            is_open_to_browsers: false,
             accepts_if_match: false,
             returns_etag: false,
             summary: "",
@@ -135,12 +132,6 @@ impl RouteSpec {
     /// Adds details that do not fit in the summary.
     pub(crate) fn description(mut self, description: &'static str) -> RouteSpec {
         self.description = Some(description);
-        self
-    }
-
-    /// Allows cross-origin calls from the configured origins. Only read-only routes may be opened.
-    pub(crate) fn open_to_browsers(mut self) -> RouteSpec {
-        self.is_open_to_browsers = true;
         self
     }
 

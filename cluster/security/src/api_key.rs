@@ -3,10 +3,13 @@
 //! A key is written as `docent_sk_ID_SECRET`, with 16 and 64 hexadecimal digits. The prefix lets secret scanners find
 //! a leaked key, and distinguishes it from other kinds of credentials. The metadata holds a BLAKE3 hash that is keyed
 //! with the secret. The secret has 256 random bits, so a slow password hash would add nothing.
+//!
+//! A publishable key differs only in its prefix, `docent_pk_`. Each kind of key is valid only with its own prefix.
 
 use crate::secret_file::{SECRET_BYTES, SecretBytes};
+use crate::user_token::SIGNING_KEY_PREFIX;
 use docent_runtime::entropy;
-use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyState, Role};
+use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, ApiKeyState, Role};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result};
 use std::fmt;
@@ -15,10 +18,14 @@ use zeroize::Zeroizing;
 
 /// The text with which every secret key begins.
 pub const API_KEY_PREFIX: &str = "docent_sk_";
+/// The text with which every publishable key begins.
+pub const PUBLISHABLE_KEY_PREFIX: &str = "docent_pk_";
 
 /// A whole key, as its holder presents it.
 pub struct ApiKeySecret {
     id: ApiKeyId,
+    /// `Secret` or `Publishable`.
+    kind: ApiKeyKind,
     secret: SecretBytes,
 }
 
@@ -38,21 +45,28 @@ impl ApiKeySecret {
         let id = u64::from_le_bytes(entropy::bytes().map_err(to_error)?);
         let secret = Zeroizing::new(entropy::bytes().map_err(to_error)?);
         // The id 0 belongs to the bootstrap key.
-        Ok(ApiKeySecret { id: ApiKeyId(id.max(1)), secret })
+        Ok(ApiKeySecret { id: ApiKeyId(id.max(1)), kind: ApiKeyKind::Secret, secret })
+    }
+
+    /// Turns a generated key into a publishable one.
+    #[must_use]
+    pub fn into_publishable(self) -> ApiKeySecret {
+        ApiKeySecret { kind: ApiKeyKind::Publishable, ..self }
     }
 
     /// Derives the bootstrap key, which reveals nothing about the cluster secret.
     pub fn bootstrap(cluster_secret: &[u8; SECRET_BYTES]) -> ApiKeySecret {
         let secret = blake3::derive_key("docent 2026-12 bootstrap admin key", cluster_secret);
-        ApiKeySecret { id: ApiKeyId::BOOTSTRAP, secret: Zeroizing::new(secret) }
+        ApiKeySecret { id: ApiKeyId::BOOTSTRAP, kind: ApiKeyKind::Secret, secret: Zeroizing::new(secret) }
     }
 
     /// Parses the text of a key, without verifying it.
     pub fn parse(text: &str) -> Option<ApiKeySecret> {
-        let (id, secret) = text.strip_prefix(API_KEY_PREFIX)?.split_once('_')?;
+        let kind = if text.starts_with(PUBLISHABLE_KEY_PREFIX) { ApiKeyKind::Publishable } else { ApiKeyKind::Secret };
+        let (id, secret) = text.strip_prefix(key_prefix(kind))?.split_once('_')?;
         // `blake3::Hash` serves only as a hexadecimal codec for 32 bytes.
         let secret = blake3::Hash::from_hex(secret).ok()?;
-        Some(ApiKeySecret { id: id.parse().ok()?, secret: Zeroizing::new(secret.into()) })
+        Some(ApiKeySecret { id: id.parse().ok()?, kind, secret: Zeroizing::new(secret.into()) })
     }
 
     /// Returns the public part of the key.
@@ -67,7 +81,28 @@ impl ApiKeySecret {
 
     /// Returns the text of the key, which must be shown only to its owner.
     pub fn reveal(&self) -> String {
-        format!("{API_KEY_PREFIX}{}_{}", self.id, blake3::Hash::from_bytes(*self.secret))
+        format!("{}{}_{}", key_prefix(self.kind), self.id, blake3::Hash::from_bytes(*self.secret))
+    }
+}
+
+fn key_prefix(kind: ApiKeyKind) -> &'static str {
+    match kind {
+        ApiKeyKind::Secret => API_KEY_PREFIX,
+        ApiKeyKind::Publishable => PUBLISHABLE_KEY_PREFIX,
+        ApiKeyKind::Signing => SIGNING_KEY_PREFIX,
+    }
+}
+
+/// Returns the kind of key with which the value of an `Authorization` header will be verified, judging only by its
+/// form. That of a user token, which is recognized by its dots, is `Signing`.
+pub fn presented_kind(authorization: &[u8]) -> Option<ApiKeyKind> {
+    let text = bearer_token(authorization)?;
+    if text.starts_with(API_KEY_PREFIX) {
+        Some(ApiKeyKind::Secret)
+    } else if text.starts_with(PUBLISHABLE_KEY_PREFIX) {
+        Some(ApiKeyKind::Publishable)
+    } else {
+        text.contains('.').then_some(ApiKeyKind::Signing)
     }
 }
 
@@ -84,6 +119,10 @@ pub enum KeyRejection {
     Expired(Arc<ApiKey>),
     /// The secret is correct, but the key has been revoked.
     Revoked(Arc<ApiKey>),
+    /// The header holds a user token with this defect.
+    InvalidToken(&'static str),
+    /// This key has signed the user token, but the token has expired.
+    ExpiredToken(Arc<ApiKey>),
 }
 
 impl KeyRejection {
@@ -95,13 +134,15 @@ impl KeyRejection {
             KeyRejection::Unknown => "unknown_key",
             KeyRejection::Expired(_) => "expired_key",
             KeyRejection::Revoked(_) => "revoked_key",
+            KeyRejection::InvalidToken(_) => "invalid_token",
+            KeyRejection::ExpiredToken(_) => "expired_token",
         }
     }
 
     /// Returns the key, if the caller has proved that it holds it.
     pub fn key(&self) -> Option<&Arc<ApiKey>> {
         match self {
-            KeyRejection::Expired(key) | KeyRejection::Revoked(key) => Some(key),
+            KeyRejection::Expired(key) | KeyRejection::Revoked(key) | KeyRejection::ExpiredToken(key) => Some(key),
             _ => None,
         }
     }
@@ -119,6 +160,8 @@ impl From<KeyRejection> for Error {
             KeyRejection::Unknown => "the API key is wrong, or belongs to another cluster".to_owned(),
             KeyRejection::Expired(key) => format!("API key {} ({}) has expired; use a new one", key.id, key.name),
             KeyRejection::Revoked(key) => format!("API key {} ({}) was revoked; use a new one", key.id, key.name),
+            KeyRejection::InvalidToken(defect) => format!("the user token is invalid: {defect}"),
+            KeyRejection::ExpiredToken(_) => "the user token has expired; get a new one".to_owned(),
         };
         Error::new(ErrorKind::Unauthenticated, message)
     }
@@ -132,7 +175,12 @@ pub fn authenticate(
 ) -> Result<Arc<ApiKey>, KeyRejection> {
     let authorization = authorization.ok_or(KeyRejection::Missing)?;
     let presented = bearer_token(authorization).and_then(ApiKeySecret::parse).ok_or(KeyRejection::Malformed)?;
-    find_active_key(metadata, presented.id, &presented.hash(), now_ms)
+    let key = find_active_key(metadata, presented.id, &presented.hash(), now_ms)?;
+    // Pages from any origin may present what looks like a publishable key, so a secret key must not pass for one.
+    if key.kind != presented.kind {
+        return Err(KeyRejection::Unknown);
+    }
+    Ok(key)
 }
 
 /// Returns the key with this id and hash, if it is active. A request that outlasts its authentication calls this again.
@@ -147,8 +195,14 @@ pub fn find_active_key(
     if blake3::Hash::from_bytes(key.hash) != *hash {
         return Err(KeyRejection::Unknown);
     }
+    check_active(key, now_ms)?;
+    Ok(key.clone())
+}
+
+/// Checks the state of a key whose secret the caller has proved.
+pub(crate) fn check_active(key: &Arc<ApiKey>, now_ms: i64) -> Result<(), KeyRejection> {
     match key.state(now_ms) {
-        ApiKeyState::Active => Ok(key.clone()),
+        ApiKeyState::Active => Ok(()),
         ApiKeyState::Expired => Err(KeyRejection::Expired(key.clone())),
         ApiKeyState::Revoked => Err(KeyRejection::Revoked(key.clone())),
     }
@@ -199,6 +253,8 @@ mod tests {
         let stored_hash = blake3::Hash::from_bytes(secret.hash());
         assert_eq!(outcome(&format!("Bearer {API_KEY_PREFIX}{}_{stored_hash}", secret.id()), 0), "unknown_key");
         assert_eq!(outcome(&format!("Bearer {}", ApiKeySecret::generate().unwrap().reveal()), 0), "unknown_key");
+        let as_publishable = text.replace(API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX);
+        assert_eq!(outcome(&format!("Bearer {as_publishable}"), 0), "unknown_key");
         for header in ["", "Bearer ", &text, &format!("Basic {text}"), &format!("Bearer {text}0")] {
             assert_eq!(outcome(header, 0), "malformed_key");
         }

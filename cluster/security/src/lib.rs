@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`api_key`] | the secrets of API keys, and their verification |
+//! | [`user_token`] | the tokens that browsers present for one user, and their signing keys |
 //! | [`data_key`] | the key that only nodes have |
 //! | [`pseudonym`] | the encryption of user, session and event ids |
 //! | [`secret_file`] | files that hold one random secret |
@@ -24,6 +25,7 @@ pub mod member_tls;
 pub mod pseudonym;
 pub mod secret_file;
 pub mod server_tls;
+pub mod user_token;
 
 pub use certificate_authority::{CertificateAuthority, MAX_SERVER_NAMES, check_certificate_request, server_names};
 pub use cluster_secret::ClusterSecret;

@@ -1,5 +1,8 @@
 //! API keys and their roles, as the cluster metadata stores them. `docent-security` generates and verifies the secrets.
 
+use crate::event::validate_name;
+use crate::limits::{MAX_ATTRIBUTES, MAX_ID_BYTES};
+use crate::rules::validate_list;
 use crate::schedule::check_name;
 use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -15,6 +18,11 @@ pub const LAST_USE_RESOLUTION_MS: i64 = 10 * 60 * 1_000;
 /// The name of the admin key that is derived from the cluster secret.
 pub const BOOTSTRAP_KEY_NAME: &str = "bootstrap";
 
+/// The start of the id of every visitor of a publishable key. The rest is the id that the browser sent.
+pub const VISITOR_ID_PREFIX: &str = "publishable:";
+
+/// The most origins, and the most scenarios, that a key can be limited to.
+const MAX_SCOPE_ENTRIES: usize = 32;
 const MIN_LIFETIME_MS: u64 = 1_000;
 const MAX_LIFETIME_MS: u64 = 3_660 * 24 * 3_600 * 1_000;
 
@@ -141,12 +149,72 @@ impl FromStr for ApiKeyId {
     }
 }
 
+/// Who holds a key, and how it is used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ApiKeyKind {
+    /// A key with roles, for servers and operators.
+    #[default]
+    Secret,
+    /// A key that is published in web pages. It acts only for anonymous visitors.
+    Publishable,
+    /// A key with which a backend signs tokens for its users. It is never sent to the cluster.
+    Signing,
+}
+
+impl ApiKeyKind {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            ApiKeyKind::Secret => "secret",
+            ApiKeyKind::Publishable => "publishable",
+            ApiKeyKind::Signing => "signing",
+        }
+    }
+}
+
+impl FromStr for ApiKeyKind {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<ApiKeyKind> {
+        let kinds = [ApiKeyKind::Secret, ApiKeyKind::Publishable, ApiKeyKind::Signing];
+        let kind = kinds.into_iter().find(|kind| kind.name() == name);
+        kind.ok_or_else(|| Error::invalid("kind", "kind must be secret, publishable or signing"))
+    }
+}
+
+/// The limits of a publishable key, or of all tokens of a signing key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrowserScope {
+    /// The origins of the pages that may use the credential. Empty allows any origin.
+    pub origins: Vec<String>,
+    /// The scenarios of which each request for a list must name one. Empty allows any scenario, or none.
+    pub scenarios: Vec<String>,
+    /// The item attributes that responses include. Empty includes none.
+    pub attributes: Vec<String>,
+}
+
+impl BrowserScope {
+    /// Checks the sizes. The gateway checks the syntax of origins.
+    fn validate(&self) -> Result<()> {
+        validate_list("origins", Some(&self.origins), MAX_SCOPE_ENTRIES, |origin, _| {
+            if origin.len() > MAX_ID_BYTES {
+                return Err(Error::invalid("origin", format!("an origin has at most {MAX_ID_BYTES} bytes")));
+            }
+            Ok(())
+        })?;
+        validate_list("scenarios", Some(&self.scenarios), MAX_SCOPE_ENTRIES, |name, _| check_name(name))?;
+        validate_list("attributes", Some(&self.attributes), MAX_ATTRIBUTES, |name, _| validate_name("name", name))
+    }
+}
+
 /// What an operator asks for when creating a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiKeySpec {
-    /// Defaults to the names of the roles.
+    /// Defaults to the names of the roles, or to the kind of a key without roles.
     pub name: Option<String>,
+    pub kind: ApiKeyKind,
     pub roles: RoleSet,
+    pub scope: BrowserScope,
     /// From one second to 3,660 days. Without it, the key never expires.
     pub expires_in_ms: Option<u64>,
     /// Requests per second on each node, from 1 to [`MAX_RATE_LIMIT`].
@@ -162,10 +230,16 @@ impl ApiKeySpec {
         if self.expires_in_ms.is_some_and(|ms| !(MIN_LIFETIME_MS..=MAX_LIFETIME_MS).contains(&ms)) {
             return Err(Error::invalid("expires_in", "a key's lifetime must be from one second to 3,660 days"));
         }
+        let default_name = match self.kind {
+            ApiKeyKind::Secret => self.roles.names().join("-"),
+            kind => kind.name().to_owned(),
+        };
         let key = ApiKey {
             id,
-            name: self.name.unwrap_or_else(|| self.roles.names().join("-")),
+            name: self.name.unwrap_or(default_name),
+            kind: self.kind,
             roles: self.roles,
+            scope: self.scope,
             hash,
             created_ms: now_ms,
             expires_ms: self.expires_in_ms.map(|ms| now_ms.saturating_add_unsigned(ms)),
@@ -184,8 +258,13 @@ pub struct ApiKey {
     pub id: ApiKeyId,
     /// A label for the audit log. Several keys may share it, as the old and the new one do during a rotation.
     pub name: String,
+    pub kind: ApiKeyKind,
+    /// Empty unless the key is a secret one.
     pub roles: RoleSet,
-    /// The keyed hash of the secret, which itself is stored nowhere.
+    /// Empty for a secret key.
+    pub scope: BrowserScope,
+    /// The keyed hash of the secret, which itself is stored nowhere. For a signing key, it is a random value from which
+    /// nodes derive the secret with the data key.
     pub hash: [u8; 32],
     pub created_ms: i64,
     pub expires_ms: Option<i64>,
@@ -221,7 +300,9 @@ impl ApiKey {
         ApiKey {
             id: ApiKeyId::BOOTSTRAP,
             name: BOOTSTRAP_KEY_NAME.to_owned(),
+            kind: ApiKeyKind::Secret,
             roles: RoleSet::of(&[Role::Admin]),
+            scope: BrowserScope::default(),
             hash,
             created_ms: now_ms,
             expires_ms: None,
@@ -236,9 +317,19 @@ impl ApiKey {
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn validate(&self) -> Result<()> {
-        if self.roles == RoleSet::default() {
-            return Err(Error::invalid("roles", "a key needs at least one role"));
+        let has_roles = self.roles != RoleSet::default();
+        if self.kind == ApiKeyKind::Secret {
+            if !has_roles {
+                return Err(Error::invalid("roles", "a key needs at least one role"));
+            }
+            if self.scope != BrowserScope::default() {
+                let message = "only a publishable key or a signing key can have origins, scenarios or attributes";
+                return Err(Error::invalid("kind", message));
+            }
+        } else if has_roles {
+            return Err(Error::invalid("roles", format!("a {} key has no roles; leave them out", self.kind.name())));
         }
+        self.scope.validate()?;
         check_name(&self.name)?;
         if self.id == ApiKeyId::BOOTSTRAP || self.name == BOOTSTRAP_KEY_NAME {
             let message = "the name bootstrap belongs to the key that is derived from the cluster secret";
@@ -286,7 +377,10 @@ mod tests {
     fn an_invalid_key_is_rejected_with_its_field() {
         let valid = ApiKeySpec { roles: RoleSet::of(&Role::ALL), ..ApiKeySpec::default() };
         assert!(valid.clone().into_key(ApiKeyId(1), [0; 32], 0).is_ok());
+        let scope = BrowserScope { scenarios: vec!["home".to_owned()], ..BrowserScope::default() };
         for (spec, field) in [
+            (ApiKeySpec { kind: ApiKeyKind::Publishable, ..valid.clone() }, "roles"),
+            (ApiKeySpec { scope, ..valid.clone() }, "kind"),
             (ApiKeySpec::default(), "roles"),
             (ApiKeySpec { name: Some("Front Page".to_owned()), ..valid.clone() }, "name"),
             (ApiKeySpec { name: Some(BOOTSTRAP_KEY_NAME.to_owned()), ..valid.clone() }, "name"),

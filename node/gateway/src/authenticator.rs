@@ -1,13 +1,16 @@
-//! Checks API keys against this node's copy of the cluster metadata, and tracks their rate limits and last uses.
+//! Checks keys and tokens against this node's copy of the cluster metadata, and tracks their rate limits and last uses.
 //!
 //! Nothing here calls a coordinator, and nothing is cached: a key stops working as soon as the copy says so.
 
+use crate::principal::Principal;
 use crate::rate_limiter::RateLimiter;
 use docent_runtime::Clock;
 use docent_security::api_key::{self, KeyRejection};
-use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_security::data_key::DataKey;
+use docent_security::user_token::{self, SigningRootKey, UserToken};
+use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, Result};
+use docent_types::{Error, Result, TenantId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use tokio::sync::watch;
 pub(crate) struct KeyAuthenticator {
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     clock: Arc<dyn Clock>,
+    signing_root_key: SigningRootKey,
     /// Only authenticated keys have an entry, so strangers cannot make it grow.
     usage: Mutex<BTreeMap<ApiKeyId, KeyUsage>>,
 }
@@ -32,13 +36,41 @@ impl KeyAuthenticator {
     pub(crate) fn new(
         cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
         clock: Arc<dyn Clock>,
+        data_key: &DataKey,
     ) -> KeyAuthenticator {
-        KeyAuthenticator { cluster_metadata, clock, usage: Mutex::default() }
+        KeyAuthenticator {
+            cluster_metadata,
+            clock,
+            signing_root_key: SigningRootKey::new(data_key),
+            usage: Mutex::default(),
+        }
     }
 
-    /// Returns the active key that the value of an `Authorization` header proves.
-    pub(crate) fn authenticate(&self, authorization: Option<&[u8]>) -> Result<Arc<ApiKey>, KeyRejection> {
-        api_key::authenticate(&self.cluster_metadata.borrow(), authorization, self.clock.now_ms())
+    /// Returns the caller whom the value of an `Authorization` header proves.
+    pub(crate) fn authenticate(
+        self: &Arc<Self>,
+        tenant: TenantId,
+        authorization: Option<&[u8]>,
+    ) -> Result<Principal, KeyRejection> {
+        let metadata = self.cluster_metadata.borrow();
+        let now_ms = self.clock.now_ms();
+        if authorization.and_then(api_key::presented_kind) == Some(ApiKeyKind::Signing) {
+            let text = authorization.and_then(api_key::bearer_token).ok_or(KeyRejection::Malformed)?;
+            let (signing_key, token) = user_token::verify(&metadata, &self.signing_root_key, text, now_ms)?;
+            return Ok(Principal::for_token(tenant, signing_key, token, self.clone()));
+        }
+        let key = api_key::authenticate(&metadata, authorization, now_ms)?;
+        Ok(Principal::for_key(tenant, key, self.clone()))
+    }
+
+    /// Checks a token that was verified earlier.
+    pub(crate) fn check_token_still_valid(
+        &self,
+        signing_key: &Arc<ApiKey>,
+        token: &UserToken,
+    ) -> Result<(), KeyRejection> {
+        self.check_still_active(signing_key)?;
+        token.check_expiry(signing_key, self.clock.now_ms())
     }
 
     /// Checks a key that was authenticated earlier.

@@ -132,7 +132,7 @@ impl Gateway {
     ) -> Gateway {
         let settings = Arc::new(settings);
         let inner = GatewayInner {
-            authenticator: Arc::new(KeyAuthenticator::new(cluster_metadata.clone(), clock.clone())),
+            authenticator: Arc::new(KeyAuthenticator::new(cluster_metadata.clone(), clock.clone(), &data_key)),
             audit_log: Arc::new(AuditLog::new(local_node_id, clock.clone())),
             router: ShardRouter {
                 peer_client,

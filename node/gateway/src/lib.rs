@@ -9,6 +9,7 @@
 //! | [`gateway`] | the [`Gateway`] handle, admission control, and the interface to the coordinators |
 //! | [`principal`] | the tenant and roles of a caller |
 //! | `authenticator`, `rate_limiter` | the check of API keys, with their rate limits and last uses |
+//! | `browser` | the rules for lists that publishable keys and user tokens request |
 //! | [`audit`] | the audit log |
 //! | `pseudonyms` | replaces ids by pseudonyms in requests, and back in responses |
 //! | [`data`] | reads and writes of events, users and items; merges, imports and exports |
@@ -22,6 +23,7 @@
 pub mod admin;
 pub mod audit;
 mod authenticator;
+mod browser;
 pub mod data;
 pub mod gateway;
 mod id_generator;

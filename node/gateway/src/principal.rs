@@ -1,11 +1,15 @@
 //! The caller of a request. Every method of a [`Gateway`](crate::Gateway) acts for the principal of its handle.
 
 use crate::authenticator::KeyAuthenticator;
+use crate::browser::{check_browser_limit, permission_denied};
 use docent_api::operations::Operation;
 use docent_security::api_key::KeyRejection;
-use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_security::user_token::UserToken;
+use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, VISITOR_ID_PREFIX};
 pub use docent_types::api_key::{Role, RoleSet};
+use docent_types::limits::MAX_ID_BYTES;
 use docent_types::{Error, ErrorKind, Result, TenantId};
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 /// The identity and roles of a caller. The query port creates one for each request.
@@ -27,6 +31,8 @@ enum Credential {
     None,
     /// The caller presented this key. The authenticator tells whether it is still active.
     ApiKey(Arc<ApiKey>, Arc<KeyAuthenticator>),
+    /// The caller presented a token that this key has signed.
+    UserToken(Arc<ApiKey>, UserToken, Arc<KeyAuthenticator>),
 }
 
 impl Principal {
@@ -52,22 +58,74 @@ impl Principal {
         Principal { credential: Credential::ApiKey(key, authenticator), ..principal }
     }
 
+    /// Creates the caller that has presented `token`. It has no roles.
+    pub(crate) fn for_token(
+        tenant: TenantId,
+        signing_key: Arc<ApiKey>,
+        token: UserToken,
+        authenticator: Arc<KeyAuthenticator>,
+    ) -> Principal {
+        let principal = Principal::new(tenant, RoleSet::default());
+        Principal { credential: Credential::UserToken(signing_key, token, authenticator), ..principal }
+    }
+
+    /// Returns true if the caller presented a publishable key or a user token.
+    pub(crate) fn is_browser(&self) -> bool {
+        self.browser_key().is_some()
+    }
+
+    /// Returns the caller's publishable key, or the key that signed its token.
+    pub(crate) fn browser_key(&self) -> Option<&Arc<ApiKey>> {
+        self.key().filter(|key| key.kind != ApiKeyKind::Secret)
+    }
+
+    /// Returns the token that the caller presented.
+    pub(crate) fn user_token(&self) -> Option<&UserToken> {
+        match &self.credential {
+            Credential::UserToken(_, token, _) => Some(token),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the caller reaches an account through its aliases. A publishable key does not, because a
+    /// visitor's id stays in the browser after the person has logged out.
+    pub(crate) fn follows_merges(&self) -> bool {
+        !self.has_publishable_key()
+    }
+
+    fn has_publishable_key(&self) -> bool {
+        self.key().is_some_and(|key| key.kind == ApiKeyKind::Publishable)
+    }
+
     /// Returns true if exports and listings show the caller plain user ids instead of pseudonyms.
     pub fn may_read_personal_data(&self) -> bool {
         self.roles.grants(Role::PersonalData)
     }
 
-    /// Checks that the caller may name a user, whom `named` gives as a plain id or as a pseudonym. Every user in every
-    /// request passes through here. No caller is limited to certain users.
-    pub(crate) fn authorize_user(&self, _named: &str) -> Result<()> {
-        Ok(())
+    /// Returns the id of the user whom the caller means by `named`, which is a plain id or a pseudonym. Every user in
+    /// every request passes through here. Whatever a publishable key sends is the id of one of its visitors.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the caller has a token for another user, and `Invalid` for the length of a visitor's id.
+    pub(crate) fn authorize_user<'a>(&self, named: &'a str) -> Result<Cow<'a, str>> {
+        if self.has_publishable_key() {
+            if named.is_empty() {
+                return Err(Error::invalid("user_id", "user_id is empty; send a random id for each visitor"));
+            }
+            check_browser_limit("user_id", named.len(), MAX_ID_BYTES - VISITOR_ID_PREFIX.len())?;
+            return Ok(Cow::Owned(format!("{VISITOR_ID_PREFIX}{named}")));
+        }
+        if self.user_token().is_some_and(|token| token.user_id != named) {
+            return Err(permission_denied("user_id", "the token is for another user; send the id that is in its sub"));
+        }
+        Ok(Cow::Borrowed(named))
     }
 
-    /// Returns the key that the caller presented.
+    /// Returns the key that the caller presented, or that signed its token.
     pub(crate) fn key(&self) -> Option<&Arc<ApiKey>> {
         match &self.credential {
             Credential::None => None,
-            Credential::ApiKey(key, _) => Some(key),
+            Credential::ApiKey(key, _) | Credential::UserToken(key, ..) => Some(key),
         }
     }
 
@@ -90,14 +148,22 @@ impl Principal {
         match &self.credential {
             Credential::None => Ok(()),
             Credential::ApiKey(key, authenticator) => authenticator.check_still_active(key),
+            Credential::UserToken(key, token, authenticator) => authenticator.check_token_still_valid(key, token),
         }
     }
 
-    /// Checks that the caller has one of the roles that the table of operations lists for `operation`.
+    /// Checks that the caller has one of the roles that the table of operations lists for `operation`, or that the
+    /// table opens it to browsers.
     pub(crate) fn check_roles(&self, operation: Operation) -> Result<()> {
         let permission = operation.permission();
         if permission.allows(self.roles) {
             return Ok(());
+        }
+        if self.is_browser() {
+            if permission.is_open_to_browsers {
+                return Ok(());
+            }
+            return Err(closed_to_browsers_error());
         }
         let caller = match self.key() {
             Some(key) => format!("API key {} ({})", key.id, key.name),
@@ -126,4 +192,11 @@ impl Principal {
     pub(crate) fn audited_target_key(&self) -> Option<ApiKeyId> {
         self.audited_target_key.get().copied()
     }
+}
+
+/// Returns the error for a call that no credential of a browser allows.
+pub(crate) fn closed_to_browsers_error() -> Error {
+    let message = "a publishable key or a user token may only send events and request lists; make this call from your \
+                   own server with a secret key";
+    Error::new(ErrorKind::PermissionDenied, message)
 }

@@ -69,8 +69,8 @@ impl IdTranslator {
     /// # Errors
     /// `Invalid` for the field `user_id`, or the error of [`Principal::authorize_user`].
     pub(crate) fn identify_user(&mut self, named: &str) -> Result<UserId> {
-        self.principal.authorize_user(named)?;
-        UserId::new(self.cipher.pseudonymize(IdKind::User, named)?)
+        let user_id = self.principal.authorize_user(named)?;
+        UserId::new(self.cipher.pseudonymize(IdKind::User, &user_id)?)
     }
 
     /// Identifies the user of a recommendation request, if it has one.

@@ -49,6 +49,7 @@ impl Gateway {
             QuerySubject::Popular(_) => Operation::Popular,
             QuerySubject::Onboarding(_) => Operation::Onboarding,
         };
+        self.check_browser_request(&request)?;
         self.authorize_reasons(&request)?;
         let mut ids = self.id_translator();
         let work = async {
@@ -61,7 +62,7 @@ impl Gateway {
             let result = docent_pipeline::recommend(&context).await;
             self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
         };
-        let mut response = self.admit(operation, work).await?;
+        let mut response = self.redact_for_browser(self.admit(operation, work).await)?;
         ids.present_recommended_items(&mut response.items);
         record_coverage_metrics(&response.coverage);
         Ok(response)
@@ -76,6 +77,7 @@ impl Gateway {
         &self,
         requests: Vec<Result<RecommendRequest>>,
     ) -> Result<Vec<Result<RecommendResponse>>> {
+        self.check_browser_batch(&requests)?;
         for request in requests.iter().flatten() {
             self.authorize_reasons(request)?;
         }
@@ -105,7 +107,7 @@ impl Gateway {
                 .collect();
             let results: BTreeMap<_, _> =
                 futures::stream::iter(entries).buffer_unordered(BATCH_CONCURRENCY).collect().await;
-            Ok(results.into_values().collect())
+            Ok(results.into_values().map(|result| self.redact_for_browser(result)).collect())
         };
         let mut results: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
         for response in results.iter_mut().flatten() {

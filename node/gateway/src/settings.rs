@@ -81,7 +81,8 @@ pub struct GatewaySettings {
     /// on the same machine forwards. A port that requires keys accepts any name. A certificate from the cluster's
     /// own CA is valid for these names too.
     pub allowed_hosts: Vec<String>,
-    /// Origins whose pages may request recommendations, such as `https://shop.example`.
+    /// Origins whose pages may request lists without a key from a port that needs none, such as
+    /// `http://localhost:3000`. Publishable keys and user tokens have origins of their own.
     pub cors_origins: Vec<String>,
 }
 
@@ -158,7 +159,9 @@ impl GatewaySettings {
             let message = "gateway.tls is false, so gateway.tls_certificate_file would be ignored; remove one of them";
             return Err(Error::invalid("gateway.tls", message));
         }
-        self.cors_origins.iter().try_for_each(|origin| crate::transport::cors::validate_origin(origin))
+        self.cors_origins
+            .iter()
+            .try_for_each(|origin| crate::transport::cors::validate_origin("gateway.cors_origins", origin))
     }
 }
 

@@ -11,7 +11,7 @@
 //! | `large_body_queue` | makes large uploads take turns |
 //! | `gzip` | decompresses requests and compresses responses |
 //! | `access` | authenticates the caller, checks its roles and rate limit, and audits the call |
-//! | `origin`, `cors` | reject cross-site requests, except for queries from configured origins |
+//! | `origin`, `cors` | reject cross-site requests, except for the calls that are open to browsers |
 //! | [`decoded_size`] | reserves the memory of a request before it is decoded |
 //! | `http`, `grpc` | decode a request, call the gateway and encode the response |
 //! | `health`, `reflection` | the standard gRPC services |

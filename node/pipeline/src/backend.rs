@@ -24,6 +24,9 @@ pub trait PipelineBackend: Sync {
     /// Returns the caller's tenant.
     fn tenant(&self) -> TenantId;
 
+    /// Returns true if a request under an alias may use the account's data. Otherwise an alias is an unknown user.
+    fn follows_merges(&self) -> bool;
+
     /// Returns the node's clock.
     fn clock(&self) -> &dyn Clock;
 

@@ -66,6 +66,12 @@ impl SessionToken {
         SessionToken { user_log_position, activation_epoch, ..self }
     }
 
+    /// Returns the session without its log position, for a caller who must not learn about other clients' writes.
+    #[must_use]
+    pub fn without_log_position(self) -> SessionToken {
+        SessionToken { user_log_position: None, ..self }
+    }
+
     /// Encodes the session as a hex token.
     pub fn encode(self) -> String {
         codec::encode(&self).iter().map(|byte| format!("{byte:02x}")).collect()

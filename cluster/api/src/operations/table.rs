@@ -3,8 +3,10 @@
 //! An entry lists an operation's name, permission and gRPC methods, followed by its HTTP routes. Its doc comment and
 //! the texts of its routes are published in the OpenAPI document and in `docs/api.md`.
 //!
-//! A permission says whether the operation reads, writes or streams, which roles may use it besides `admin`, and whether
-//! it is audited. An operation lists a role if one of that role's commands needs it: for example, a restore also applies
+//! A permission says whether the operation reads, writes or streams, which roles may use it besides `admin`, whether
+//! browsers may, and whether it is audited.
+//!
+//! An operation lists a role if one of that role's commands needs it: for example, a restore also applies
 //! the schema. An entry without a method or a route is a part of another operation that needs a permission of its own.
 
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
@@ -51,14 +53,15 @@ operations! {
         /// Stores a batch of events.
         IngestEvents {
             name: "ingest_events",
-            permission: write(&[Ingest]),
+            permission: write(&[Ingest]).open_to_browsers(),
             rpcs: ["IngestEvents"],
             PostEvents: post("/v1/events", "post_events")
                 .summary("Send events")
                 .description(
                     "Each event has its own result, and the status is 200 even if some or all are rejected. If all of \
                      them fail with the same overload or outage, the response has that error's status and nothing was \
-                     stored. An accepted event is reflected in its user's next recommendations, on any node.",
+                     stored. An accepted event is reflected in its user's next recommendations, on any node. A \
+                     publishable key or a user token gets no results, and one invalid event fails its whole batch.",
                 )
                 .body::<IngestEventsRequest>()
                 .returns::<IngestEventsResponse>("A result for each event"),
@@ -355,17 +358,15 @@ operations! {
         /// Recommends items for a user, a basket or a session, or ranks a given list.
         Recommend {
             name: "recommend",
-            permission: read(&[Query]),
+            permission: read(&[Query]).open_to_browsers(),
             rpcs: ["Recommend"],
             Recommend: post("/v1/recommend", "recommend")
                 .summary("Recommend items to a user or a basket, or rank a list")
-                .open_to_browsers()
                 .body::<RecommendRequest>()
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
                 .error(Unsupported, "A reserved field is set"),
             GetRecommendations: get("/v1/users/{id}/recommendations", "get_recommendations")
                 .summary("Recommend items to a user")
-                .open_to_browsers()
                 .with_list_parameters()
                 .with_user_parameters()
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS),
@@ -373,11 +374,10 @@ operations! {
         /// Serves several recommendation requests in one call.
         RecommendBatch {
             name: "recommend_batch",
-            permission: read(&[Query]),
+            permission: read(&[Query]).open_to_browsers(),
             rpcs: ["RecommendBatch"],
             RecommendBatch: post("/v1/recommend:batch", "recommend_batch")
                 .summary("Send several recommendation requests in one call")
-                .open_to_browsers()
                 .body::<RecommendBatchRequest>()
                 .returns::<RecommendBatchResponse>("A response or an error for each request"),
         }
@@ -388,7 +388,6 @@ operations! {
             rpcs: ["Explain"],
             Explain: get("/v1/explain/{user}/{item}", "explain")
                 .summary("Explain why an item is or is not in a list")
-                .open_to_browsers()
                 .with_list_parameters()
                 .with_user_parameters()
                 .returns::<Explanation>("The outcome for the item in the list that these parameters produce")
@@ -400,11 +399,10 @@ operations! {
         /// Lists the items that are most similar to an item.
         Similar {
             name: "similar",
-            permission: read(&[Query]),
+            permission: read(&[Query]).open_to_browsers(),
             rpcs: ["Similar"],
             GetSimilarItems: get("/v1/items/{id}/similar", "get_similar_items")
                 .summary("List the items most similar to an item")
-                .open_to_browsers()
                 .with_list_parameters()
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
                 .error(NotFound, NO_SUCH_ITEM),
@@ -412,11 +410,10 @@ operations! {
         /// Lists items to ask a new user about.
         Onboarding {
             name: "onboarding",
-            permission: read(&[Query]),
+            permission: read(&[Query]).open_to_browsers(),
             rpcs: ["Onboarding"],
             GetOnboardingItems: get("/v1/onboarding", "get_onboarding_items")
                 .summary("List items to ask a new user about")
-                .open_to_browsers()
                 .with_list_parameters()
                 .query::<String>("user_id", "Id of the user; items that the user has already rated are left out")
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS),
@@ -424,11 +421,10 @@ operations! {
         /// Lists the most popular items.
         Popular {
             name: "popular",
-            permission: read(&[Query]),
+            permission: read(&[Query]).open_to_browsers(),
             rpcs: ["Popular"],
             GetPopularItems: get("/v1/popular", "get_popular_items")
                 .summary("List the most popular items")
-                .open_to_browsers()
                 .with_list_parameters()
                 .query::<String>(
                     "window",

@@ -1,11 +1,13 @@
 //! Creates, lists and revokes API keys.
 
 use crate::gateway::Gateway;
+use crate::transport::cors::validate_origin;
 use docent_api::keys::{ApiKey, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_security::api_key::ApiKeySecret;
-use docent_types::api_key::{ApiKeyId, ApiKeySpec, ApiKeyState};
+use docent_security::user_token::SigningRootKey;
+use docent_types::api_key::{ApiKeyId, ApiKeyKind, ApiKeySpec, ApiKeyState};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result};
 use std::time::Duration;
@@ -24,10 +26,17 @@ impl Gateway {
             let secret = ApiKeySecret::generate()?;
             let now_ms = self.inner.clock.now_ms();
             let key = spec.into_key(secret.id(), secret.hash(), now_ms)?;
+            key.scope.origins.iter().try_for_each(|origin| validate_origin("origins", origin))?;
             self.principal.set_audited_target_key(key.id);
             self.change_cluster_metadata(CoordinatorRequest::CreateApiKey(key.clone())).await?;
             self.wait_for_key_change(key.id, |metadata| metadata.api_keys.contains_key(&key.id)).await?;
-            Ok(CreateKeyResponse { key: ApiKey::new(&key, now_ms), secret: secret.reveal() })
+            let text = match key.kind {
+                ApiKeyKind::Secret => secret.reveal(),
+                ApiKeyKind::Publishable => secret.into_publishable().reveal(),
+                // The generated secret is discarded. Its hash serves as the record's random value.
+                ApiKeyKind::Signing => SigningRootKey::new(self.data_key()).signing_key(&key).reveal(),
+            };
+            Ok(CreateKeyResponse { key: ApiKey::new(&key, now_ms), secret: text })
         };
         self.admit(Operation::CreateKey, work).await
     }

@@ -4,6 +4,8 @@
 //! if one would be too large), and finally creates stubs for items that it has not seen before. Each event has its own
 //! outcome, and a rejected event has no side effects.
 
+mod browser;
+
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
 use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
@@ -288,13 +290,16 @@ impl Gateway {
     /// Ingests a batch of events.
     ///
     /// An event whose id is already stored is a duplicate. With `should_replace`, it replaces the stored event if its
-    /// value differs.
+    /// value differs. Stricter rules apply to browsers, which get no results.
     ///
     /// # Errors
     /// `Invalid` for more than 10,000 events. `Overloaded` or `Unavailable` if every event failed that way, in which
     /// case nothing was stored.
     pub async fn ingest_events(&self, inputs: Vec<EventInput>, should_replace: bool) -> Result<IngestResponse> {
         let mode = if should_replace { IngestMode::Replace } else { IngestMode::Append };
+        if self.principal.is_browser() {
+            return self.admit(Operation::IngestEvents, Box::pin(self.ingest_from_browser(inputs, mode))).await;
+        }
         self.admit(Operation::IngestEvents, self.ingest_admitted(inputs, mode)).await
     }
 
@@ -564,6 +569,10 @@ impl Gateway {
             };
             for ((&batch_index, event), outcome) in batch_indexes.iter().zip(proposed_events(&request)).zip(outcomes) {
                 let route = match outcome {
+                    EventOutcome::Alias(_) if !self.principal.follows_merges() => {
+                        result.finished.push(to_indexed_result(batch_index, EventOutcome::NotCollected, position));
+                        continue;
+                    }
                     EventOutcome::Alias(link) => EventRoute::Forwarded(Box::new(link)),
                     EventOutcome::MergePending => EventRoute::AfterMerge,
                     EventOutcome::ValueDiffers if params.mode == IngestMode::Replace => EventRoute::Direct,

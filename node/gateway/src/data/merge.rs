@@ -12,6 +12,7 @@ use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
+use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::merge::{MergeActivity, MergeCounts, MergeLink, MergeState};
 use docent_types::{Error, EventId, Keyspace, Result, ShardId, TenantId, UserId};
@@ -42,9 +43,18 @@ impl Gateway {
             if visitor == account {
                 return Err(Error::invalid("from", "the visitor and the user are already the same"));
             }
+            // With the two ids swapped by mistake, a publishable key could read a known user's lists.
+            if self.is_publishable_visitor(&account)? && !self.is_publishable_visitor(&visitor)? {
+                let message = "a known user cannot be merged into a visitor of a publishable key; swap the two ids";
+                return Err(Error::invalid("from", message));
+            }
             protocol::merge(&self.user_shards(self.write_deadline()), &visitor, &account).await
         };
         self.admit(Operation::MergeUser, work).await
+    }
+
+    fn is_publishable_visitor(&self, stored: &UserId) -> Result<bool> {
+        Ok(self.id_translator().reveal(IdKind::User, stored.as_str())?.starts_with(VISITOR_ID_PREFIX))
     }
 
     /// Finishes a merge or an erasure that its gateway left half done. The leader of the id's shard calls this with

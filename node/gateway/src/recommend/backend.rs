@@ -2,6 +2,7 @@
 
 use super::hydrate;
 use crate::admin::scenarios::find_scenario;
+use crate::data::items::no_such_item;
 use crate::data::recommendation_store::count_dropped;
 use crate::gateway::Gateway;
 use crate::routing::metadata_view::MetadataView;
@@ -47,6 +48,10 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     fn tenant(&self) -> TenantId {
         self.tenant.clone()
+    }
+
+    fn follows_merges(&self) -> bool {
+        self.gateway.principal.follows_merges()
     }
 
     fn clock(&self) -> &dyn Clock {
@@ -122,8 +127,17 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.blocks_from_quorum(user_id, deadline).await
     }
 
-    fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> impl Future<Output = Result<ItemState>> + Send {
-        self.gateway.find_item(item_id, deadline)
+    async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
+        let state = self.gateway.find_item(item_id, deadline).await?;
+        if self.gateway.principal.is_browser() {
+            // An expired item is not hidden, because its page is where a shop most needs similar items.
+            let now_ms = self.clock().now_ms();
+            let is_unreleased = state.item.effective_available_from_ms().is_some_and(|from_ms| from_ms > now_ms);
+            if state.is_taken_down || is_unreleased {
+                return Err(no_such_item());
+            }
+        }
+        Ok(state)
     }
 
     fn fetch_items(

@@ -46,7 +46,8 @@ pub(super) async fn fetch_items(
     Ok(FetchedItems { states, reservation: Some(reservation) })
 }
 
-async fn read_item_states(
+/// Reads items from any replica. The result has no entry for an item whose shard did not respond.
+pub(crate) async fn read_item_states(
     gateway: &Gateway,
     item_ids: &BTreeSet<ItemId>,
     deadline: Deadline,

@@ -33,7 +33,9 @@ impl Gateway {
             merges_followed += 1;
             for reply in retry_after_splits(|| self.fetch_across_split(user_id.clone(), deadline)).await? {
                 blocks.extend(reply.items);
-                unread.extend(reply.merged_into.into_iter().filter(|target| visited.insert(target.clone())));
+                if self.principal.follows_merges() {
+                    unread.extend(reply.merged_into.into_iter().filter(|target| visited.insert(target.clone())));
+                }
             }
         }
         Ok(blocks)

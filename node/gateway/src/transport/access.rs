@@ -6,8 +6,9 @@
 //! so a request that has not passed [`control_access`] cannot be served.
 
 use crate::audit::AuditRecord;
+use crate::browser::permission_denied;
 use crate::gateway::Gateway;
-use crate::principal::{Principal, RoleSet};
+use crate::principal::{Principal, RoleSet, closed_to_browsers_error};
 use crate::transport::connection_handler::RequestResources;
 use crate::transport::http::error::HttpError;
 use crate::transport::http::path_without_action;
@@ -114,8 +115,8 @@ impl AccessPolicy {
         let is_public = operation.is_some_and(|operation| operation.permission().roles.is_none());
         let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
 
-        let principal = match authenticator.authenticate(authorization) {
-            Ok(key) => Principal::for_key(tenant, key, authenticator.clone()),
+        let principal = match authenticator.authenticate(tenant.clone(), authorization) {
+            Ok(principal) => principal,
             Err(KeyRejection::Missing) if !self.are_keys_required => {
                 Principal::new(tenant, self.gateway.principal.roles)
             }
@@ -127,6 +128,12 @@ impl AccessPolicy {
             return Ok(principal);
         }
 
+        // This precedes the rate limit, so that a foreign page cannot use up the limit through its visitors.
+        if let Some(key) = principal.browser_key()
+            && let Err(error) = check_browser_call(key, headers, operation)
+        {
+            return Err(Refusal { result: error.kind.name(), error, key: Some(key.clone()) });
+        }
         if let Some(key) = principal.key()
             && let Err(error) = authenticator.record_request(key)
         {
@@ -139,6 +146,24 @@ impl AccessPolicy {
         }
         Ok(principal)
     }
+}
+
+/// Checks that a call with the credential of a browser comes from one of its key's origins, and has a known route.
+fn check_browser_call(key: &ApiKey, headers: &HeaderMap, operation: Option<Operation>) -> Result<()> {
+    if operation.is_none() {
+        return Err(closed_to_browsers_error());
+    }
+    let origins = &key.scope.origins;
+    let is_allowed_origin = match headers.get(header::ORIGIN) {
+        Some(origin) => origins.iter().any(|allowed| allowed == origin),
+        // Browsers send no `Origin` with a `GET` to the page's own origin, where a proxy may serve Docent.
+        None => headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin"),
+    };
+    if origins.is_empty() || is_allowed_origin {
+        return Ok(());
+    }
+    let message = format!("key {} is limited to certain origins, and the Origin header names none of them", key.id);
+    Err(permission_denied("origin", message))
 }
 
 /// The extension that carries the caller's handle to the handler of its request.

@@ -1,68 +1,102 @@
-//! Cross-origin resource sharing (CORS).
+//! Cross-origin resource sharing (CORS), for the routes that the table of operations opens to browsers.
 //!
-//! Pages from the origins in `gateway.cors_origins` may call the routes that the table of operations opens to browsers.
-//! On all other routes they are treated like any other foreign page.
+//! A page from any origin may call them with a publishable key or a user token. Access control then verifies that
+//! credential and compares the origin with its key's, and the page can read a refusal. Without a credential, pages from
+//! the origins in `gateway.cors_origins` may request lists from a port that needs no key.
 //!
 //! `tower-http` answers preflights and adds the response headers. It responds to every `OPTIONS` request with 200, but a
 //! browser proceeds only if that response names its origin. [`CorsPolicy`] decides whether it does, and the same
 //! decision exempts a request from the cross-site check in [`super::origin`].
 
-use axum::http::{HeaderMap, Method, Uri, header};
-use docent_api::operations::{Route, RouteSpec};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderName, Method, Uri, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use docent_api::operations::{AccessKind, Route, RouteSpec};
+use docent_security::api_key::presented_kind;
+use docent_types::api_key::ApiKeyKind;
 use docent_types::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
+use tower::{Layer, ServiceExt};
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
 /// How long a browser may reuse the response to a preflight.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
-/// The origins that may make cross-origin calls, and the routes that they may call.
+/// The routes that pages may call across origins, and the origins that may do so without a credential.
 #[derive(Debug)]
 pub(crate) struct CorsPolicy {
-    origins: Vec<String>,
-    open_routes: Vec<RouteSpec>,
+    keyless_origins: Vec<String>,
+    open_routes: Vec<(RouteSpec, AccessKind)>,
 }
 
 impl CorsPolicy {
-    /// Creates the policy, or returns `None` if there are no origins and CORS is off.
-    pub(crate) fn new(origins: &[String]) -> Option<CorsPolicy> {
-        if origins.is_empty() {
-            return None;
+    pub(crate) fn new(keyless_origins: &[String]) -> CorsPolicy {
+        let mut open_routes = Vec::new();
+        for route in Route::ALL {
+            let permission = route.operation().permission();
+            if permission.is_open_to_browsers {
+                open_routes.push((route.spec(), permission.kind));
+            }
         }
-        let open_routes = Route::ALL.iter().map(|route| route.spec()).filter(|spec| spec.is_open_to_browsers).collect();
-        Some(CorsPolicy { origins: origins.to_vec(), open_routes })
+        CorsPolicy { keyless_origins: keyless_origins.to_vec(), open_routes }
     }
 
-    /// Returns whether a request comes from an allowed origin and calls an open route, or is the preflight of such a
-    /// call.
+    /// Returns whether a page may make this request and read the response, or whether it is the preflight of such a
+    /// request.
     pub(crate) fn allows(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
         let Some(origin) = headers.get(header::ORIGIN) else { return false };
-        if !self.origins.iter().any(|allowed| allowed == origin) {
-            return false;
-        }
-        let called_method = if method == Method::OPTIONS {
-            headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).and_then(|value| value.to_str().ok())
+        let is_preflight = method == Method::OPTIONS;
+        let called_method =
+            if is_preflight { header_text(headers, &header::ACCESS_CONTROL_REQUEST_METHOD) } else { method.as_str() };
+        let Some(access_kind) = self.find_open_route(called_method, uri.path()) else { return false };
+
+        let has_browser_credential = if is_preflight {
+            // A preflight does not show the credential. The request that follows it is judged again.
+            let mut header_names = header_text(headers, &header::ACCESS_CONTROL_REQUEST_HEADERS).split(',');
+            header_names.any(|name| name.trim().eq_ignore_ascii_case(header::AUTHORIZATION.as_str()))
         } else {
-            Some(method.as_str())
+            matches!(presented_key_kind(headers), Some(ApiKeyKind::Publishable | ApiKeyKind::Signing))
         };
-        self.open_routes
-            .iter()
-            .any(|route| Some(route.method.as_str()) == called_method && path_matches(route.path, uri.path()))
+        let is_keyless_origin = self.keyless_origins.iter().any(|allowed| allowed == origin);
+        has_browser_credential || (is_keyless_origin && access_kind == AccessKind::Read)
+    }
+
+    fn find_open_route(&self, method: &str, path: &str) -> Option<AccessKind> {
+        let mut routes = self.open_routes.iter();
+        let found = routes.find(|(route, _)| route.method.as_str() == method && path_matches(route.path, path));
+        found.map(|(_, access_kind)| *access_kind)
     }
 }
 
-/// Builds the middleware that answers preflights and lets allowed pages read responses.
-pub(crate) fn layer(policy: Arc<CorsPolicy>) -> CorsLayer {
+/// Returns the kind of key that a request's credential appears to belong to.
+pub(crate) fn presented_key_kind(headers: &HeaderMap) -> Option<ApiKeyKind> {
+    presented_kind(headers.get(header::AUTHORIZATION)?.as_bytes())
+}
+
+/// Returns a header's value, or an empty text if it is missing or is not text.
+fn header_text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Middleware that answers preflights and lets allowed pages read responses. Requests without an origin pass unchanged.
+pub(crate) async fn serve_pages(State(policy): State<Arc<CorsPolicy>>, request: Request, next: Next) -> Response {
+    if !request.headers().contains_key(header::ORIGIN) {
+        return next.run(request).await;
+    }
     let allow_origin =
         AllowOrigin::predicate(move |_origin, request| policy.allows(&request.method, &request.uri, &request.headers));
     // The open routes use only `GET` and `POST`, which need no `Access-Control-Allow-Methods`.
-    CorsLayer::new()
+    let cors = CorsLayer::new()
         .allow_origin(allow_origin)
         .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::CONTENT_ENCODING])
         .expose_headers([header::RETRY_AFTER])
         .max_age(PREFLIGHT_MAX_AGE)
-        .vary([header::ORIGIN])
+        .vary([header::ORIGIN]);
+    // The future is boxed, so that it does not enlarge that of every other request.
+    let Ok(response) = Box::pin(cors.layer(next).oneshot(request)).await;
+    response
 }
 
 /// Returns whether `path` matches a template in which `{name}` represents any one segment.
@@ -90,13 +124,13 @@ fn canonical_origin(origin: &str) -> Option<String> {
 }
 
 /// Rejects a configured origin that no browser would send, and also `*` and `null`, which could be any page.
-pub(crate) fn validate_origin(origin: &str) -> Result<()> {
+pub(crate) fn validate_origin(field: &str, origin: &str) -> Result<()> {
     if canonical_origin(origin).as_deref() == Some(origin) && !origin.contains('*') {
         return Ok(());
     }
     let message = format!(
-        "gateway.cors_origins has {origin:?}; write an origin as browsers send it, such as \"https://shop.example\": \
+        "{field} has {origin:?}; write an origin as browsers send it, such as \"https://shop.example\": \
          in lower case, without a path, a default port or a wildcard"
     );
-    Err(Error::invalid("gateway.cors_origins", message))
+    Err(Error::invalid(field, message))
 }

@@ -12,7 +12,7 @@
 //! - With DNS rebinding, an attacker's host name points to this machine, and the browser treats its pages as
 //!   same-origin. Such requests are recognized by their `Host` header.
 
-use crate::transport::cors::CorsPolicy;
+use crate::transport::cors::{CorsPolicy, presented_key_kind};
 use crate::transport::http::error::HttpError;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -20,6 +20,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use docent_proto::convert::error::to_status;
 use docent_runtime::net::is_local_host_name;
+use docent_types::api_key::ApiKeyKind;
 use docent_types::{Error, ErrorKind};
 use std::sync::Arc;
 
@@ -46,14 +47,12 @@ impl AllowedHosts {
 #[derive(Clone, Debug)]
 pub(crate) struct OriginPolicy {
     pub(crate) hosts: AllowedHosts,
-    /// `None` if CORS is off.
-    pub(crate) cors: Option<Arc<CorsPolicy>>,
+    pub(crate) cors: Arc<CorsPolicy>,
 }
 
 /// Middleware that rejects requests that a foreign page may have sent, unless the CORS policy allows them.
 pub(crate) async fn check_origin(State(policy): State<OriginPolicy>, request: Request, next: Next) -> Response {
-    let is_allowed_by_cors =
-        policy.cors.as_ref().is_some_and(|cors| cors.allows(request.method(), request.uri(), request.headers()));
+    let is_allowed_by_cors = policy.cors.allows(request.method(), request.uri(), request.headers());
     match rejection_for(&policy.hosts, &request, is_allowed_by_cors) {
         None => next.run(request).await,
         Some((error, _)) if is_grpc(request.headers()) => to_status(error).into_http(),
@@ -79,13 +78,19 @@ fn rejection_for<B>(
                use 127.0.0.1, or add the name to gateway.allowed_hosts";
         return Some((forbidden("host", message), StatusCode::MISDIRECTED_REQUEST));
     }
+    let is_from_foreign_page = headers.contains_key(header::ORIGIN) && is_cross_site(headers, host);
+    if is_from_foreign_page && presented_key_kind(headers) == Some(ApiKeyKind::Secret) {
+        let message = "a web page sent a secret key, so its visitors can read that key; revoke it, and use a \
+               publishable key or a user token";
+        return Some((forbidden("origin", message), StatusCode::FORBIDDEN));
+    }
     if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
         return None;
     }
 
     if is_cross_site(headers, host) && !is_allowed_by_cors {
-        let message = "cross-site requests may only ask for recommendations, and only from the origins in \
-               gateway.cors_origins; make this call from your own server";
+        let message = "cross-site requests may only send events and request lists, with a publishable key or a user \
+               token; make other calls from your own server";
         return Some((forbidden("origin", message), StatusCode::FORBIDDEN));
     }
 

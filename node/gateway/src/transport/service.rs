@@ -67,7 +67,7 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
     let are_keys_required = scope == ListenScope::Network || settings.require_keys;
     let hosts =
         if are_keys_required { AllowedHosts::Any } else { AllowedHosts::Local(settings.allowed_hosts.clone().into()) };
-    let cors_policy = CorsPolicy::new(&settings.cors_origins).map(Arc::new);
+    let cors_policy = Arc::new(CorsPolicy::new(&settings.cors_origins));
     let origin_policy = OriginPolicy { hosts, cors: cors_policy.clone() };
     let access_policy = Arc::new(AccessPolicy::new(gateway.clone(), are_keys_required));
 
@@ -75,18 +75,15 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
         .route(&format!("/{SERVICE_NAME}/{{*method}}"), any(serve_grpc))
         .merge(reflection::router(gateway.clone()));
     // A request passes the layers from the last to the first. Access control thus precedes every read of its body.
-    let router = Routes::from(routes)
+    Routes::from(routes)
         .add_service(health::service(gateway))
         .into_axum_router()
         .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
         .layer(middleware::map_response(add_error_kind))
         .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin))
-        .layer(middleware::from_fn_with_state(access_policy, access::control_access));
-    // CORS is the outermost layer, so that an allowed page can also read why its request was rejected.
-    match cors_policy {
-        Some(policy) => router.layer(cors::layer(policy)),
-        None => router,
-    }
+        .layer(middleware::from_fn_with_state(access_policy, access::control_access))
+        // CORS is the outermost layer, so that an allowed page can also read why its request was rejected.
+        .layer(middleware::from_fn_with_state(cors_policy, cors::serve_pages))
 }
 
 /// Serves a call of `docent.v1.Docent` with a service that acts for its caller.

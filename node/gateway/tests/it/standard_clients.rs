@@ -362,7 +362,7 @@ async fn an_allowed_origin_can_query_and_read_errors() {
         assert_eq!([&preflight.headers()[ALLOW_ORIGIN], &response.headers()[ALLOW_ORIGIN]], [SHOP_ORIGIN; 2]);
         assert_eq!(response.headers()["vary"], "origin");
     }
-    for request_line in ["POST /v1/recommend:batch", "GET /v1/explain/ann/i1"] {
+    for request_line in ["POST /v1/recommend:batch", "GET /v1/items/i1/similar"] {
         let [preflight, response] = send_from_browser(&node, SHOP_ORIGIN, request_line).await;
         assert!(
             preflight.status() == 200 && response.status() != 403 && response.headers()[ALLOW_ORIGIN] == SHOP_ORIGIN,
@@ -397,6 +397,7 @@ async fn cors_allows_only_queries_and_only_from_configured_origins() {
         (&with_cors, SHOP_ORIGIN, "POST /docent.v1.Docent/RollbackModel"),
         (&with_cors, SHOP_ORIGIN, "DELETE /v1/users/ann/recommendations"),
         (&with_cors, SHOP_ORIGIN, "GET /v1/users/ann"),
+        (&with_cors, SHOP_ORIGIN, "GET /v1/explain/ann/i1"),
         (&with_cors, SHOP_ORIGIN, "GET /v1/cluster"),
     ];
     for (node, origin, request_line) in cases {

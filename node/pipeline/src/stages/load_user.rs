@@ -12,6 +12,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
 use docent_steering::filter::{ItemFilter, Predicate};
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;
+use docent_types::user::Consent;
 use docent_types::{ItemId, LogPosition, Result, ShardId, SlotRange, UserId};
 use std::collections::BTreeMap;
 
@@ -169,7 +170,8 @@ fn route_user(context: &QueryContext<'_, impl PipelineBackend>, user_id: UserId)
     Ok(UserRoute { shard, user_id, model_version })
 }
 
-/// Reads a user's state. If the user was merged into an account, moves `route` there and reads the account.
+/// Reads a user's state. If the user was merged into an account, moves `route` there and reads the account, or
+/// returns the state of an unknown user to a caller who may not follow merges.
 async fn read_state_following_merges(
     context: &QueryContext<'_, impl PipelineBackend>,
     route: &mut UserRoute,
@@ -188,7 +190,10 @@ async fn read_state_following_merges(
         let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;
         let ShardResponse::UserState(state) = response else { return Err(unexpected_shard_response(route.shard)) };
         match &state.merged_into {
-            Some(account_id) => *route = route_user(context, account_id.clone())?,
+            Some(account_id) if context.backend.follows_merges() => *route = route_user(context, account_id.clone())?,
+            Some(_) => {
+                return Ok(UserState { is_known: false, consent: Consent::default(), blocks: Vec::new(), ..state });
+            }
             None => return Ok(state),
         }
     }

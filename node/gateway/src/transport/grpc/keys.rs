@@ -6,12 +6,15 @@ use docent_api::keys::ApiKey;
 use docent_proto::convert::absent_if_empty;
 use docent_proto::convert::error::to_status;
 use docent_proto::v1;
-use docent_types::api_key::{ApiKeySpec, RoleSet};
+use docent_types::api_key::{ApiKeySpec, BrowserScope, RoleSet};
 
 pub(super) async fn create(gateway: &Gateway, request: v1::CreateKeyRequest) -> GrpcResult<v1::CreateKeyResponse> {
+    let kind = absent_if_empty(request.kind).map(|name| name.parse()).transpose().map_err(to_status)?;
     let spec = ApiKeySpec {
         name: absent_if_empty(request.name),
         roles: RoleSet::parse(&request.roles).map_err(to_status)?,
+        kind: kind.unwrap_or_default(),
+        scope: BrowserScope { origins: request.origins, scenarios: request.scenarios, attributes: request.attributes },
         expires_in_ms: request.expires_in_ms,
         rate_limit: request.rate_limit,
     };
@@ -35,6 +38,19 @@ pub(super) async fn revoke(gateway: &Gateway, request: v1::RevokeKeyRequest) -> 
 }
 
 fn encode_key(key: ApiKey) -> v1::ApiKey {
-    let ApiKey { id, name, roles, state, created_ms, expires_ms, revoked_ms, last_used_ms, rate_limit } = key;
-    v1::ApiKey { id, name, roles, state, created_ms, expires_ms, revoked_ms, last_used_ms, rate_limit }
+    v1::ApiKey {
+        id: key.id,
+        name: key.name,
+        kind: key.kind,
+        roles: key.roles,
+        state: key.state,
+        created_ms: key.created_ms,
+        expires_ms: key.expires_ms,
+        revoked_ms: key.revoked_ms,
+        last_used_ms: key.last_used_ms,
+        rate_limit: key.rate_limit,
+        origins: key.origins,
+        scenarios: key.scenarios,
+        attributes: key.attributes,
+    }
 }

@@ -1,0 +1,154 @@
+//! The rules for lists that a browser requests with a publishable key or a user token (decision 0067).
+//!
+//! Whoever has such a credential is a stranger. A request may therefore choose a scenario but not change its business
+//! rules, and a response holds only what a page displays. [`Principal::authorize_user`] limits the users whom a request
+//! can name, and `data::events::browser` has the rules for events.
+
+use crate::gateway::Gateway;
+use crate::principal::Principal;
+use docent_pipeline::session::SessionToken;
+use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::request_options::REQUEST_OPTIONS;
+use docent_types::rules::BusinessRules;
+use docent_types::{Error, ErrorKind, Result};
+
+/// The most items that a browser may request with `n`, or send as `candidates`.
+const MAX_BROWSER_ITEMS: usize = 100;
+/// The most items that a browser may send as `exclude_ids`.
+const MAX_BROWSER_EXCLUDED_ITEMS: usize = 1_000;
+/// The most requests in a browser's batch.
+const MAX_BROWSER_QUERIES: usize = 10;
+/// The only request option that a browser may set.
+const PAGE_SIZE_OPTION: &str = "n";
+
+impl Gateway {
+    /// Checks a request for a list, if the caller is a browser.
+    ///
+    /// # Errors
+    /// `PermissionDenied` for another user, a scenario that the credential lacks, or a field that only servers may set.
+    /// `Invalid` above a limit for browsers.
+    pub(crate) fn check_browser_request(&self, request: &RecommendRequest) -> Result<()> {
+        if !self.principal.is_browser() {
+            return Ok(());
+        }
+        // This names every field, so that a new one does not compile until someone decides whether browsers may set it.
+        let RecommendRequest {
+            subject,
+            scenario,
+            rules,
+            context: _,
+            candidates,
+            exclude_ids,
+            cursor: _,
+            explain,
+            profile,
+            deadline_ms,
+            session: _,
+        } = request;
+
+        if let QuerySubject::User(user_id)
+        | QuerySubject::Basket(_, Some(user_id))
+        | QuerySubject::Onboarding(Some(user_id)) = subject
+        {
+            self.principal.authorize_user(user_id.as_str())?;
+        }
+        check_scenario(&self.principal, scenario.as_deref())?;
+        if let Some(rule) = first_business_rule(rules) {
+            return Err(permission_denied(rule, format!("a browser may not set {rule}; put it into a scenario")));
+        }
+        refuse_server_field("explain", *explain)?;
+        refuse_server_field("profile", *profile)?;
+        refuse_server_field("deadline_ms", *deadline_ms != 0)?;
+
+        check_browser_limit("n", rules.n.unwrap_or(0) as usize, MAX_BROWSER_ITEMS)?;
+        check_browser_limit("candidates", candidates.as_ref().map_or(0, Vec::len), MAX_BROWSER_ITEMS)?;
+        check_browser_limit("exclude_ids", exclude_ids.len(), MAX_BROWSER_EXCLUDED_ITEMS)
+    }
+
+    /// Checks a batch, if the caller is a browser. One refused entry fails all of it, so that the refusal is audited.
+    pub(crate) fn check_browser_batch(&self, requests: &[Result<RecommendRequest>]) -> Result<()> {
+        if !self.principal.is_browser() {
+            return Ok(());
+        }
+        check_browser_limit("queries", requests.len(), MAX_BROWSER_QUERIES)?;
+        for (index, request) in requests.iter().enumerate() {
+            let Ok(request) = request else { continue };
+            self.check_browser_request(request)
+                .map_err(|error| error.with_field_prefix(&format!("queries[{index}]")))?;
+        }
+        Ok(())
+    }
+
+    /// Removes from the result of a request what a browser may not see, if the caller is one.
+    pub(crate) fn redact_for_browser(&self, result: Result<RecommendResponse>) -> Result<RecommendResponse> {
+        let Some(key) = self.principal.browser_key() else { return result };
+        let mut response = result.map_err(redact_error)?;
+        // Warnings name attributes, caps and the pinned items that were left out.
+        response.warnings.clear();
+        // Log positions would show how many writes a shard receives, and whether it stored an event.
+        response.session = SessionToken::parse(Some(&response.session))?.without_log_position().encode();
+        for item in response.items.iter_mut().flat_map(|recommended| &mut recommended.item) {
+            item.attributes.retain(|name, _| key.scope.attributes.contains(name));
+        }
+        Ok(response)
+    }
+}
+
+/// Checks the scenario against both the key's list and the token's. A request without a scenario has no filter, so it
+/// is refused wherever scenarios are limited.
+fn check_scenario(principal: &Principal, scenario: Option<&str>) -> Result<()> {
+    let of_key = principal.key().map(|key| &key.scope.scenarios).filter(|names| !names.is_empty());
+    let of_token = principal.user_token().and_then(|token| token.scenarios.as_ref());
+    for allowed in [of_key, of_token].into_iter().flatten() {
+        if !allowed.iter().any(|name| Some(name.as_str()) == scenario) {
+            let message = format!("this credential needs one of these scenarios: [{}]", allowed.join(", "));
+            return Err(permission_denied("scenario", message));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of a rule that is set, other than the page size.
+fn first_business_rule(rules: &BusinessRules) -> Option<&'static str> {
+    let mut options = REQUEST_OPTIONS.iter().filter(|option| option.name != PAGE_SIZE_OPTION);
+    if let Some(option) = options.find(|option| option.get(rules).is_some()) {
+        return Some(option.name);
+    }
+    let lists = [("boost", rules.boost.is_some()), ("pins", rules.pins.is_some()), ("caps", rules.caps.is_some())];
+    lists.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
+}
+
+/// Refuses a field that only a secret key may set.
+pub(crate) fn refuse_server_field(field: &str, is_set: bool) -> Result<()> {
+    if is_set {
+        return Err(permission_denied(field, format!("a browser may not set {field}; leave it out")));
+    }
+    Ok(())
+}
+
+/// Checks a count or a length against its limit for browsers.
+pub(crate) fn check_browser_limit(field: &str, size: usize, max: usize) -> Result<()> {
+    if size > max {
+        return Err(Error::invalid(field, format!("the size of {field} is {size}; a browser may send at most {max}")));
+    }
+    Ok(())
+}
+
+pub(crate) fn permission_denied(field: &str, message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::PermissionDenied, message).with_field_prefix(field)
+}
+
+/// Replaces the message of an error that is not about the browser's own request. It may name members and their
+/// addresses, or quote a scenario's filter that no longer compiles.
+pub(crate) fn redact_error(error: Error) -> Error {
+    let field = error.field.as_deref().unwrap_or_default();
+    let is_about_scenario = ["filter", "boost", "caps"].iter().any(|rule| field.starts_with(rule));
+    let message = match error.kind {
+        ErrorKind::Invalid if is_about_scenario => "the scenario is invalid; request it with a secret key to see why",
+        ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => {
+            return error;
+        }
+        _ => "the request could not be completed; send it again",
+    };
+    Error { retry_after_ms: error.retry_after_ms, ..Error::new(error.kind, message) }
+}

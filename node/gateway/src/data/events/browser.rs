@@ -1,0 +1,139 @@
+//! Ingests the events that a browser sends with a publishable key or a user token (decision 0067).
+//!
+//! The response depends on the request, the schema and the health of the cluster, but never on what is stored. It must
+//! not tell a stranger whether a user exists, has opted out, was erased or was merged.
+
+use super::{
+    EventConverter, EventInput, EventResult, IndexedEvents, IngestMode, IngestParams, IngestResponse, whole_batch_error,
+};
+use crate::browser::{check_browser_limit, redact_error, refuse_server_field};
+use crate::gateway::Gateway;
+use crate::recommend::hydrate::read_item_states;
+use crate::routing::splits::retry_after_splits;
+use docent_runtime::Deadline;
+use docent_types::event::Event;
+use docent_types::limits::MAX_EVENT_ID_BYTES;
+use docent_types::pseudonym::parse_exported;
+use docent_types::schema::Schema;
+use docent_types::{Error, ErrorKind, ItemId, Result};
+use std::collections::BTreeSet;
+
+/// The most events in a browser's batch.
+const MAX_BROWSER_EVENTS: usize = 100;
+/// The most entries in an event's context.
+const MAX_CONTEXT_ENTRIES: usize = 16;
+/// The longest value in an event's context.
+const MAX_CONTEXT_VALUE_BYTES: usize = 256;
+/// The largest magnitude of an event's value.
+const MAX_VALUE: f32 = 1e9;
+/// The age of the oldest event, which allows for a client that was offline.
+const MAX_EVENT_AGE_MS: i64 = 7 * 24 * 3_600 * 1_000;
+/// The start of every event id that a browser chooses. Without it, a user could send the id of their next order first,
+/// and the backend's event would be ignored as a duplicate.
+const EVENT_ID_PREFIX: &str = "browser:";
+
+impl Gateway {
+    /// Ingests a browser's batch, and returns a response without results or warnings.
+    ///
+    /// # Errors
+    /// `Invalid` or `PermissionDenied`, naming the first offending field; nothing was stored then. After any other
+    /// error, the browser should send the batch again.
+    pub(super) async fn ingest_from_browser(
+        &self,
+        inputs: Vec<EventInput>,
+        mode: IngestMode,
+    ) -> Result<IngestResponse> {
+        refuse_server_field("replace", mode != IngestMode::Append)?;
+        check_browser_limit("events", inputs.len(), MAX_BROWSER_EVENTS)?;
+        let view = self.metadata_view().map_err(redact_error)?;
+        let now_ms = self.inner.clock.now_ms();
+
+        let mut converter = EventConverter::new(self, now_ms);
+        let mut events = IndexedEvents::with_capacity(inputs.len());
+        for (batch_index, input) in inputs.into_iter().enumerate() {
+            let event = convert_browser_event(&mut converter, input, &view.cluster_metadata.schema)
+                .map_err(|error| error.with_field_prefix(&format!("events[{batch_index}]")))?;
+            events.push((batch_index, event));
+        }
+
+        let params = IngestParams { mode, received_ms: now_ms };
+        self.append_browser_events(events, params).await.map_err(redact_error)?;
+        Ok(IngestResponse { results: Vec::new(), warnings: Vec::new() })
+    }
+
+    /// Writes the events, and fails unless each has a final outcome.
+    async fn append_browser_events(&self, mut events: IndexedEvents, params: IngestParams) -> Result<()> {
+        let deadline = self.write_deadline();
+        self.drop_events_of_unknown_items(&mut events, deadline).await?;
+        let indexed_results = self.append_events(events, params, deadline).await?;
+        let results: Vec<EventResult> = indexed_results.into_iter().map(|(_, result)| result).collect();
+        for result in &results {
+            metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);
+        }
+
+        // An outcome with a log position was decided from the user's data, so even a rejection must stay hidden.
+        if results.iter().all(|result| result.log_position.is_some()) {
+            return Ok(());
+        }
+        let unknown = || Error::new(ErrorKind::Unknown, "some events may not have been stored");
+        Err(whole_batch_error(&results).unwrap_or_else(unknown))
+    }
+
+    /// Removes the events whose item is not in the catalog. Each would create a stub, so a stranger could fill the
+    /// catalog, and put any text into other people's lists as the id of a popular item.
+    async fn drop_events_of_unknown_items(&self, events: &mut IndexedEvents, deadline: Deadline) -> Result<()> {
+        let mut unknown_ids: BTreeSet<ItemId> = self.find_new_items(events).into_values().collect();
+        if unknown_ids.is_empty() {
+            return Ok(());
+        }
+        let states = retry_after_splits(|| read_item_states(self, &unknown_ids, deadline)).await?;
+        if states.len() < unknown_ids.len() {
+            return Err(Error::new(ErrorKind::Unavailable, "an item shard did not answer"));
+        }
+        let existing_ids = states.iter().filter(|(_, state)| state.is_some()).map(|(item_id, _)| item_id);
+        self.inner.known_items.insert(existing_ids);
+        unknown_ids.retain(|item_id| matches!(states.get(item_id), Some(None)));
+
+        let sent_count = events.len();
+        events.retain(|(_, event)| !unknown_ids.contains(&event.item_id));
+        let dropped_count = sent_count - events.len();
+        metrics::counter!("docent_events_total", "outcome" => "unknown_item").increment(dropped_count as u64);
+        Ok(())
+    }
+}
+
+/// Converts an event under the stricter rules for browsers.
+fn convert_browser_event(converter: &mut EventConverter<'_>, mut input: EventInput, schema: &Schema) -> Result<Event> {
+    refuse_server_field("import", input.import.is_some())?;
+    // A user could otherwise have the cluster decrypt another person's session id into their own export.
+    if input.session_id.as_deref().and_then(parse_exported).is_some() {
+        return Err(Error::invalid("session_id", "a browser may not send a pseudonym; send the plain session id"));
+    }
+    if let Some(event_id) = &mut input.event_id {
+        if event_id.is_empty() {
+            return Err(Error::invalid("event_id", "event_id is empty; leave it out to have one generated"));
+        }
+        check_browser_limit("event_id", event_id.len(), MAX_EVENT_ID_BYTES - EVENT_ID_PREFIX.len())?;
+        event_id.insert_str(0, EVENT_ID_PREFIX);
+    }
+    // The clocks of browsers are often wrong. An event from the future would outlast an erasure of its user.
+    input.timestamp_ms = input.timestamp_ms.map(|timestamp_ms| timestamp_ms.min(converter.now_ms));
+
+    let event = converter.convert(input)?;
+    if event.timestamp_ms < converter.now_ms - MAX_EVENT_AGE_MS {
+        return Err(Error::invalid("timestamp", "timestamp is more than 7 days ago; is it in milliseconds?"));
+    }
+    if !schema.types.contains_key(&*event.event_type) {
+        let message =
+            format!("the schema does not declare the type {}, so a browser may not send it", event.event_type);
+        return Err(Error::invalid("type", message));
+    }
+    if event.value.is_some_and(|value| value.abs() > MAX_VALUE) {
+        return Err(Error::invalid("value", format!("a browser may send a value from -{MAX_VALUE} to {MAX_VALUE}")));
+    }
+    check_browser_limit("context", event.context.len(), MAX_CONTEXT_ENTRIES)?;
+    for (key, value) in &event.context {
+        check_browser_limit(&format!("context.{key}"), value.len(), MAX_CONTEXT_VALUE_BYTES)?;
+    }
+    Ok(event)
+}

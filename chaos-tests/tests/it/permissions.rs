@@ -141,7 +141,7 @@ const MATRIX: &str = "
     GET /v1/imports                                | ingest catalog operate
     ListImports                                    | ingest catalog operate
     RecordImport                                   | ingest catalog operate
-    ImportEvents                                   | ingest
+    ImportEvents                                   |
     ImportUsers                                    | ingest
     ImportUserUpdates                              | ingest
     ImportItems                                    | catalog

@@ -751,10 +751,13 @@ operations! {
         }
         /// Records the start, the end or the undoing of an import.
         RecordImport { name: "record_import", permission: write(&[Ingest, Catalog, Operate]), rpcs: ["RecordImport"], }
-        /// Stores exported events.
+        /// Stores exported events, even of users who have since opted out. It also needs `override_consent`.
         ImportEvents { name: "import_events", permission: write(&[Ingest]), rpcs: ["ImportEvents"], }
         /// Stores exported users with their consent, blocks and aliases.
         ImportUsers { name: "import_users", permission: write(&[Ingest]), rpcs: ["ImportUsers"], }
+        /// Lets an import override an opt-out or an erasure, as `import_events` does, and an import of users that sets
+        /// `restore_deleted` or `last_erased_ms`.
+        OverrideConsent { name: "override_consent", permission: write(&[PersonalData]).audit_personal(), rpcs: [], }
         /// Stores exported items with their take-down status.
         ImportItems { name: "import_items", permission: write(&[Catalog]), rpcs: ["ImportItems"], }
         /// Applies the erasures of another cluster.

@@ -308,6 +308,7 @@ impl Gateway {
     /// # Errors
     /// The same as [`Gateway::ingest_events`].
     pub async fn import_events(&self, inputs: Vec<EventInput>) -> Result<IngestResponse> {
+        self.principal.authorize(Operation::OverrideConsent)?;
         self.admit(Operation::ImportEvents, self.ingest_admitted(inputs, IngestMode::FromExport)).await
     }
 

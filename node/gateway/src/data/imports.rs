@@ -104,6 +104,7 @@ impl Gateway {
         mut updates: Vec<UserUpdate>,
         options: UpdateOptions,
     ) -> Result<UpdateOutcome> {
+        self.authorize_overriding_erasures(updates.iter().map(|update| &update.user), options.restore_deleted)?;
         let work = async {
             batch::check_size("updates", updates.len())?;
             let mut ids = self.id_translator();

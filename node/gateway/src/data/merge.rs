@@ -43,14 +43,18 @@ impl Gateway {
             if visitor == account {
                 return Err(Error::invalid("from", "the visitor and the user are already the same"));
             }
-            // With the two ids swapped by mistake, a publishable key could read a known user's lists.
-            if self.is_publishable_visitor(&account)? && !self.is_publishable_visitor(&visitor)? {
+            if self.would_publish_known_user(&visitor, &account)? {
                 let message = "a known user cannot be merged into a visitor of a publishable key; swap the two ids";
                 return Err(Error::invalid("from", message));
             }
             protocol::merge(&self.user_shards(self.write_deadline()), &visitor, &account).await
         };
         self.admit(Operation::MergeUser, work).await
+    }
+
+    /// Returns true if a merge would move a known user's data to an id that a publishable key can read.
+    pub(crate) fn would_publish_known_user(&self, visitor: &UserId, account: &UserId) -> Result<bool> {
+        Ok(self.is_publishable_visitor(account)? && !self.is_publishable_visitor(visitor)?)
     }
 
     fn is_publishable_visitor(&self, stored: &UserId) -> Result<bool> {

@@ -104,6 +104,7 @@ impl Gateway {
     /// # Errors
     /// The same as [`Gateway::put_users`].
     pub async fn import_users(&self, mut users: Vec<User>, restore_deleted: bool) -> Result<Vec<UserId>> {
+        self.authorize_overriding_erasures(users.iter(), restore_deleted)?;
         let work = async {
             batch::check_size("users", users.len())?;
             let deadline = self.write_deadline();
@@ -132,6 +133,19 @@ impl Gateway {
             Ok(select_named_ids(named_ids, batch_ids, &skipped))
         };
         self.admit(Operation::ImportUsers, work).await
+    }
+
+    /// Checks the permission for an import that can bring erased users back. A line that claims to be newer than an
+    /// erasure also replaces the opt-outs that the erasure kept.
+    pub(crate) fn authorize_overriding_erasures<'a>(
+        &self,
+        mut users: impl Iterator<Item = &'a User>,
+        restore_deleted: bool,
+    ) -> Result<()> {
+        if restore_deleted || users.any(|user| user.last_erased_ms.is_some()) {
+            self.principal.authorize(Operation::OverrideConsent)?;
+        }
+        Ok(())
     }
 
     /// Imports one proposal of users and returns those that were skipped. `batch_ids` are the ids of the whole
@@ -185,6 +199,9 @@ impl Gateway {
 
     /// Merges an imported alias into its account. Returns the alias if the merge was rejected.
     async fn import_link(&self, alias: &UserId, account: &UserId) -> Result<Option<UserId>> {
+        if self.would_publish_known_user(alias, account)? {
+            return Ok(Some(alias.clone()));
+        }
         match protocol::merge(&self.user_shards(self.write_deadline()), alias, account).await {
             Ok(_) => Ok(None),
             Err(error) if error.kind == ErrorKind::Conflict => Ok(Some(alias.clone())),

@@ -6,6 +6,9 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::Request;
 use docent_gateway::ListenScope;
+use docent_gateway::principal::Principal;
+use docent_types::user::{Consent, User};
+use docent_types::{ErrorKind, UserId};
 use docent_security::api_key::ApiKeySecret;
 use docent_types::api_key::{ApiKeySpec, Role, RoleSet};
 use docent_types::metadata::ClusterMetadata;
@@ -126,6 +129,26 @@ async fn reasons_and_consent_need_the_role_for_personal_data_wherever_they_appea
     let consent = r#"{"consent":{"collect":true,"recommend":true,"train":true}}"#;
     assert_eq!(shop.status_with_key("PUT /v1/users/ann", consent).await, 403);
     assert_eq!(shop.status_with_key("PATCH /v1/users/ann", consent).await, 403);
+}
+
+#[tokio::test]
+async fn an_import_needs_the_role_for_personal_data_to_override_an_erasure() {
+    let gateway = FakeCluster::new().gateway().with_principal(Principal::with_roles(&[Role::Ingest]));
+    let user = User {
+        user_id: UserId::new("ann").unwrap(),
+        attributes: Default::default(),
+        consent: Consent::default(),
+        blocks: Vec::new(),
+        events: 0,
+        merged_into: None,
+        merged: Vec::new(),
+        last_erased_ms: None,
+    };
+    let newer_than_any_erasure = User { last_erased_ms: Some(i64::MAX), ..user.clone() };
+    for (user, restore_deleted) in [(user, true), (newer_than_any_erasure, false)] {
+        let error = gateway.import_users(vec![user], restore_deleted).await.unwrap_err();
+        assert_eq!(error.kind, ErrorKind::PermissionDenied);
+    }
 }
 
 #[tokio::test]

@@ -1,9 +1,11 @@
 //! Reads and writes the schema as TOML, and transfers it to and from a cluster.
 
 use crate::error::{CliError, Result};
+use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::Error;
+use docent_types::retention::EventRetention;
 use docent_types::schema::AttributeSchema;
 use docent_types::schema::feature::FeatureSpec;
 use docent_types::schema::recommendation_store::RecommendationStoreSettings;
@@ -26,6 +28,41 @@ pub async fn fetch_attribute_types(cluster: &ClusterClient) -> Result<AttributeS
 pub async fn apply(cluster: &ClusterClient, spec: SchemaSpec, dry_run: bool) -> Result<v1::SchemaChange, Error> {
     let request = v1::ApplySchemaRequest { schema: Some(spec.into()), dry_run };
     cluster.call_idempotent(GrpcClient::apply_schema, request).await
+}
+
+/// Replaces a cluster's schema with the one from `file`, unless that would delete stored events.
+///
+/// # Errors
+/// A usage error with the number of events if a shorter retention period would, or might, make some expire.
+pub async fn apply_without_loss(cluster: &ClusterClient, file: &Path, spec: SchemaSpec) -> Result<v1::SchemaChange> {
+    let current = fetch(cluster).await?.into_schema()?;
+    let new_retention = EventRetention::from_schema(&spec.clone().into_schema()?);
+    if !new_retention.is_shorter_than(&EventRetention::from_schema(&current)) {
+        return Ok(apply(cluster, spec, false).await?);
+    }
+
+    let preview = apply(cluster, spec.clone(), true).await?;
+    let effect = preview.effect.unwrap_or_default();
+    if effect.expiring_events > 0 || !effect.is_complete {
+        let message = format!("{} shortens a retention period: {}", file.display(), describe_expiry(&effect));
+        let hint = format!(
+            "nothing was changed; check the periods, and confirm with `docent schema apply {} --accept-loss`",
+            file.display()
+        );
+        return Err(CliError::usage(message).with_hint(hint));
+    }
+    let revision = spec.revision.or(Some(preview.revision));
+    Ok(apply(cluster, SchemaSpec { revision, ..spec }, false).await?)
+}
+
+/// Says how many stored events a schema change would delete.
+pub fn describe_expiry(effect: &v1::SchemaEffect) -> String {
+    let events = output::pluralize(effect.expiring_events, "event");
+    if effect.is_complete {
+        format!("{events} would expire and be deleted")
+    } else {
+        format!("at least {events} would expire and be deleted; the count timed out")
+    }
 }
 
 /// Parses and validates a schema file. `file` is used only in error messages.
@@ -99,11 +136,15 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
          format.\n\
          # meaning: positive, negative, neutral or impression. hides: never, always or a number of days.\n\
          # Optional: weight (1), scale = [MIN, MAX], likes_from and dislikes_below (derived from the scale), \
-         counts_as_popular.\n\n",
+         counts_as_popular,\n\
+         # keep_days (default_keep_days above [types], or else unlimited).\n\n",
         spec.revision.unwrap_or_default()
     );
     if let Some(users) = spec.anonymity_threshold {
         let _ = writeln!(text, "anonymity_threshold = {users}\n");
+    }
+    if let Some(days) = spec.default_keep_days {
+        let _ = writeln!(text, "default_keep_days = {days}\n");
     }
     text.push_str("[types]\n");
     let names: Vec<String> = spec.types.keys().map(|name| toml_key(name)).collect();
@@ -166,6 +207,7 @@ fn event_type_fields(event_type: &EventTypeSpec) -> Vec<String> {
         number("dislikes_below", event_type.dislikes_below),
         event_type.hides.map(|hides| format!("hides = \"{}\"", hides.0)),
         event_type.counts_as_popular.map(|counts| format!("counts_as_popular = {counts}")),
+        event_type.keep_days.map(|days| format!("keep_days = {days}")),
     ];
     fields.into_iter().flatten().collect()
 }
@@ -187,19 +229,21 @@ mod tests {
             schema.types.insert(name.into(), EventType::new(FeedbackKind::Neutral, HidePolicy::Days(3)));
         }
         let rated = EventType::for_rating_scale(RatingScale { min: -0.1, max: 1.0 }, HidePolicy::Always);
-        schema.types.insert("odd".into(), EventType { weight: 0.1, ..rated });
+        schema.types.insert("odd".into(), EventType { weight: 0.1, keep_days: Some(30), ..rated });
         schema.attributes.items.insert("a b".into(), AttributeType::Vector(3));
         schema.attributes.users.insert("age".into(), AttributeType::Number);
         schema.attributes.items.insert("\"brand\"".into(), AttributeType::Text);
         let loyalty = FeatureSpec { scope: "user x \"brand\"".into(), measure: "rate".into(), days: 9 };
         schema.features.insert("a b".into(), loyalty.try_into().unwrap());
         schema.anonymity_threshold = 5;
+        schema.default_keep_days = Some(400);
         schema.recommendations = Some(RecommendationStoreSettings::new(7, Some(0), None));
         let read = parse(Path::new("s.toml"), &to_toml(&SchemaSpec::from(&schema))).unwrap();
         assert_eq!(read.revision, None, "a file that is applied again later must not be refused for its age");
         let read = read.into_schema().unwrap();
         assert_eq!((read.types, read.attributes), (schema.types, schema.attributes));
         assert_eq!(read.anonymity_threshold, 5);
+        assert_eq!(read.default_keep_days, Some(400));
         assert_eq!((read.features, read.recommendations), (schema.features, schema.recommendations));
     }
 
@@ -226,6 +270,8 @@ mod tests {
                 "[types]\n[item_attributes]\nprice = \"int\"",
                 "s.toml:3: \"int\" is not an attribute type; use text, tags, number",
             ),
+            ("[types]\nview = { meaning = \"positive\", keep_days = 0 }", "s.toml:2: types.view.keep_days: "),
+            ("default_keep_days = 0\n[types]", "s.toml: default_keep_days must be 1 to"),
             ("[types]\nview = ", "s.toml:2:"),
         ] {
             assert!(error_message(text).starts_with(expected), "{} is not {expected}", error_message(text));

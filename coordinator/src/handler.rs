@@ -136,6 +136,11 @@ impl CoordinatorHandler {
                     other => Err(unexpected_output(&other)),
                 }
             }
+            CoordinatorRequest::GetTimeAndSchemaRevision => {
+                self.proposer.check_leader()?;
+                let schema_revision = self.leader_view.with_state(|state| state.metadata().schema.revision);
+                Ok(CoordinatorResponse::TimeAndSchemaRevision { now_ms: self.clock.now_ms(), schema_revision })
+            }
             CoordinatorRequest::ChangeScenarios(changes) => {
                 self.propose_update(CoordinatorCommand::ChangeScenarios(changes), deadline).await
             }
@@ -639,6 +644,7 @@ fn request_name(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::StartPurge => "start_purge",
         CoordinatorRequest::ReportPurge { .. } => "report_purge",
         CoordinatorRequest::SetSchema(_) => "set_schema",
+        CoordinatorRequest::GetTimeAndSchemaRevision => "get_time_and_schema_revision",
         CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",
         CoordinatorRequest::CreateApiKey(_) => "create_api_key",
         CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",

@@ -25,6 +25,7 @@
 //! | [`export`] | exports of a shard |
 //! | [`backup`] | streams a shard's state for a backup, and reports the status of a restore |
 //! | [`user_snapshots`] | pins a user shard's state for backups and exports |
+//! | `event_expiry` | deletes events at the end of their retention period |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `purge` | removes erased and deleted personal data from this node's files |
 //! | `rejected_events` | keeps the events of erased and opted-out users out of the log |
@@ -48,6 +49,7 @@ pub mod data_dir_search;
 mod data_key;
 pub mod digest;
 mod disk_monitor;
+mod event_expiry;
 pub mod export;
 pub mod histories;
 pub mod identity;

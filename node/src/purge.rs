@@ -1,14 +1,15 @@
 //! This node's part of a purge, which removes erased and deleted personal data from all its files (decision 0066).
 //!
 //! 1. All user shards are marked with the purge's number, and the erasures that are half done are finished.
-//! 2. Each local replica catches up. If it has deleted anything since its last purge, it replaces its Raft snapshot and
-//!    truncates its log.
+//! 2. Each local replica catches up, including the deletion of the events that have expired. If it has deleted anything
+//!    since its last purge, it replaces its Raft snapshot and truncates its log.
 //! 3. The journal is compacted and the store is rewritten.
 //! 4. The old store is deleted once the jobs, backups and exports that read it have ended, or after `purge_wait_s`.
 //! 5. The node reports to the coordinators.
 //!
 //! Every step can be repeated, and nothing is recorded before the last, so after a crash the purge simply starts again.
 
+use crate::event_expiry::has_expired_for_purge;
 use crate::internal_error;
 use crate::local_replica::{LocalReplica, LocalReplicas};
 use crate::membership::RemoteCoordinators;
@@ -173,9 +174,7 @@ impl Purger {
         }
         let mut to_truncate = Vec::new();
         for (replica, reported_through) in &hosted {
-            let index = self.gateway.mark_purge(replica.shard_id, number).await?;
-            let catching_up = format!("catching up with the leader of shard {}", replica.shard_id);
-            Deadline::after(CATCH_UP_TIMEOUT).run_with_timeout(&catching_up, replica.wait_until_applied(index)).await?;
+            self.catch_up(replica, number).await?;
             // The data directory's own number is the lower one if it was restored from an old copy.
             if read_purge_record(&*replica.view()?)?.needed > purged_through.min(*reported_through) {
                 to_truncate.push(replica.clone());
@@ -189,6 +188,27 @@ impl Purger {
         }
         let hosted = hosted.iter().map(|(replica, _)| replica.replica_id).collect();
         Ok(PurgePlan { number, hosted, to_truncate, deleted, must_rewrite })
+    }
+
+    /// Waits until a replica has applied the purge's mark, and the deletion of all events that had expired before it.
+    async fn catch_up(&self, replica: &LocalReplica, number: u64) -> Result<()> {
+        let started_at = Instant::now();
+        loop {
+            // Repeating the mark ends the wait with an error if the shard loses its leader or this replica its contact.
+            let index = self.gateway.mark_purge(replica.shard_id, number).await?;
+            let catching_up = format!("catching up with the leader of shard {}", replica.shard_id);
+            Deadline::after(CATCH_UP_TIMEOUT).run_with_timeout(&catching_up, replica.wait_until_applied(index)).await?;
+            let metadata = self.cluster_metadata.borrow().clone();
+            if has_expired_for_purge(replica, &metadata, number)? {
+                return Ok(());
+            }
+
+            if started_at.elapsed() >= FAILING_AFTER {
+                self.readiness.stop_waiting_for(number);
+            }
+            self.report_step("waiting until the expired events are deleted").await;
+            tokio::time::sleep(SHORT_RETRY_PAUSE).await;
+        }
     }
 
     /// Returns a replica that owns its slots. The child of an unfinished split may lack its parent's latest erasures.

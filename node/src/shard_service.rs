@@ -23,7 +23,7 @@ use docent_proto::internal::shard::{
 };
 use docent_rpc::RpcHandler;
 use docent_runtime::threads::block_in_place_if;
-use docent_runtime::{BlockingExecutor, Deadline};
+use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::algorithm::{self, ItemPayloadKind};
 use docent_serving::cache::CacheVersion;
 use docent_serving::filter_evaluator::{EvaluatedFilter, is_quick_to_evaluate};
@@ -76,6 +76,7 @@ pub struct ShardService {
     search_batcher: Arc<SearchBatcher<PendingSearch, PerShard<ShardHits>>>,
     scan_pool: Arc<ScanPool>,
     popularity_counter: PopularityCounter,
+    clock: Arc<dyn Clock>,
 }
 
 /// The lags at which a replica marks its results as stale, and at which it stops serving.
@@ -96,6 +97,7 @@ impl ShardService {
         training_snapshots: Arc<TrainingSnapshots>,
         popularity_counter: PopularityCounter,
         threads: BlockingExecutor,
+        clock: Arc<dyn Clock>,
     ) -> ShardService {
         ShardService {
             replicas,
@@ -107,6 +109,7 @@ impl ShardService {
             search_batcher: Arc::default(),
             scan_pool: Arc::new(ScanPool::new(threads)),
             popularity_counter,
+            clock,
         }
     }
 
@@ -193,6 +196,15 @@ impl ShardService {
                     });
                 Ok(ShardResponse::StoredRecommendations(read.await?))
             }
+            ShardRequest::ExportUser { shard, tenant, user_id, after } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read =
+                    recommendation_store::read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                        users.machine.export_user(view, &tenant, &user_id, after.as_ref())
+                    });
+                Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
+            }
+            ShardRequest::GetTime => Ok(ShardResponse::Time(self.clock.now_ms())),
             ShardRequest::Outcomes { shard, tenant, since_ms } => {
                 let replica = self.replicas.user_replica(shard)?;
                 let user_queries = self.user_queries.clone();

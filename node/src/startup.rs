@@ -472,6 +472,7 @@ impl NodeDependencies {
             shared.training_snapshots.clone(),
             popularity_counter,
             threads,
+            self.platform.clock.clone(),
         );
         vec![
             (ServiceId::Shard, Arc::new(shard_service)),
@@ -668,6 +669,15 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("recommendation expiry", OnExit::Fatal, expiry.run());
+
+        let event_expiry = crate::event_expiry::EventExpiry {
+            replicas: shared.replicas.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            gateway: gateway.clone(),
+            clock: self.platform.clock.clone(),
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("event expiry", OnExit::Fatal, event_expiry.run());
 
         let split_driver = crate::split::SplitDriver {
             replicas: shared.replicas.clone(),

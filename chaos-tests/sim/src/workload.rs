@@ -290,7 +290,10 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
             let like = json!({ "meaning": "positive", "weight": weight, "hides": "always" });
             // Fatigue is off, because the checkers expect the items of a response to be sorted by score.
             let store = json!({ "keep_days": 30, "fatigue": 0 });
-            ("PUT", "/v1/schema".to_owned(), Some(json!({ "types": { "like": like }, "recommendations": store })))
+            // No event has this type. It makes the leaders scan for expired events, which must not delete any others.
+            let glance = json!({ "meaning": "neutral", "keep_days": 1 });
+            let schema = json!({ "types": { "like": like, "glance": glance }, "recommendations": store });
+            ("PUT", "/v1/schema".to_owned(), Some(schema))
         }
         ClientCall::ReadSchema {} => ("GET", "/v1/schema".to_owned(), None),
         ClientCall::ReadConsent { user } => ("GET", format!("/v1/users/{user}/consent"), None),

@@ -247,6 +247,11 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
         let (status, body) = send_events(&browser, json!([valid, invalid]));
         assert_eq!((status, &body["error"]["field"]), (400, &json!(format!("events[1].{field}"))));
     }
+    let mut schema = must(shop.admin.get("/v1/schema"));
+    schema["default_keep_days"] = json!(1);
+    must(shop.admin.put("/v1/schema", &schema));
+    let expired = json!([{ "user_id": "v", "item_id": "sofa", "timestamp": now_ms() - 2 * 86_400_000 }]);
+    assert_eq!(send_events(&browser, expired).1["error"]["field"], "events[0].timestamp");
     assert_eq!(send_events(&browser, json!(vec![&valid; 101])).0, 400);
     assert_eq!(browser.post("/v1/events", &json!({ "events": [valid], "replace": true })).unwrap().0, 403);
     send_events(&browser, json!([{ "user_id": "v", "item_id": "sofa", "timestamp": now_ms() + 3_600_000 }]));

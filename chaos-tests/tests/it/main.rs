@@ -54,6 +54,7 @@ mod readme;
 mod recovery;
 mod reported_problems;
 mod reranking;
+mod retention;
 mod round_trip;
 mod schedule;
 mod sharding;

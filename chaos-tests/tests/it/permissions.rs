@@ -25,6 +25,8 @@ const MATRIX: &str = "
     DELETE /v1/users/{id}/events/{event_id}        | ingest operate personal-data
     IngestEvents                                   | ingest publishable token
     ListUserEvents                                 | personal-data
+    GET /v1/users/{id}/export                      | personal-data
+    ExportUser                                     | personal-data
     DeleteUserEvents                               | ingest operate personal-data
 
     PUT /v1/users                                  | ingest personal-data

@@ -35,5 +35,6 @@ pub mod train;
 pub mod training_flags;
 pub mod tune;
 pub mod up;
+mod user_export;
 pub mod users;
 pub mod verify;

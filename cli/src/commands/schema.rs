@@ -4,6 +4,7 @@ use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::output;
 use crate::schema;
+use docent_api::schema::SchemaEffect;
 use docent_proto::v1;
 use serde_json::json;
 use std::path::PathBuf;
@@ -22,6 +23,9 @@ pub enum SchemaCommand {
         /// Show the changes and the number of events and users affected, without applying them
         #[arg(long)]
         dry_run: bool,
+        /// Confirm that the stored events that are older than a new retention period are deleted for good
+        #[arg(long)]
+        accept_loss: bool,
     },
 }
 
@@ -37,9 +41,14 @@ pub async fn run(flags: &GlobalFlags, command: &SchemaCommand) -> Result<()> {
                 output::print_line(schema::to_toml(&spec).trim_end());
             }
         }
-        SchemaCommand::Apply { file, dry_run } => {
+        SchemaCommand::Apply { file, dry_run, accept_loss } => {
             let text = crate::settings_file::read(file)?;
-            let change = schema::apply(&cluster, schema::parse(file, &text)?, *dry_run).await?;
+            let spec = schema::parse(file, &text)?;
+            let change = if *dry_run || *accept_loss {
+                schema::apply(&cluster, spec, *dry_run).await?
+            } else {
+                schema::apply_without_loss(&cluster, file, spec).await?
+            };
             print_schema_change(flags, &change);
         }
     }
@@ -48,9 +57,10 @@ pub async fn run(flags: &GlobalFlags, command: &SchemaCommand) -> Result<()> {
 
 fn print_schema_change(flags: &GlobalFlags, change: &v1::SchemaChange) {
     if flags.is_json() {
-        let effect = change
-            .effect
-            .map(|effect| json!({ "events": effect.events, "users": effect.users, "is_complete": effect.is_complete }));
+        let effect = change.effect.map(|effect| {
+            let v1::SchemaEffect { events, users, expiring_events, is_complete } = effect;
+            SchemaEffect { events, users, expiring_events, is_complete }
+        });
         output::print_json(&json!({
             "revision": change.revision, "changes": change.changes, "dry_run": effect.is_some(), "effect": effect,
         }));
@@ -67,6 +77,9 @@ fn print_schema_change(flags: &GlobalFlags, change: &v1::SchemaChange) {
             output::print_line(format!("{events} of {users} would change meaning"));
         } else {
             output::print_line(format!("at least {events} of {users} would change meaning; the count timed out"));
+        }
+        if effect.expiring_events > 0 {
+            output::print_line(schema::describe_expiry(effect));
         }
         output::print_line("dry run: nothing was changed");
     } else {

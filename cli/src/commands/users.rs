@@ -1,6 +1,6 @@
-//! `docent users list|get|erase|receipt|consent|events|history|delete-events|merge|block`.
+//! `docent users list|get|export|erase|receipt|consent|events|history|delete-events|merge|block`.
 
-use crate::commands::{erasure, experiments};
+use crate::commands::{erasure, experiments, user_export};
 use crate::error::{CliError, Result};
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
@@ -29,6 +29,8 @@ pub enum UsersCommand {
         #[arg(allow_negative_numbers = true)]
         user: String,
     },
+    /// Print everything that is stored about a person as one JSON document, for a data-subject access request
+    Export(user_export::UserExportArgs),
     /// Erase all data stored about a user, under all of their ids, and print a receipt
     #[command(alias = "delete")]
     Erase {
@@ -128,6 +130,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
             let user = fetch_user(&cluster, user).await?;
             print_user(flags, &cluster, &user).await?;
         }
+        UsersCommand::Export(args) => user_export::run(&cluster, args).await?,
         UsersCommand::Erase { user } => erasure::erase(flags, &cluster, user).await?,
         UsersCommand::Receipt { id } => erasure::show_receipt(flags, &cluster, id).await?,
         UsersCommand::Consent { user, collect, recommend, train } => {

@@ -89,10 +89,15 @@ fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> Scal
         None => ScaleAction::Warn(format!(
             "the first {value_count} of {event_type} are not enough to infer a scale; the schema declares: {declared}"
         )),
-        Some(scale) if *declared != defaults::rating() => ScaleAction::Warn(format!(
-            "{event_type} appears to range from {scale}, and no scale is declared; the schema declares: {declared}"
-        )),
-        Some(scale) => ScaleAction::Declare(Box::new(EventType::for_rating_scale(scale, declared.hides))),
+        Some(scale) if (EventType { keep_days: None, ..declared.clone() }) != defaults::rating() => {
+            ScaleAction::Warn(format!(
+                "{event_type} appears to range from {scale}, and no scale is declared; the schema declares: {declared}"
+            ))
+        }
+        Some(scale) => {
+            let rated = EventType::for_rating_scale(scale, declared.hides);
+            ScaleAction::Declare(Box::new(EventType { keep_days: declared.keep_days, ..rated }))
+        }
     }
 }
 

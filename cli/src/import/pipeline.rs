@@ -258,6 +258,7 @@ async fn send_with_retries<T, D: BatchSender<T>>(
                 RecordOutcome::Duplicate => completed.counts.duplicate += 1,
                 RecordOutcome::NotCollected => completed.counts.not_collected += 1,
                 RecordOutcome::Deleted => completed.counts.deleted += 1,
+                RecordOutcome::Expired => completed.counts.expired += 1,
                 RecordOutcome::Rejected(reason) => {
                     completed.counts.rejected += 1;
                     completed.rejected.push((line, reason));

@@ -24,6 +24,8 @@ pub struct ImportCounts {
     pub not_collected: u64,
     /// Skipped because the item was deleted or the user erased.
     pub deleted: u64,
+    /// Skipped because the event is older than its type's retention period.
+    pub expired: u64,
     /// Rejected as invalid, by the reader or by the cluster.
     pub rejected: u64,
 }
@@ -35,12 +37,13 @@ impl ImportCounts {
         self.duplicate += other.duplicate;
         self.not_collected += other.not_collected;
         self.deleted += other.deleted;
+        self.expired += other.expired;
         self.rejected += other.rejected;
     }
 
     /// Returns the total over all outcomes.
     pub fn total(&self) -> u64 {
-        self.accepted + self.duplicate + self.not_collected + self.deleted + self.rejected
+        self.accepted + self.duplicate + self.not_collected + self.deleted + self.expired + self.rejected
     }
 }
 
@@ -68,7 +71,8 @@ impl SourceSummary {
         let counts = &self.counts;
         json!({
             "source": self.name, "kind": self.kind, "accepted": counts.accepted, "duplicate": counts.duplicate,
-            "not_collected": counts.not_collected, "deleted": counts.deleted, "rejected": counts.rejected,
+            "not_collected": counts.not_collected, "deleted": counts.deleted, "expired": counts.expired,
+            "rejected": counts.rejected,
             "warnings": self.warnings, "seconds": self.elapsed.as_secs_f64(), "per_second": self.per_second(),
         })
     }
@@ -213,6 +217,7 @@ impl ImportReport {
     fn print_text_summary(&self) {
         output::print_line(self.table().to_string());
         self.sources.iter().filter_map(format_skipped_notice).for_each(output::print_line);
+        self.sources.iter().filter_map(format_expired_notice).for_each(output::print_line);
         self.sources.iter().flat_map(format_warnings).for_each(output::print_line);
         if let Some(import) = self.import_number {
             output::print_line(format!(
@@ -266,6 +271,13 @@ fn format_skipped_notice(source: &SourceSummary) -> Option<String> {
         _ => "of erased users, from before their erasure",
     };
     (counts.deleted > 0).then(|| format!("{name}: left out {count} {explanation}"))
+}
+
+/// Returns a notice about events that had expired before they arrived, if there were any.
+fn format_expired_notice(source: &SourceSummary) -> Option<String> {
+    let count = output::pluralize(source.counts.expired, "line");
+    let notice = format!("{}: left out {count} older than the retention period (keep_days in the schema)", source.name);
+    (source.counts.expired > 0).then_some(notice)
 }
 
 #[cfg(test)]

@@ -21,6 +21,8 @@ pub enum RecordOutcome {
     NotCollected,
     /// Skipped because the item was deleted or the user erased.
     Deleted,
+    /// Skipped because the event is older than its type's retention period.
+    Expired,
     /// Invalid, so a retry cannot succeed.
     Rejected(RejectReason),
     /// The record was not applied, or its outcome is unknown. Sending it again under the same id is safe.
@@ -224,6 +226,7 @@ fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
         "accepted" => RecordOutcome::Accepted,
         "duplicate" => RecordOutcome::Duplicate,
         "not_collected" => RecordOutcome::NotCollected,
+        "expired" => RecordOutcome::Expired,
         "erased" => RecordOutcome::Deleted,
         "rejected" if !is_transient => {
             let field = (!error.field.is_empty()).then_some(error.field);

@@ -119,8 +119,9 @@ pub struct EventResult {
 }
 
 /// Outcome of an event. `accepted`: stored on a majority of replicas. `duplicate`: already stored. `not_collected`: the
-/// user has opted out of collection. `erased`: it predates the user's erasure. `rejected`: not stored; see `error`.
-/// `unknown`: it may have been stored; send it again with the same `event_id`.
+/// user has opted out of collection. `erased`: it predates the user's erasure. `expired`: not stored, because it is
+/// older than its type's retention period. `rejected`: not stored; see `error`. `unknown`: it may have been stored;
+/// send it again with the same `event_id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum IngestOutcome {
@@ -128,6 +129,7 @@ pub enum IngestOutcome {
     Duplicate,
     NotCollected,
     Erased,
+    Expired,
     Rejected,
     Unknown,
 }

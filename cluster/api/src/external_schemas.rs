@@ -162,12 +162,18 @@ fn hides() -> RefOr<Schema> {
     AnyOfBuilder::new().item(String::schema()).item(u32::schema()).description(Some(description)).into()
 }
 
+fn keep_days() -> RefOr<Schema> {
+    let description = "Days after which events of this type are deleted. Default: `default_keep_days`";
+    ObjectBuilder::new().schema_type(Type::Integer).description(Some(description)).into()
+}
+
 impl PartialSchema for EventType {
     fn schema() -> RefOr<Schema> {
         object(&EVENT_TYPE)
             .property("meaning", Meaning::schema())
             .property("scale", scale())
             .property("hides", hides())
+            .property("keep_days", keep_days())
             .required("meaning")
             .description(Some("Meaning of the events of a type."))
             .into()

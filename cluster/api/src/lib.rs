@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
 //! | [`events`], [`users`], [`items`], [`imports`] | stored data |
+//! | [`user_export`] | everything about one person |
 //! | [`attributes`] | the JSON form of attribute values |
 //! | [`recommendations`] | recommendation requests and responses |
 //! | [`rules`] | business rules and scenarios |
@@ -60,6 +61,7 @@ pub mod schema;
 mod serde_names;
 pub mod studies;
 mod time;
+pub mod user_export;
 pub mod users;
 
 pub use document::document;

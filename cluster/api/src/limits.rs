@@ -10,6 +10,7 @@ use docent_types::limits::{
     MAX_DESCRIPTION_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_SPLIT_PERCENT,
     MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
 };
+use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
     BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_FILTER_BYTES, MAX_PINS, MAX_SCENARIOS,
 };
@@ -104,6 +105,8 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "user_attributes", Entries(0, MAX_TYPES)),
     ("Schema", "features", Entries(0, MAX_FEATURES)),
     ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
+    ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
+    ("EventType", "keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("DeclaredFeature", "days", Integer(1, MAX_WINDOW_DAYS)),
     ("RecommendationStoreSettings", "keep_days", Integer(1, MAX_STORED_DAYS)),
     ("RecommendationStoreSettings", "fatigue", Integer(0, MAX_STORED_RECOMMENDATIONS)),

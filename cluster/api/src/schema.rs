@@ -45,6 +45,10 @@ pub struct Schema {
     /// reasons. Default: 1, which hides nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anonymity_threshold: Option<u32>,
+    /// Days, 1 to 36,500, after which events are deleted if their type is undeclared or has no `keep_days`. By default
+    /// they are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_keep_days: Option<u32>,
     /// Returns the effect of the change without applying it. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -72,6 +76,7 @@ impl From<SchemaSpec> for Schema {
             features,
             recommendations,
             anonymity_threshold,
+            default_keep_days,
         } = spec;
         let features = features
             .into_iter()
@@ -86,6 +91,7 @@ impl From<SchemaSpec> for Schema {
             features,
             recommendations,
             anonymity_threshold,
+            default_keep_days,
             dry_run: false,
         }
     }
@@ -101,6 +107,7 @@ impl From<Schema> for SchemaSpec {
             features,
             recommendations,
             anonymity_threshold,
+            default_keep_days,
             ..
         } = schema;
         let features = features
@@ -115,6 +122,7 @@ impl From<Schema> for SchemaSpec {
             features,
             recommendations: recommendations.map(Into::into),
             anonymity_threshold,
+            default_keep_days,
         }
     }
 }
@@ -133,13 +141,15 @@ pub struct SchemaChange {
     pub effect: Option<SchemaEffect>,
 }
 
-/// The stored events whose meaning a new schema would change.
+/// The stored events that a new schema would reinterpret or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SchemaEffect {
-    /// Number of affected events.
+    /// Number of events whose meaning would change.
     pub events: u64,
-    /// Number of users with an affected event.
+    /// Number of users with such an event.
     pub users: u64,
+    /// Number of stored events that the new retention periods would delete, and the current ones keep.
+    pub expiring_events: u64,
     /// Whether all events were read within the time limit. If not, the numbers are lower bounds.
     pub is_complete: bool,
 }

@@ -10,6 +10,7 @@ use crate::item::{Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
 use crate::purge::ReceiptId;
 use crate::recommendation_store::StoredRecommendation;
+use crate::retention::ExpiryProgress;
 use crate::shard::SlotRange;
 use crate::split::{SplitCommand, SplitCommandOutcome};
 use crate::user::{Consent, User, UserChange, UserProfile};
@@ -124,6 +125,8 @@ pub enum UserCommand {
     MarkPurge { number: u64 },
     /// Stores the receipt of an erasure that was complete at `erased_ms`. It does not name the person.
     StoreReceipt { tenant: TenantId, id: ReceiptId, erased_ms: i64 },
+    /// Deletes those of the named events that have expired according to the pass in `progress`, and stores `progress`.
+    ExpireEvents { tenant: TenantId, events: Vec<(UserId, Vec<EventId>)>, progress: ExpiryProgress },
 }
 
 impl UserCommand {
@@ -156,7 +159,7 @@ pub enum UserOutcome {
     Done,
     /// The user does not exist.
     NotFound,
-    /// The number of events or recommendations that `DeleteEvents` or `ExpireRecommendations` removed.
+    /// The number of events or recommendations that a deletion or an expiry removed.
     Deleted(u64),
     /// The result of `ImportUpdates`.
     Updated(UpdateOutcome),

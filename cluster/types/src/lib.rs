@@ -9,6 +9,8 @@
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
+//! | [`retention`] | retention periods of events, and the progress of their deletion |
+//! | [`user_export`] | the export of everything about one person |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
@@ -59,6 +61,7 @@ pub mod quality;
 pub mod query;
 pub mod recommendation_store;
 pub mod request_options;
+pub mod retention;
 pub mod rules;
 pub mod sabotage;
 pub mod schedule;
@@ -68,6 +71,7 @@ pub mod split;
 pub mod study;
 pub mod training;
 pub mod user;
+pub mod user_export;
 
 pub use error::{Error, ErrorKind, Result};
 pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, TenantId, UserId};

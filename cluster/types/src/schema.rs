@@ -19,6 +19,7 @@ pub mod spec;
 use crate::anonymity::{MAX_ANONYMITY_THRESHOLD, NO_ANONYMITY_THRESHOLD};
 use crate::error::{Error, Result};
 use crate::event;
+use crate::retention::validate_keep_days;
 use attribute::AttributeType;
 use feature::WindowFeatures;
 use recommendation_store::RecommendationStoreSettings;
@@ -52,6 +53,8 @@ pub struct Schema {
     pub recommendations: Option<RecommendationStoreSettings>,
     /// The number of users, 1 to 10,000, below which their behaviour is not shown to others. See [`crate::anonymity`].
     pub anonymity_threshold: u32,
+    /// The retention period in days of undeclared types, and of declared ones without a period of their own.
+    pub default_keep_days: Option<u32>,
 }
 
 /// Declared attributes, by name.
@@ -77,6 +80,8 @@ pub struct EventType {
     pub hides: HidePolicy,
     /// Whether events of this type count towards popularity. If the type has thresholds, only its likes count.
     pub counts_as_popular: bool,
+    /// The number of days after its timestamp at which an event is deleted. See [`crate::retention`].
+    pub keep_days: Option<u32>,
 }
 
 /// The feedback that an event gives on its item.
@@ -121,6 +126,7 @@ impl Default for Schema {
             features: WindowFeatures::new(),
             recommendations: None,
             anonymity_threshold: NO_ANONYMITY_THRESHOLD,
+            default_keep_days: None,
         }
     }
 }
@@ -148,6 +154,7 @@ impl Schema {
             let message = format!("anonymity_threshold must be 1 (off) to {MAX_ANONYMITY_THRESHOLD} users");
             return Err(Error::invalid("anonymity_threshold", message));
         }
+        validate_keep_days("default_keep_days", self.default_keep_days)?;
         let AttributeSchema { items, users } = &self.attributes;
         for (field, declared) in [("item_attributes", items), ("user_attributes", users)] {
             if declared.len() > MAX_TYPES {
@@ -190,6 +197,10 @@ impl Schema {
                 self.anonymity_threshold, new.anonymity_threshold
             ));
         }
+        if self.default_keep_days != new.default_keep_days {
+            let old_period = describe_period(self.default_keep_days);
+            changes.push(format!("default_keep_days: {old_period} -> {}", describe_period(new.default_keep_days)));
+        }
         changes
     }
 
@@ -206,6 +217,10 @@ impl Schema {
         }
         lines
     }
+}
+
+fn describe_period(days: Option<u32>) -> String {
+    days.map_or_else(|| "unlimited".to_owned(), |days| days.to_string())
 }
 
 /// Types of attributes by name.
@@ -260,6 +275,7 @@ impl EventType {
             dislikes_below: None,
             hides,
             counts_as_popular: meaning == FeedbackKind::Positive,
+            keep_days: None,
         }
     }
 
@@ -316,6 +332,7 @@ impl EventType {
         if !(self.weight.is_finite() && self.weight > 0.0) {
             return Err(Error::invalid("weight", "weight must be a finite number above 0"));
         }
+        validate_keep_days("keep_days", self.keep_days)?;
         if matches!(self.hides, HidePolicy::Days(days) if !(1..=MAX_HIDE_DAYS).contains(&days)) {
             return Err(Error::invalid(
                 "hides",
@@ -445,6 +462,9 @@ impl fmt::Display for EventType {
             write!(f, ", weight {}", self.weight)?;
         }
         write!(f, ", hides {}", self.hides)?;
+        if let Some(days) = self.keep_days {
+            write!(f, ", keep_days {days}")?;
+        }
         match (self.counts_as_popular, self.meaning == FeedbackKind::Positive) {
             (true, false) => f.write_str(", counts as popular"),
             (false, true) => f.write_str(", does not count as popular"),

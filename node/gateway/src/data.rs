@@ -9,6 +9,8 @@
 //! | [`merge`] | merges of visitors into accounts, and writes under aliases |
 //! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
 //! | [`recommendation_store`], [`outcomes`] | stored recommendations, and their click and purchase rates |
+//! | `user_export` | everything that is stored about one person |
+//! | `retention` | confirms the time and the schema before expired events are deleted |
 //! | `attribute_check` | checks replaced attributes against their declared types |
 //! | `known_items` | a cache of the items that need no stub |
 //! | `repeated_ids` | combines the entries of a batch that name the same user |
@@ -27,6 +29,8 @@ pub mod merge;
 pub mod outcomes;
 pub mod recommendation_store;
 pub(crate) mod repeated_ids;
+mod retention;
 pub mod snapshot;
+mod user_export;
 pub mod users;
 pub mod warnings;

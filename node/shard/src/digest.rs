@@ -63,6 +63,7 @@ impl ContentHashChain {
             | RecordKind::IngestCount
             | RecordKind::Purge
             | RecordKind::Receipt
+            | RecordKind::EventExpiry
             | RecordKind::MergeActivity
             | RecordKind::PendingErasures
             | RecordKind::WriteOutcome

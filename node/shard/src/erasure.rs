@@ -16,6 +16,7 @@ use docent_types::error::Result;
 use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
 use docent_types::user::Consent;
+use docent_types::user_export::UserErasure;
 use docent_types::{Slot, TenantId, UserId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -66,6 +67,17 @@ impl UserErasures {
         self.marks.iter().any(|(hasher, mark)| {
             timestamp_ms <= mark.erased_ms || mark.event_id_hashes.contains(&hasher.event_hash(tenant, event_id))
         })
+    }
+
+    /// Describes the marks for the export of `user_id`.
+    pub(crate) fn for_export(&self, user_id: &UserId) -> Vec<UserErasure> {
+        let described = self.marks.iter().map(|(_, mark)| UserErasure {
+            user_id: user_id.clone(),
+            erased_ms: mark.erased_ms,
+            consent: mark.consent,
+            event_id_hashes: mark.event_id_hashes.len() as u32,
+        });
+        described.collect()
     }
 
     /// Returns the initial record for an id that is used again after an erasure. It keeps the opt-outs that the user

@@ -72,6 +72,8 @@ pub enum RecordKind {
     Purge = 50,
     /// Shard-wide: the receipt of an erasure, by its random id.
     Receipt = 51,
+    /// Shard-wide: the progress of a user shard's latest pass over its expired events.
+    EventExpiry = 52,
 }
 
 impl RecordKind {
@@ -84,7 +86,7 @@ impl RecordKind {
         }
     }
 
-    fn from_byte(number: u8) -> Option<RecordKind> {
+    pub(crate) fn from_byte(number: u8) -> Option<RecordKind> {
         use RecordKind::*;
         let all = [
             User,
@@ -111,6 +113,7 @@ impl RecordKind {
             UserSplit,
             Purge,
             Receipt,
+            EventExpiry,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -142,6 +145,11 @@ pub(crate) fn merge_activity() -> Vec<u8> {
 /// Returns the key of a user shard's record of purges.
 pub(crate) fn purge_record() -> Vec<u8> {
     shard_wide(RecordKind::Purge)
+}
+
+/// Returns the key of a user shard's progress in deleting expired events.
+pub(crate) fn expiry_progress() -> Vec<u8> {
+    shard_wide(RecordKind::EventExpiry)
 }
 
 /// Returns the key of an erasure's receipt. It has no slot, which would tell something about the person.

@@ -12,6 +12,8 @@
 //! | [`record`] | the layout of values, which is versioned |
 //! | [`user`] | [`UserShard`]: writes of profiles, consent, blocks and deduplicated events |
 //! | [`event_view`] | events that are read in place from an encoded command |
+//! | [`event_expiry`] | the deletion of events at the end of their retention period |
+//! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
 //! | [`listing`] | reads of pages of items and users |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
@@ -41,6 +43,7 @@ pub mod context_features;
 pub mod digest;
 pub mod erasure;
 mod event_details;
+pub mod event_expiry;
 pub mod event_view;
 mod feedback;
 mod forwarded_writes;
@@ -62,6 +65,7 @@ pub mod restore;
 pub mod split;
 pub mod training;
 pub mod user;
+mod user_export;
 mod user_import;
 pub mod view;
 

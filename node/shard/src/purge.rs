@@ -65,6 +65,9 @@ pub(crate) fn store_receipt(tx: &mut Transaction<'_>, tenant: &TenantId, id: Rec
 /// a new kind of command is purged by default.
 pub fn may_remove_data(command: &UserCommandView<'_>) -> bool {
     let UserCommandView::Owned(command) = command else { return false };
+    if let UserCommand::ExpireEvents { events, .. } = command {
+        return !events.is_empty();
+    }
     !matches!(
         command,
         UserCommand::Append { .. }

@@ -66,12 +66,16 @@ pub fn restore_status(view: &dyn StateView, keyspace: Keyspace) -> Result<Stored
     })
 }
 
-/// Returns true if the shard has no data. Purging it adds none, and splitting it gives two empty ones.
+/// Returns true if the shard has no data. Purging it or scanning it for expired events adds none, and splitting it
+/// gives two empty ones.
 fn is_empty(view: &dyn StateView) -> Result<bool> {
     let mut is_empty = true;
     view.scan(b"", None, &mut |key, _| {
         let kind = key::parse(key).map(|parsed| parsed.kind);
-        if matches!(kind, Some(RecordKind::UserSplit | RecordKind::ItemSplit | RecordKind::Purge)) {
+        if matches!(
+            kind,
+            Some(RecordKind::UserSplit | RecordKind::ItemSplit | RecordKind::Purge | RecordKind::EventExpiry)
+        ) {
             return Ok(ControlFlow::Continue(()));
         }
         is_empty = false;
@@ -129,6 +133,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         MergeActivity | PendingErasures => true,
         // Purges and receipts describe the disks of this cluster.
         Purge | Receipt => true,
+        // A restored shard is scanned for expired events from the start.
+        EventExpiry => true,
         // These records describe this cluster's log, and mean nothing in another cluster.
         IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
             true
@@ -252,6 +258,10 @@ pub(crate) fn finish_restore(tx: &mut Transaction<'_>, keyspace: Keyspace, end: 
     let completed =
         RestoreLineage { is_complete: true, sequence_base: end.max_sequence, last_key: Vec::new(), ..lineage };
     tx.put(key::lineage(keyspace), encode(&completed));
+    if keyspace == Keyspace::Users {
+        // A pass over the empty shard has not seen the restored events.
+        tx.delete(key::expiry_progress());
+    }
     Ok(RestoreOutcome::Complete)
 }
 
@@ -321,6 +331,7 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         | RecordKind::IngestCount
         | RecordKind::Purge
         | RecordKind::Receipt
+        | RecordKind::EventExpiry
         | RecordKind::WriteOutcome
         | RecordKind::WriteExpiry
         | RecordKind::ItemWriteOutcome

@@ -169,6 +169,7 @@ impl UserShard {
                 }
                 Ok((UserOutcome::Deleted(expired_count), ApplyEffects::for_tenant(tenant)))
             }
+            UserCommand::ExpireEvents { tenant, events, progress } => self.expire_events(tx, tenant, events, &progress),
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
             UserCommand::MarkPurge { number } => {
                 purge::mark_purge(tx, number)?;

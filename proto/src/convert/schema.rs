@@ -20,6 +20,7 @@ impl From<SchemaSpec> for v1::Schema {
             features: spec.features.into_iter().map(|(name, feature)| (name, feature_to_proto(feature))).collect(),
             recommendations: spec.recommendations.map(Into::into),
             anonymity_threshold: spec.anonymity_threshold,
+            default_keep_days: spec.default_keep_days,
         }
     }
 }
@@ -55,6 +56,7 @@ impl From<EventTypeSpec> for v1::EventType {
             dislikes_below: spec.dislikes_below,
             hides: spec.hides.map(|hides| hides.0.to_string()).unwrap_or_default(),
             counts_as_popular: spec.counts_as_popular,
+            keep_days: spec.keep_days,
         }
     }
 }
@@ -77,6 +79,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             features: schema.features.into_iter().map(|(name, feature)| (name, feature_from_proto(feature))).collect(),
             recommendations: schema.recommendations.map(Into::into),
             anonymity_threshold: schema.anonymity_threshold,
+            default_keep_days: schema.default_keep_days,
         })
     }
 }
@@ -119,6 +122,7 @@ impl TryFrom<v1::EventType> for EventTypeSpec {
             dislikes_below: event_type.dislikes_below,
             hides,
             counts_as_popular: event_type.counts_as_popular,
+            keep_days: event_type.keep_days,
         })
     }
 }

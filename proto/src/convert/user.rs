@@ -5,6 +5,7 @@ use crate::v1;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::merge::ErasureMark;
 use docent_types::user::{Consent, User, UserChange, UserProfile};
+use docent_types::user_export::{UserExportPage, UserRecords};
 use docent_types::{Error, UserId};
 use std::collections::BTreeMap;
 
@@ -48,6 +49,32 @@ impl From<User> for v1::User {
             merged_into: user.merged_into.map(String::from).unwrap_or_default(),
             merged: user.merged.into_iter().map(String::from).collect(),
             last_erased_ms: user.last_erased_ms,
+        }
+    }
+}
+
+impl From<UserExportPage> for v1::UserExport {
+    fn from(page: UserExportPage) -> v1::UserExport {
+        let UserRecords { user, merges, erasures, recommendations } = page.records;
+        let merges = merges.into_iter().map(|(alias, counts)| v1::ExportedMerge {
+            user_id: alias.into(),
+            events: counts.events,
+            not_collected: counts.not_collected,
+            attributes_dropped: counts.attributes_dropped,
+        });
+        let erasures = erasures.into_iter().map(|erasure| v1::ExportedErasure {
+            user_id: erasure.user_id.into(),
+            erased_ms: erasure.erased_ms,
+            consent: Some(erasure.consent.into()),
+            event_id_hashes: erasure.event_id_hashes,
+        });
+        v1::UserExport {
+            user: user.map(Into::into),
+            merges: merges.collect(),
+            erasures: erasures.collect(),
+            recommendations: recommendations.into_iter().map(Into::into).collect(),
+            events: page.events.into_iter().map(Into::into).collect(),
+            next_cursor: page.next_cursor.unwrap_or_default(),
         }
     }
 }

@@ -81,6 +81,8 @@ pub enum CoordinatorRequest {
     },
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
+    /// Reads the leader's clock and the schema's revision, which a node confirms before it deletes expired events.
+    GetTimeAndSchemaRevision,
     /// Records the start or the outcome of an import.
     RecordImport(ImportEntry),
     ChangeScenarios(ScenarioChanges),
@@ -292,6 +294,8 @@ pub enum CoordinatorResponse {
     Handshake(HandshakeResponse),
     /// Reply to `ListProblems`.
     Problems(HealthReport),
+    /// Reply to `GetTimeAndSchemaRevision`. The time is in milliseconds since 1970.
+    TimeAndSchemaRevision { now_ms: i64, schema_revision: u64 },
     /// Reply to `SetSchema`, with the resulting revision.
     SchemaRevision(u64),
     /// Reply to `RecordImport`, with the import's number.

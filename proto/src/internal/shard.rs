@@ -19,6 +19,7 @@ use docent_types::query::{FeatureContribution, PopularityScope, ScoredItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
+use docent_types::user_export::StoredUserPage;
 use docent_types::{Error, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -139,6 +140,16 @@ pub enum ShardRequest {
     IsReadyToServe { shard: ShardId, versions: Vec<u64> },
     /// Reads the receipt of an erasure; leader only, linearizable.
     GetReceipt { shard: ShardId, tenant: TenantId, id: ReceiptId },
+    /// Reads a page of everything that is stored under one id; leader only, linearizable.
+    ExportUser {
+        shard: ShardId,
+        tenant: TenantId,
+        user_id: UserId,
+        /// The last event id of the previous page.
+        after: Option<EventId>,
+    },
+    /// Reads the node's clock.
+    GetTime,
 }
 
 impl ShardRequest {
@@ -329,6 +340,10 @@ pub enum ShardResponse {
     IsReadyToServe(bool),
     /// Reply to `GetReceipt`.
     Receipt(Option<ReceiptRecord>),
+    /// Reply to `ExportUser`.
+    StoredUserPage(Box<StoredUserPage>),
+    /// Reply to `GetTime`, in milliseconds since 1970.
+    Time(i64),
 }
 
 /// Like counts from one user shard for the items of one virtual worker.

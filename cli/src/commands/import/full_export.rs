@@ -137,7 +137,7 @@ async fn import_schema(target: &ImportTarget<'_>, file: &Path, report: &mut Impo
     let text = settings_file::read(file)?;
     let spec = schema::parse(file, &text)?;
     if !target.is_dry_run {
-        let change = schema::apply(target.cluster, spec, false).await?;
+        let change = schema::apply_without_loss(target.cluster, file, spec).await?;
         let types = output::pluralize(change.changes.len() as u64, "type");
         report.add_plan_notes(vec![format!("{}: applied the export's schema, which changed {types}", file.display())]);
     }

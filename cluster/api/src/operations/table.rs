@@ -31,6 +31,7 @@ use crate::rules::{ListScenariosResponse, Scenario};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 use crate::schema::{Schema, SchemaChange};
 use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
+use crate::user_export::UserExport;
 use crate::users::{
     BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
 };
@@ -165,6 +166,22 @@ operations! {
             name: "change_user_if",
             permission: write(&[Ingest, PersonalData]),
             rpcs: [],
+        }
+        /// Exports everything that is stored about a person, for a data-subject access request.
+        ExportUser {
+            name: "export_user",
+            permission: read(&[PersonalData]).audit_personal(),
+            rpcs: ["ExportUser"],
+            GetUserExport: get("/v1/users/{id}/export", "get_user_export")
+                .summary("Export everything about a person")
+                .description(
+                    "The id may be an alias. If the person has more events than fit on one page, `next_cursor` leads \
+                     to the others.",
+                )
+                .query::<String>("cursor", "`next_cursor` from the previous page")
+                .returns::<UserExport>("A page of the export")
+                .error(NotFound, NO_SUCH_USER)
+                .error(Conflict, "The person was merged or erased after the first page; start again"),
         }
         /// Erases a person under all of their ids.
         DeleteUser {
@@ -497,6 +514,9 @@ operations! {
                 .returns::<SchemaChange>("The changes")
                 .error(Conflict, "The schema revision does not match"),
         }
+        /// Changes retention periods, for a schema that has others than the current one. They decide which events are
+        /// deleted.
+        ChangeRetention { name: "change_retention", permission: write(&[Operate]).audit_admin(), rpcs: [], }
         /// Previews a schema change that has `dry_run` set. It reads all events to count those that are affected.
         ApplySchemaDryRun {
             name: "apply_schema_dry_run",

@@ -48,6 +48,8 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_digest_comparisons_total", Counter, "Comparisons of the digests of a shard's replicas, by outcome."),
     ("docent_disk_free_bytes", Gauge, "Free space on the file system of the data directory."),
     ("docent_disk_is_full", Gauge, "1 while this node rejects writes because its disk is nearly full, otherwise 0."),
+    ("docent_event_expiry_errors_total", Counter, "Failed attempts to delete expired events, which are retried."),
+    ("docent_events_expired_total", Counter, "Stored events deleted at the end of their retention period."),
     ("docent_events_total", Counter, "Events received, by outcome."),
     (
         "docent_freshness_seconds",

@@ -22,6 +22,10 @@ pub struct SchemaSpec {
     /// reasons. Default: 1, which hides nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anonymity_threshold: Option<u32>,
+    /// Days, 1 to 36,500, after which events are deleted if their type is undeclared or has no `keep_days`. By default
+    /// they are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_keep_days: Option<u32>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
@@ -87,6 +91,9 @@ pub struct EventTypeSpec {
     /// Defaults to true for positive types and to false for all others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts_as_popular: Option<bool>,
+    /// Days, 1 to 36,500, after which events of this type are deleted. The default is `default_keep_days`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_days: Option<u32>,
 }
 
 /// [`HidePolicy`] as a text: `never`, `always`, `90 days`. A bare number is days.
@@ -158,6 +165,7 @@ impl From<&Schema> for SchemaSpec {
             features: schema.features.iter().map(|(name, feature)| (name.clone(), feature.into())).collect(),
             recommendations: schema.recommendations.clone(),
             anonymity_threshold: Some(schema.anonymity_threshold).filter(|users| *users != NO_ANONYMITY_THRESHOLD),
+            default_keep_days: schema.default_keep_days,
         }
     }
 }
@@ -173,6 +181,7 @@ impl From<&EventType> for EventTypeSpec {
             dislikes_below: event_type.dislikes_below.map(shortest_decimal),
             hides: Some(HidePolicySpec(event_type.hides)),
             counts_as_popular: (!has_default_popularity).then_some(event_type.counts_as_popular),
+            keep_days: event_type.keep_days,
         }
     }
 }
@@ -204,6 +213,7 @@ impl From<EventTypeSpec> for EventType {
             likes_from,
             dislikes_below,
             counts_as_popular: spec.counts_as_popular.unwrap_or(defaults.counts_as_popular),
+            keep_days: spec.keep_days,
             ..defaults
         }
     }
@@ -233,6 +243,7 @@ impl SchemaSpec {
             features,
             recommendations: self.recommendations,
             anonymity_threshold: self.anonymity_threshold.unwrap_or(NO_ANONYMITY_THRESHOLD),
+            default_keep_days: self.default_keep_days,
         };
         schema.validate()?;
         Ok(schema)

@@ -66,7 +66,12 @@ impl Gateway {
         }
     }
 
-    async fn call_node(&self, node: NodeId, request: &ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
+    pub(crate) async fn call_node(
+        &self,
+        node: NodeId,
+        request: &ShardRequest,
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
         let call = self.inner.router.peer_client.call(node, ServiceId::Shard, codec::encode(request), deadline);
         codec::decode("the call to the shard", &deadline.run_with_timeout("the replica", call).await?)
     }

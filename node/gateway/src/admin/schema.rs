@@ -8,9 +8,10 @@ use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::Deadline;
 use docent_types::event::Event;
+use docent_types::retention::EventRetention;
 use docent_types::schema::spec::SchemaSpec;
 use docent_types::schema::{HidePolicy, Schema};
-use docent_types::{ErrorKind, Result, UserId};
+use docent_types::{Error, ErrorKind, Result, UserId};
 use futures::TryStreamExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +28,15 @@ pub struct SchemaChangeResult {
     pub effect: Option<SchemaChangeEffect>,
 }
 
-/// The stored events whose meaning a new schema would change.
+/// The stored events that a new schema would reinterpret or delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SchemaChangeEffect {
+    /// The number of events whose meaning would change.
     pub events: u64,
-    /// The number of users with an affected event.
+    /// The number of users with such an event.
     pub users: u64,
+    /// The number of events that the new retention periods would delete, and the current ones keep.
+    pub expiring_events: u64,
     /// Whether all events were read within the time limit. If not, the counts are lower bounds.
     pub is_complete: bool,
 }
@@ -58,7 +62,8 @@ impl Gateway {
     /// Replaces the schema, which takes effect immediately for all events. A dry run only reports the effect.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `Conflict` if `spec` names a revision other than the current one.
+    /// `Invalid`, naming the field; `Conflict` if `spec` names a revision other than the current one;
+    /// `PermissionDenied` if it changes a retention period and the caller may not.
     pub async fn apply_schema(&self, spec: SchemaSpec, is_dry_run: bool) -> Result<SchemaChangeResult> {
         if is_dry_run {
             self.admit(Operation::ApplySchemaDryRun, self.dry_run_schema(spec)).await
@@ -73,7 +78,18 @@ impl Gateway {
         let deadline = self.write_deadline();
         let mut attempt = 1;
         loop {
+            if let Some(revision) = expected_revision {
+                self.wait_for_schema_revision(revision).await;
+            }
             let old_schema = self.current_schema();
+            // The permission below depends on the schema that is replaced, so that must be the one that this node has.
+            if expected_revision.is_some_and(|revision| revision > old_schema.revision) {
+                let message = format!("the schema has revision {} on this node; read it again", old_schema.revision);
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+            if EventRetention::from_schema(&new_schema) != EventRetention::from_schema(&old_schema) {
+                self.principal.authorize(Operation::ChangeRetention)?;
+            }
             let schema = Schema { revision: expected_revision.unwrap_or(old_schema.revision), ..new_schema.clone() };
             match self.inner.coordinators.call(CoordinatorRequest::SetSchema(schema), deadline).await {
                 Ok(CoordinatorResponse::SchemaRevision(revision)) => {
@@ -111,11 +127,15 @@ impl Gateway {
         Ok(SchemaChangeResult { revision: old_schema.revision, changes, effect: Some(effect) })
     }
 
-    /// Counts the events that the two schemas interpret differently, for at most [`DRY_RUN_SCAN_TIMEOUT`].
+    /// Counts the events that the two schemas interpret differently or that only the new one lets expire, for at most
+    /// [`DRY_RUN_SCAN_TIMEOUT`].
     async fn count_affected_events(&self, old: &Schema, new: &Schema) -> Result<SchemaChangeEffect> {
         let deadline = Deadline::after(DRY_RUN_SCAN_TIMEOUT);
         let mut pages = self.for_internal_read(Role::Train).export_events(None, ExportReadPoint::Latest).await?;
         let mut effect = SchemaChangeEffect::default();
+        let old_retention = EventRetention::from_schema(old);
+        let new_retention = EventRetention::from_schema(new);
+        let now_ms = self.inner.clock.now_ms();
         // An export groups events by user, so counting the changes of user counts distinct users.
         let mut previous_user: Option<UserId> = None;
         loop {
@@ -128,6 +148,11 @@ impl Gateway {
                 }
             };
             for event in events {
+                if new_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms)
+                    && !old_retention.is_expired(&event.event_type, event.timestamp_ms, now_ms)
+                {
+                    effect.expiring_events += 1;
+                }
                 if interpret_event(old, &event) != interpret_event(new, &event) {
                     effect.events += 1;
                     effect.users += u64::from(previous_user.as_ref() != Some(&event.user_id));

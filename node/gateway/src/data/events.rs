@@ -21,6 +21,7 @@ use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
+use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +86,8 @@ pub enum IngestOutcome {
     NotCollected,
     /// The event predates the erasure of its user.
     Erased,
+    /// The event was not stored, because it is older than its type's retention period.
+    Expired,
     /// The event was not stored.
     Rejected(Error),
     /// The event may have been stored. The client should send it again with the same id.
@@ -99,6 +102,7 @@ impl IngestOutcome {
             IngestOutcome::Duplicate => "duplicate",
             IngestOutcome::NotCollected => "not_collected",
             IngestOutcome::Erased => "erased",
+            IngestOutcome::Expired => "expired",
             IngestOutcome::Rejected(_) => "rejected",
             IngestOutcome::Unknown(_) => "unknown",
         }
@@ -321,9 +325,13 @@ impl Gateway {
 
         let mut results: Vec<Option<EventResult>> = vec![None; inputs.len()];
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());
+        let retention = EventRetention::from_schema(schema);
         let mut converter = EventConverter::new(self, now_ms);
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match converter.convert(input) {
+                Ok(event) if retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) => {
+                    results[batch_index] = Some(EventResult { outcome: IngestOutcome::Expired, log_position: None });
+                }
                 Ok(event) => valid_events.push((batch_index, event)),
                 Err(error) => results[batch_index] = Some(failed_result(batch_index, error)),
             }

@@ -130,7 +130,9 @@ impl UserShards for ClusterUserShards<'_> {
     }
 
     async fn events_page(&self, user_id: &UserId, after: Option<EventId>) -> Result<EventsPage> {
-        self.gateway.read_events(user_id, after, COPY_PAGE_EVENTS, self.deadline).await
+        let (mut events, next) = self.gateway.read_events(user_id, after, COPY_PAGE_EVENTS, self.deadline).await?;
+        self.gateway.drop_expired_events(self.shard_for_user(user_id)?, &mut events).await;
+        Ok((events, next))
     }
 
     async fn copy_stored_recommendations(&self, link: &MergeLink) -> Result<()> {

@@ -97,6 +97,7 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         ShardRequest::WriteItems { shard, command } => (shard, owner_of_item_command(view, command)?),
         ShardRequest::GetUser { shard, tenant, user_id }
         | ShardRequest::UserEvents { shard, tenant, user_id, .. }
+        | ShardRequest::ExportUser { shard, tenant, user_id, .. }
         | ShardRequest::UserState { shard, tenant, user_id, .. }
         | ShardRequest::Explain { shard, tenant, user_id, .. }
         | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
@@ -143,6 +144,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::Restore(_)
         | UserCommand::RestoreDone(_)
         | UserCommand::ImportErasures { .. }
+        | UserCommand::ExpireEvents { .. }
         | UserCommand::MarkPurge { .. }
         | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,

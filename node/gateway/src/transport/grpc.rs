@@ -209,6 +209,12 @@ impl Docent for GrpcService {
         })
     }
 
+    async fn export_user(&self, request: Request<v1::ExportUserRequest>) -> GrpcResult<v1::UserExport> {
+        let request = request.into_inner();
+        let result = self.gateway.export_user(parse_user_id(request.user_id)?, absent_if_empty(request.cursor)).await;
+        to_grpc_response(result, Into::into)
+    }
+
     async fn get_recommendation_history(
         &self,
         request: Request<v1::GetRecommendationHistoryRequest>,

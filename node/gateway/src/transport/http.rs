@@ -31,6 +31,7 @@ mod scenario;
 mod schedule;
 mod schema;
 mod study;
+mod user_export;
 
 use crate::gateway::Gateway;
 use crate::transport::access::take_caller_gateway;
@@ -101,6 +102,7 @@ fn on<T: 'static>(method: MethodFilter, handler: impl Handler<T, HttpState>) -> 
 fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
     match route {
         Route::PostEvents => on(method, data::post_events),
+        Route::GetUserExport => on(method, user_export::get),
         Route::GetUserEvents => on(method, data::get_events),
         Route::DeleteItemEvents => on(method, data::delete_events_of_item),
         Route::DeleteEvent => on(method, data::delete_event),

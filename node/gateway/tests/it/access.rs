@@ -86,6 +86,15 @@ async fn a_loopback_port_needs_no_key_but_checks_a_presented_one() {
 }
 
 #[tokio::test]
+async fn only_an_operator_may_change_retention_periods() {
+    let schema = r#"{"revision":1,"types":{"view":{"meaning":"positive","keep_days":1}}}"#;
+    for (role, is_denied) in [(Role::Catalog, true), (Role::Operate, false)] {
+        let port = PortWithKey::new(ListenScope::Network, &[role]);
+        assert_eq!(port.status_with_key("PUT /v1/schema", schema).await == 403, is_denied, "{role:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_body_that_arrives_after_the_revocation_is_not_served() {
     let port = PortWithKey::new(ListenScope::Network, &[Role::Query]);
     let (sender, receiver) = futures::channel::oneshot::channel::<Bytes>();

@@ -26,6 +26,7 @@ const REQUESTS: &[(&str, &str, &str)] = &[
     ("PATCH", "/v1/users/planted", r#"{"block":["i2"]}"#),
     ("PUT", "/v1/users/planted/consent", r#"{"collect":true,"recommend":true,"train":false}"#),
     ("GET", "/v1/users/planted", ""),
+    ("GET", "/v1/users/planted/export", ""),
     ("GET", "/v1/users/planted/events?after=planted-1", ""),
     ("DELETE", "/v1/users/planted/events/planted-1", ""),
     ("POST", "/v1/users/planted/merge", r#"{"from":"planted-visitor"}"#),

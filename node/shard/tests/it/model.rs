@@ -129,7 +129,7 @@ impl Model {
             }
             UserCommand::ImportUpdates { .. } => unreachable!("this command is tested in imports.rs"),
             UserCommand::Digest => UserOutcome::Done,
-            UserCommand::MarkPurge { .. } | UserCommand::StoreReceipt { .. } => {
+            UserCommand::MarkPurge { .. } | UserCommand::StoreReceipt { .. } | UserCommand::ExpireEvents { .. } => {
                 unreachable!("these commands are tested beside their module")
             }
             UserCommand::Split(_) => unreachable!("this command is tested in splits.rs"),

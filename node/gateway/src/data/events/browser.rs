@@ -14,6 +14,7 @@ use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::limits::MAX_EVENT_ID_BYTES;
 use docent_types::pseudonym::parse_exported;
+use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeSet;
@@ -49,9 +50,11 @@ impl Gateway {
         let now_ms = self.inner.clock.now_ms();
 
         let mut converter = EventConverter::new(self, now_ms);
+        let schema = &view.cluster_metadata.schema;
+        let retention = EventRetention::from_schema(schema);
         let mut events = IndexedEvents::with_capacity(inputs.len());
         for (batch_index, input) in inputs.into_iter().enumerate() {
-            let event = convert_browser_event(&mut converter, input, &view.cluster_metadata.schema)
+            let event = convert_browser_event(&mut converter, input, schema, &retention)
                 .map_err(|error| error.with_field_prefix(&format!("events[{batch_index}]")))?;
             events.push((batch_index, event));
         }
@@ -103,7 +106,7 @@ impl Gateway {
 }
 
 /// Converts an event under the stricter rules for browsers.
-fn convert_browser_event(converter: &mut EventConverter<'_>, mut input: EventInput, schema: &Schema) -> Result<Event> {
+fn convert_browser_event(converter: &mut EventConverter<'_>, mut input: EventInput, schema: &Schema, retention: &EventRetention) -> Result<Event> {
     refuse_server_field("import", input.import.is_some())?;
     // A user could otherwise have the cluster decrypt another person's session id into their own export.
     if input.session_id.as_deref().and_then(parse_exported).is_some() {
@@ -122,6 +125,9 @@ fn convert_browser_event(converter: &mut EventConverter<'_>, mut input: EventInp
     let event = converter.convert(input)?;
     if event.timestamp_ms < converter.now_ms - MAX_EVENT_AGE_MS {
         return Err(Error::invalid("timestamp", "timestamp is more than 7 days ago; is it in milliseconds?"));
+    }
+    if retention.is_expired(&event.event_type, event.timestamp_ms, converter.now_ms) {
+        return Err(Error::invalid("timestamp", "the event is older than the retention period of its type"));
     }
     if !schema.types.contains_key(&*event.event_type) {
         let message =

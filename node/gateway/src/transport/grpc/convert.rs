@@ -163,6 +163,7 @@ pub(super) fn encode_schema_change(result: SchemaChangeResult) -> v1::SchemaChan
     let effect = result.effect.map(|effect| v1::SchemaEffect {
         events: effect.events,
         users: effect.users,
+        expiring_events: effect.expiring_events,
         is_complete: effect.is_complete,
     });
     v1::SchemaChange { revision: result.revision, changes: result.changes, effect }

@@ -21,6 +21,7 @@ impl From<&events::IngestOutcome> for IngestOutcome {
             events::IngestOutcome::Duplicate => IngestOutcome::Duplicate,
             events::IngestOutcome::NotCollected => IngestOutcome::NotCollected,
             events::IngestOutcome::Erased => IngestOutcome::Erased,
+            events::IngestOutcome::Expired => IngestOutcome::Expired,
             events::IngestOutcome::Rejected(_) => IngestOutcome::Rejected,
             events::IngestOutcome::Unknown(_) => IngestOutcome::Unknown,
         }
@@ -57,6 +58,7 @@ impl From<schema::SchemaChangeResult> for SchemaChange {
         let effect = result.effect.map(|effect| SchemaEffect {
             events: effect.events,
             users: effect.users,
+            expiring_events: effect.expiring_events,
             is_complete: effect.is_complete,
         });
         // Only a dry run measures the effect.

@@ -2,8 +2,8 @@
 
 use crate::commands::{
     backup, completions, data_dir, data_key, demo, evaluate, export, features, generate, import, imports, items, jobs,
-    keys, member, models, placement, profile, purge, recommend, recover, report, scenario, schedule, schema, secret, status,
-    train, tune, up, users, verify,
+    keys, member, models, placement, profile, purge, recommend, recover, report, scenario, schedule, schema, secret,
+    status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;

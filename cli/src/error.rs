@@ -90,8 +90,12 @@ impl From<Error> for CliError {
         }
         if docent_client::is_tls_misconfigured(&error) {
             let hint = "a TLS port needs https://host:port and, unless the system trusts its CA, --ca-file; \
-                        `docent secret ca` prints the cluster's own CA, which is also ca.pem in a member's data directory";
-            return CliError { exit_code: ExitStatusCode::Unreachable, error: Box::new(error), hint: Some(hint.to_owned()) };
+                        `docent secret ca` prints the cluster's own CA, which members also keep as ca.pem";
+            return CliError {
+                exit_code: ExitStatusCode::Unreachable,
+                error: Box::new(error),
+                hint: Some(hint.to_owned()),
+            };
         }
         let (exit_code, hint) = match error.kind {
             ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::WrongShard => {
@@ -127,7 +131,7 @@ impl From<Error> for CliError {
 impl From<AddressError> for CliError {
     fn from(error: AddressError) -> CliError {
         CliError::usage(error.to_string())
-            .with_hint("give a node's query address in --node or DOCENT_NODES, such as 127.0.0.1:7501 or https://10.0.0.11:7501")
+            .with_hint("give a node's query address in --node or DOCENT_NODES, as host:port or https://host:port")
     }
 }
 

@@ -31,7 +31,8 @@ pub struct GlobalFlags {
     /// addresses, or 127.0.0.1:7501
     #[arg(id = "node", long = "node", global = true, value_name = "HOST:PORT", value_delimiter = ',')]
     pub nodes: Vec<String>,
-    /// PEM file of the CA that issued the nodes' certificates. Default: DOCENT_CA_FILE, the profile's CA, or the system's
+    /// PEM file of the CA that issued the nodes' certificates. Default: DOCENT_CA_FILE, the profile's CA, or the
+    /// system's
     #[arg(long, global = true, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
     /// File that holds the API key. Default: the value of DOCENT_KEY, or the profile's key for the profile's addresses

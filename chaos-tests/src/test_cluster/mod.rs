@@ -90,8 +90,8 @@ pub struct TestClusterOptions {
     pub zones: Vec<String>,
     /// Whether to put a [`duplicating_proxy`] in front of every node. This works only on loopback.
     pub should_duplicate_requests: bool,
-    /// Whether the query ports require TLS and keys on loopback, as they always do in a network namespace. The harness's
-    /// clients and the CLI that it runs then trust the cluster's CA and present the bootstrap key.
+    /// Whether the query ports require TLS and keys on loopback, as they always do in a network namespace. The
+    /// harness's clients and the CLI that it runs then trust the cluster's CA and present the bootstrap key.
     pub is_secure: bool,
     /// Whether the nodes require keys even without TLS, as they do behind a proxy.
     pub require_keys: bool,
@@ -341,7 +341,8 @@ impl TestCluster {
         let name = format!("node-{}", index + 1);
         let (host, data_dir, sandbox) = self.create_sandbox(&name)?;
         let token = self.write_token(&name)?;
-        let data_key = if self.has_data_key { format!("data_key_file = {:?}\n", self.data_key_file()) } else { String::new() };
+        let data_key =
+            if self.has_data_key { format!("data_key_file = {:?}\n", self.data_key_file()) } else { String::new() };
         let zones = &self.options.zones;
         let zone = zone.or_else(|| zones.get(index % zones.len().max(1)).map(String::as_str));
         let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();

@@ -204,7 +204,8 @@ impl Drop for ProcessCleanupGuard<'_> {
 
 #[test]
 fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
-    let test_cluster = TestCluster::start(&TestClusterOptions { is_secure: true, ..TestClusterOptions::default() }).unwrap();
+    let test_cluster =
+        TestCluster::start(&TestClusterOptions { is_secure: true, ..TestClusterOptions::default() }).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let _cleanup = ProcessCleanupGuard(dir.path());
     let cluster = dir.path().join("cluster.toml");

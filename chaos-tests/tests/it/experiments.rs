@@ -260,8 +260,12 @@ fn the_experiments_guide_works_as_written() {
         let run = || {
             let mut shell = Command::new("bash");
             shell.args(["-euo", "pipefail", "-c", &block.text.replace("127.0.0.1:7501", node)]);
-            let output =
-                docent_chaos::credentials::isolate_cli(&mut shell).current_dir(cluster.dir()).env("PATH", &path).env("DOCENT_NODES", node).output().unwrap();
+            let output = docent_chaos::credentials::isolate_cli(&mut shell)
+                .current_dir(cluster.dir())
+                .env("PATH", &path)
+                .env("DOCENT_NODES", node)
+                .output()
+                .unwrap();
             let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             assert!(output.status.success(), "{name}: {printed}");
             printed

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 const DOCUMENT: &str = "docs/operations.md";
 /// The code blocks of the chapter about installing on several machines, which `readme.rs` and `client_tls.rs` run.
-const INSTALLATION: &[&str] = &["secret", "coordinator.toml", "node.toml", "machines", "connect", "first-call", "own-certificate"];
+const INSTALLATION: &[&str] =
+    &["secret", "coordinator.toml", "node.toml", "machines", "connect", "first-call", "own-certificate"];
 /// The blocks that are run, in order, and what each must print.
 const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("look", &["(ready)", "node 104", "users/7", "items/3"]),

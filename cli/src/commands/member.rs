@@ -56,8 +56,8 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     if settings.gateway.tls == Some(false) && !settings.is_query_port_loopback() {
         tracing::warn!(
             query_listen = settings.query_listen,
-            "gateway.tls is false, so API keys and personal data cross the network unencrypted; let only the proxy that \
-             terminates TLS reach this port"
+            "gateway.tls is false, so API keys and personal data cross the network unencrypted; let only the proxy \
+             that terminates TLS reach this port"
         );
     }
     activate_planted_bug()?;

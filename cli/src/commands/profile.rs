@@ -13,8 +13,8 @@ const MAX_NAME_CHARS: usize = 64;
 /// Subcommands of `docent profile`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ProfileCommand {
-    /// Store --node and the contents of --ca-file and --key-file under a name; what is not given stays as it is, and the
-    /// first profile becomes the current one
+    /// Store --node and the contents of --ca-file and --key-file under a name; what is not given stays as it is, and
+    /// the first profile becomes the current one
     Set {
         /// 1 to 64 letters, digits, dots, hyphens and underscores
         name: String,

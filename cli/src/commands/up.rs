@@ -176,7 +176,8 @@ fn print_cluster_info(
     output::print_table(&["member", "query", "internal", "pid", "log"], &["pid"], rows);
     let requirements = if layout.credentials.is_some() { ", with TLS and API keys" } else { "" };
     output::print_line(format!(
-        "ready: gRPC and HTTP at every query address{requirements}; Ctrl-C stops everything, `docent up` starts it again\n"
+        "ready: gRPC and HTTP at every query address{requirements}; Ctrl-C stops everything, `docent up` starts \
+         it again\n"
     ));
     let subcommands = ["import generated", "train --wait", "recommend u1 --explain"];
     let commands = access::example_commands(&layout.query_addr(1), layout.credentials.as_ref(), &subcommands);

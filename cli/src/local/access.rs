@@ -75,7 +75,8 @@ pub fn warn_about_current_profile(layout: &LocalClusterLayout) {
     let Ok(profile) = file.get(name) else { return };
     let addrs = layout.query_addrs();
     let has_same_address = profile.nodes.iter().any(|node| addrs.iter().any(|addr| node.ends_with(addr)));
-    let has_same_ca = profile.ca.as_deref() == layout.credentials.as_ref().map(|credentials| credentials.ca_pem.as_str());
+    let has_same_ca =
+        profile.ca.as_deref() == layout.credentials.as_ref().map(|credentials| credentials.ca_pem.as_str());
     if !has_same_address || !has_same_ca {
         output::print_note(format!(
             "commands without --node call the cluster of profile {name}, not this one; `docent profile use --none` \

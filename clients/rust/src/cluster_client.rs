@@ -208,7 +208,11 @@ struct ConnectFailure {
 }
 
 impl NodeConnection {
-    fn new(address: NodeAddress, tls: Option<&TlsConnector>, options: &ClientOptions) -> Result<NodeConnection, AddressError> {
+    fn new(
+        address: NodeAddress,
+        tls: Option<&TlsConnector>,
+        options: &ClientOptions,
+    ) -> Result<NodeConnection, AddressError> {
         let endpoint = Endpoint::from_shared(address.url())
             .map_err(|_| AddressError::Malformed(address.to_string()))?
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -227,7 +231,9 @@ impl NodeConnection {
                 let cause = root_cause(&error);
                 Err(ConnectFailure { reason: cause.to_string(), is_tls_setup_error: cause.is::<TlsSetupError>() })
             }
-            Err(_) => Err(ConnectFailure { reason: "timed out while connecting".to_owned(), is_tls_setup_error: false }),
+            Err(_) => {
+                Err(ConnectFailure { reason: "timed out while connecting".to_owned(), is_tls_setup_error: false })
+            }
         }
     }
 

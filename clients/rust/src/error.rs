@@ -25,8 +25,8 @@ pub fn is_cluster_unreachable(error: &Error) -> bool {
     error.kind == ErrorKind::Unavailable && error.field.as_deref() == Some(UNREACHABLE_MARKER_FIELD)
 }
 
-/// Returns true if a call failed because the client and the nodes disagree about TLS, or the client does not accept their
-/// certificates. Nothing was executed, and a retry will fail in the same way.
+/// Returns true if a call failed because the client and the nodes disagree about TLS, or the client does not accept
+/// their certificates. Nothing was executed, and a retry will fail in the same way.
 pub fn is_tls_misconfigured(error: &Error) -> bool {
     error.kind == ErrorKind::Invalid && error.field.as_deref() == Some(TLS_FIELD)
 }

@@ -110,8 +110,8 @@ fn explain_handshake_error(error: &io::Error, address: &NodeAddress) -> Option<S
             "its certificate is not from a trusted CA".to_owned()
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => format!(
-            "{certificate_error}; use one of its names, or add this one to the certificate, which for the cluster's own \
-             means to gateway.allowed_hosts"
+            "{certificate_error}; use one of its names, or add this one to the certificate, which for the cluster's \
+             own means to gateway.allowed_hosts"
         ),
         // `openssl req -x509` marks a self-signed certificate as a CA by default.
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {

@@ -119,7 +119,9 @@ impl<'a> PemContents<'a> {
 
         let certificate_path = self.certificate_path.display();
         let problem = match CertifiedKey::from_der(chain, key, &tls_provider()) {
-            Ok(certified) => return Ok(LoadedCertificate { certified_key: Arc::new(certified), digest: self.digest() }),
+            Ok(certified) => {
+                return Ok(LoadedCertificate { certified_key: Arc::new(certified), digest: self.digest() });
+            }
             Err(rustls::Error::InconsistentKeys(_)) => {
                 format!("is not the key of the first certificate in {certificate_path}")
             }

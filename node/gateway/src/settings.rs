@@ -69,8 +69,8 @@ pub struct GatewaySettings {
     /// Whether the port speaks TLS. By default it does, unless it is on a loopback address and has no certificate file.
     /// Set it to `false` only behind a proxy that terminates TLS.
     pub tls: Option<bool>,
-    /// A PEM file with the port's certificate, followed by any intermediate ones. It is reloaded when it changes. Without
-    /// it, the port uses a certificate from the cluster's own CA.
+    /// A PEM file with the port's certificate, followed by any intermediate ones. It is reloaded when it changes.
+    /// Without it, the port uses a certificate from the cluster's own CA.
     pub tls_certificate_file: Option<PathBuf>,
     /// A PEM file with the private key of `tls_certificate_file`, without a passphrase.
     pub tls_key_file: Option<PathBuf>,

@@ -82,8 +82,16 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_purge_number", Gauge, "Number of the last purge that this node has finished, or 0."),
     ("docent_purge_seconds", Histogram, "Duration of this node's part of a purge."),
     ("docent_purges_total", Counter, "Purges on this node, by outcome: rewritten, nothing_to_remove or failed."),
-    ("docent_query_certificate_reload_failing", Gauge, "1 while the query port's certificate files cannot be used, otherwise 0."),
-    ("docent_query_tls_failures_total", Counter, "Connections to the query port that spoke plaintext or failed the TLS handshake, by reason."),
+    (
+        "docent_query_certificate_reload_failing",
+        Gauge,
+        "1 while the query port's certificate files cannot be used, otherwise 0.",
+    ),
+    (
+        "docent_query_tls_failures_total",
+        Counter,
+        "Connections to the query port that spoke plaintext or failed the TLS handshake, by reason.",
+    ),
     ("docent_raft_applied_index", Gauge, "Index of the last log entry that this replica has applied."),
     ("docent_raft_apply_batch_commands", Histogram, "Commands per batch applied to the state machine."),
     ("docent_raft_is_leader", Gauge, "1 if this replica is the leader of its shard, otherwise 0."),

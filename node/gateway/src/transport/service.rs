@@ -110,7 +110,13 @@ pub fn connection_limits(settings: &GatewaySettings, connections_max: usize) -> 
 
 /// Serves both protocols on `port` until the supervisor is cancelled. Requests in flight are then completed. With
 /// `tls`, the port serves no request in plaintext.
-pub fn serve(gateway: Gateway, render_metrics: RenderMetrics, mut port: LimitedListener, tls: Option<TlsAcceptor>, supervisor: &Supervisor) {
+pub fn serve(
+    gateway: Gateway,
+    render_metrics: RenderMetrics,
+    mut port: LimitedListener,
+    tls: Option<TlsAcceptor>,
+    supervisor: &Supervisor,
+) {
     let memory_budget = gateway.inner.memory_budget.clone();
     let is_loopback = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
     let scope = if is_loopback { ListenScope::Loopback } else { ListenScope::Network };

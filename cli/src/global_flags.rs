@@ -9,7 +9,7 @@ use crate::output::{self, OutputFormat};
 use crate::profiles::{ClusterProfile, ProfileFile};
 use clap::Args;
 use docent_client::{CaCertificates, ClientKey, ClientOptions, ClusterClient};
-use docent_security::api_key::API_KEY_PREFIX;
+use docent_security::api_key::{API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -144,10 +144,12 @@ pub(crate) fn read_key_file(path: &Path) -> Result<String> {
     let read = std::fs::File::open(path).and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| CliError::usage(format!("cannot read key file {}: {error}", path.display())))?;
 
-    // Another file, such as the cluster secret, must not be sent to a node by mistake.
+    // Another file, such as the cluster secret or a signing key, must not be sent to a node by mistake.
     let text = String::from_utf8_lossy(&bytes);
+    let is_api_key =
+        [API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX].iter().any(|prefix| text.trim_start().starts_with(prefix));
     match text.parse::<ClientKey>() {
-        Ok(_) if text.trim_start().starts_with("docent_") => Ok(text.trim().to_owned()),
+        Ok(_) if is_api_key => Ok(text.trim().to_owned()),
         _ => Err(CliError::usage(format!("key file {} does not hold an API key", path.display()))
             .with_hint("it must hold the one line that `docent keys create` or `docent keys bootstrap` prints")),
     }

@@ -268,6 +268,7 @@ fn the_guide_makes_credentials_that_work_only_from_the_shops_pages() {
     let define_cli = r#"docent() { "$DOCENT_BINARY" "$@"; }"#;
     let script = [define_cli, &block("publishable"), &block("signing"), "python3 sign.py > python.token"].join("\n");
     let mut shell = Command::new("sh");
+    docent_chaos::credentials::isolate_cli(&mut shell);
     shell.args(["-ec", &script]).current_dir(dir).env("DOCENT_BINARY", docent_binary().unwrap());
     shell.env("DOCENT_NODES", shop.cluster.addresses().join(",")).env("DOCENT_KEY", shop.cluster.admin_key().unwrap());
     assert!(shell.status().unwrap().success());

@@ -120,9 +120,9 @@ fn key_scheme() -> SecurityScheme {
 }
 
 fn browser_scheme() -> SecurityScheme {
-    let description = "A publishable key from `docent keys create --publishable`, or a JSON Web Token for one user that \
-                       is signed with a key from `docent keys create --signing`. It cannot set business rules, has lower \
-                       limits, and gets no warnings and no results per event.";
+    let description = "A publishable key from `docent keys create --publishable`, or a JSON Web Token for one user \
+                       that is signed with a key from `docent keys create --signing`. It cannot set business rules, \
+                       has lower limits, and gets no warnings and no results per event.";
     SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build())
 }
 

@@ -78,7 +78,7 @@ enum CliCommand {
     /// Search the files of a stopped member
     #[command(subcommand)]
     DataDir(data_dir::DataDirCommand),
-    /// Create, list, show or restore backups
+    /// Create, list, show, restore or expire backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Recommend items to a user

@@ -21,6 +21,7 @@ use docent_rpc::Caller;
 use docent_runtime::{Clock, Deadline};
 use docent_types::admission::{CertificateRequest, IssuedCertificates};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
+use docent_types::backup::BackupReport;
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
@@ -166,6 +167,12 @@ impl CoordinatorHandler {
             CoordinatorRequest::StartPurge => {
                 self.propose_update(CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms() }, deadline).await
             }
+            CoordinatorRequest::ReportBackups(mut report) => {
+                if let BackupReport::ListFailed { message, .. } = &mut report {
+                    truncate_utf8(message, MAX_TEXT_BYTES);
+                }
+                self.propose_update(CoordinatorCommand::RecordBackupReport(report), deadline).await
+            }
             CoordinatorRequest::ReportPurge { node, mut report } => {
                 if let PurgeReport::Progress(progress) = &mut report {
                     truncate_utf8(&mut progress.message, MAX_TEXT_BYTES);
@@ -304,6 +311,7 @@ impl CoordinatorHandler {
             let mut problems = problems::detect(&self.policy, state, liveness, now);
             problems.extend(self.rotation.problem(state.metadata(), liveness));
             problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
+            problems.extend(crate::purges::erasure_list_problems(state.metadata()));
             problems.sort();
             HealthReport {
                 problems,
@@ -643,6 +651,7 @@ fn request_name(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::ListProblems => "problems",
         CoordinatorRequest::StartPurge => "start_purge",
         CoordinatorRequest::ReportPurge { .. } => "report_purge",
+        CoordinatorRequest::ReportBackups(_) => "report_backups",
         CoordinatorRequest::SetSchema(_) => "set_schema",
         CoordinatorRequest::GetTimeAndSchemaRevision => "get_time_and_schema_revision",
         CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",

@@ -53,6 +53,33 @@ pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthPro
     problems
 }
 
+/// Reports why the latest purge has no erasure list: each writer that fails, and those that are down if all are.
+pub(crate) fn erasure_list_problems(metadata: &ClusterMetadata) -> Vec<HealthProblem> {
+    let writers = &metadata.backups.list_writers;
+    let mut problems = Vec::new();
+    if metadata.backups.list_written_for_purge >= metadata.purges.latest {
+        return problems;
+    }
+    let are_all_down = writers.keys().all(|node| !metadata.is_node_alive(*node));
+    for (node, error) in writers {
+        let cause = match error {
+            _ if are_all_down => "it is down, and no node that is up has a backup_dir",
+            Some(error) => error,
+            None => continue,
+        };
+        problems.push(HealthProblem {
+            kind: HealthProblemKind::ErasureListOutdated,
+            shard: None,
+            member: Some(*node),
+            message: format!(
+                "node {node} cannot write the erasure list to its backup_dir, so a restore would undo recent erasures \
+                 and opt-outs: {cause}"
+            ),
+        });
+    }
+    problems
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,16 +6,18 @@ use bytes::Bytes;
 use docent_proto::internal::shard::{BackupTrailer, ExportPage, RestoreStatus, StateDigest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
+use docent_shard::UserShard;
 use docent_shard::digest::DigestBuilder;
 use docent_shard::restore;
 use docent_shard::view::StateView;
 use docent_store::ShardView;
+use docent_types::backup::BackupRecords;
 use docent_types::{Error, Result, ShardId, codec};
 use futures::StreamExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The maximum payload of one page. With its framing it fits into a chunk of 1 MiB.
+/// The size limit of the records of one page.
 const PAGE_BYTES: usize = (1 << 20) - 64;
 
 /// Retry delay suggested to clients during a restore.
@@ -56,6 +58,13 @@ pub fn sequence_base(view: &dyn StateView, shard: ShardId) -> Result<u64> {
     Ok(restored.saturating_add(split.sequence_base()))
 }
 
+/// Returns the highest sequence number that a record of `view` can have. It never decreases for a slot, even across
+/// splits and restores.
+pub fn max_sequence(view: &ShardView, shard: ShardId) -> Result<u64> {
+    let log_index = applied_index(view.applied().map_err(Error::from)?)?;
+    Ok(sequence_base(view, shard)?.saturating_add(log_index))
+}
+
 /// Reads the shard's restore status on the leader.
 pub async fn read_restore_status(replica: &LocalReplica, deadline: Deadline) -> Result<RestoreStatus> {
     let read = |view: &dyn StateView| restore::restore_status(view, replica.shard_id.keyspace);
@@ -78,13 +87,14 @@ enum BackupCursor {
 }
 
 /// Streams all records of `view` as encoded [`ExportPage`]s, followed by a trailer with their digest.
-pub fn state_pages(replica: &LocalReplica, view: Arc<ShardView>) -> Result<ChunkStream> {
+/// `users` is the state machine of a user shard, and `None` for an item shard.
+pub fn state_pages(replica: &LocalReplica, view: Arc<ShardView>, users: Option<UserShard>) -> Result<ChunkStream> {
     let log_index = applied_index(view.applied().map_err(Error::from)?)?;
-    let max_sequence = sequence_base(&*view, replica.shard_id)?.saturating_add(log_index);
+    let max_sequence = max_sequence(&view, replica.shard_id)?;
     let start = BackupCursor::After(None, DigestBuilder::default());
     let pages = futures::stream::try_unfold(start, move |cursor| {
         let view = view.clone();
-        async move { next_page(&*view, cursor, log_index, max_sequence) }
+        async move { next_page(&*view, users, cursor, log_index, max_sequence) }
     });
     Ok(pages.boxed())
 }
@@ -92,6 +102,7 @@ pub fn state_pages(replica: &LocalReplica, view: Arc<ShardView>) -> Result<Chunk
 /// Returns the encoded page at `cursor` and the cursor after it, or `None` once the trailer has been sent.
 fn next_page(
     view: &dyn StateView,
+    users: Option<UserShard>,
     cursor: BackupCursor,
     log_index: u64,
     max_sequence: u64,
@@ -105,7 +116,11 @@ fn next_page(
                 Some(last_key) => BackupCursor::After(Some(last_key), digest_builder),
                 None => BackupCursor::Trailer(digest_builder),
             };
-            Ok(Some((codec::encode(&ExportPage::State(page.records)), next)))
+            let mut records = BackupRecords { records: page.records, ..BackupRecords::default() };
+            if let Some(users) = users {
+                records.erasure_times = users.erasure_times(view, &records.records)?;
+            }
+            Ok(Some((codec::encode(&ExportPage::State(records)), next)))
         }
         BackupCursor::Trailer(digest_builder) => {
             let docent_shard::ShardDigest { record_count, content, state } = digest_builder.finish();

@@ -12,9 +12,10 @@ use docent_shard::erasure::imported_marks;
 use docent_shard::history::{ExportCursor, export_events, scan_users};
 use docent_shard::item::scan_items;
 use docent_shard::view::StateView;
+use docent_types::backup::ErasureListEntry;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
-use docent_types::{Result, Slot, SlotRange, TenantId, UserId, codec};
+use docent_types::{Keyspace, Result, Slot, SlotRange, TenantId, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::ops::ControlFlow;
@@ -31,6 +32,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const ITEMS_PER_PAGE: usize = 512;
 /// The number of erasure marks in one page. A mark has at most 4 KiB.
 const ERASURE_MARKS_PER_PAGE: usize = 200;
+/// A scan that finds nothing sends an empty page after this many slots, so that its reader does not time out.
+const MAX_SLOTS_WITHOUT_PAGE: u16 = 16;
 
 /// Serves exports of the shards on this node.
 #[derive(Clone)]
@@ -57,7 +60,20 @@ impl ExportService {
 
         let tenant = request.tenant;
         match request.kind {
-            ExportKind::State => crate::backup::state_pages(&replica, view),
+            ExportKind::State => {
+                let users = match request.shard.keyspace {
+                    Keyspace::Users => Some(self.replicas.user_replica(request.shard)?.1.machine),
+                    Keyspace::Items => None,
+                };
+                crate::backup::state_pages(&replica, view, users)
+            }
+            ExportKind::ErasureList => {
+                let (_, users) = self.replicas.user_replica(request.shard)?;
+                let max_sequence = crate::backup::max_sequence(&view, request.shard)?;
+                let end = codec::encode(&ExportPage::ErasureListEnd { slots: replica.slots, max_sequence });
+                let pages = erasure_list_pages(view, tenant, replica.slots, users);
+                Ok(pages.chain(futures::stream::iter([Ok(end)])).boxed())
+            }
             ExportKind::Erasures => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
                 Ok(erasure_pages(view, tenant, replica.slots, users))
@@ -243,7 +259,7 @@ fn erasure_pages(
     slots: SlotRange,
     users: Arc<UserReplicaState>,
 ) -> ChunkStream {
-    let imported = imported_mark_pages(view.clone(), tenant.clone());
+    let imported = imported_mark_pages(view.clone(), tenant.clone(), ExportPage::Erasures);
     let own = slot_pages(slots, move |slot| {
         let marks = users.machine.own_erasure_marks(&*view, &tenant, Slot(slot.first))?;
         Ok(marks.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::Erasures(page.to_vec())).collect())
@@ -252,11 +268,35 @@ fn erasure_pages(
     if slots.first == 0 { own.chain(imported).boxed() } else { own }
 }
 
-fn imported_mark_pages(view: Arc<dyn StateView>, tenant: TenantId) -> ChunkStream {
+/// Streams a shard's entries of the erasure list.
+fn erasure_list_pages(
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    slots: SlotRange,
+    users: Arc<UserReplicaState>,
+) -> ChunkStream {
+    let imported = imported_mark_pages(view.clone(), tenant.clone(), |marks| {
+        ExportPage::ErasureList(marks.into_iter().map(ErasureListEntry::ImportedErasure).collect())
+    });
+    let own = slot_pages(slots, move |slot| {
+        let entries = users.machine.erasure_list(&*view, &tenant, Slot(slot.first))?;
+        if entries.is_empty() && slot.first.is_multiple_of(MAX_SLOTS_WITHOUT_PAGE) {
+            return Ok(vec![ExportPage::ErasureList(entries)]);
+        }
+        Ok(entries.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::ErasureList(page.to_vec())).collect())
+    });
+    if slots.first == 0 { own.chain(imported).boxed() } else { own }
+}
+
+fn imported_mark_pages(
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    to_page: fn(Vec<ErasureMark>) -> ExportPage,
+) -> ChunkStream {
     let pages = futures::stream::try_unfold(None, move |last_sent: Option<ErasureMark>| {
         let page = imported_marks(&*view, &tenant, last_sent.as_ref(), ERASURE_MARKS_PER_PAGE).map(|marks| {
             let last = marks.last().cloned()?;
-            Some((codec::encode(&ExportPage::Erasures(marks)), Some(last)))
+            Some((codec::encode(&to_page(marks)), Some(last)))
         });
         std::future::ready(page)
     });

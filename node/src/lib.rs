@@ -28,6 +28,7 @@
 //! | `event_expiry` | deletes events at the end of their retention period |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `purge` | removes erased and deleted personal data from this node's files |
+//! | `erasure_list` | writes the list of erasures and opt-outs to the backup location |
 //! | `rejected_events` | keeps the events of erased and opted-out users out of the log |
 //! | [`data_dir_search`] | searches all files of a stopped member for a text |
 //! | [`split`] | splits the shards that this node leads |
@@ -50,6 +51,7 @@ mod data_key;
 pub mod digest;
 mod disk_monitor;
 mod event_expiry;
+mod erasure_list;
 pub mod export;
 pub mod histories;
 pub mod identity;

@@ -40,6 +40,9 @@ pub struct NodeSettings {
     /// The longest time that a purge waits for the training jobs, backups and exports that began before it, at most a
     /// week. After that, the jobs are cancelled and the others fail.
     pub purge_wait_s: u64,
+    /// The existing directory that holds the cluster's backups, such as a mounted network volume. At each purge, one of
+    /// the nodes that have this setting writes the list of erasures and opt-outs there.
+    pub backup_dir: Option<PathBuf>,
     /// Raft's timers and limits.
     pub raft: docent_raft::RaftOptions,
     /// The journal; its directory is always `data_dir/journal`.
@@ -163,6 +166,7 @@ impl Default for NodeSettings {
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
             purge_wait_s: 14_400,
+            backup_dir: None,
             raft: docent_raft::RaftOptions::default(),
             journal: JournalSettings::default(),
             store: docent_store::StoreOptions::default(),

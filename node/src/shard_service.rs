@@ -31,10 +31,12 @@ use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
+use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::event_view::{AppendView, UserCommandView};
 use docent_shard::purge::read_receipt;
 use docent_shard::record::try_decode;
 use docent_shard::split::SplitPhase;
+use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
 use docent_types::query::PopularityScope;
@@ -249,6 +251,9 @@ impl ShardService {
                 let replica = self.replicas.get(shard)?;
                 Ok(ShardResponse::Digest(self.digester.compute(&replica, index, deadline).await?))
             }
+            ShardRequest::RestoreUsers { shard, restore, chunk_number, page } => {
+                self.restore_users(shard, restore, chunk_number, page, deadline).await
+            }
             ShardRequest::GetRestoreStatus { shard } => {
                 let replica = self.replicas.get(shard)?;
                 Ok(ShardResponse::RestoreStatus(read_restore_status(&replica, deadline).await?))
@@ -326,6 +331,34 @@ impl ShardService {
             UserOutcome::Restoring => Err(restoring_error(shard)),
             UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
             outcome => Ok(ShardResponse::WroteUsers { position, outcome: rejected.insert_into(outcome) }),
+        }
+    }
+
+    /// Proposes a page of a backup without the records of erased users, which must not enter the log.
+    async fn restore_users(
+        &self,
+        shard: ShardId,
+        restore: RestoreId,
+        chunk_number: u64,
+        page: BackupRecords,
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
+        let (replica, users) = self.replicas.user_replica(shard)?;
+        replica.wait_until_writable(deadline).await?;
+        let (filtered, index) = replica
+            .read_at_leader(deadline, |view| users.machine.filter_restore_chunk(view, restore, chunk_number, &page))
+            .await?;
+        let chunk = match filtered {
+            FilteredChunk::Propose(chunk) => chunk,
+            FilteredChunk::Respond(outcome) => {
+                let position = LogPosition { shard, index };
+                return Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Restore(outcome) });
+            }
+        };
+        let (position, bytes) = replica.propose(codec::encode(&UserCommand::Restore(chunk)), deadline).await?;
+        match codec::decode("a write's outcome", &bytes)? {
+            UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
+            outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
         }
     }
 

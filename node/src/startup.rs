@@ -2,6 +2,7 @@
 
 use crate::certificates::NodeCertificates;
 use crate::disk_monitor;
+use crate::erasure_list::ErasureListTask;
 use crate::export::ExportService;
 use crate::histories::HistoryReader;
 use crate::identity::NodeIdentity;
@@ -342,6 +343,7 @@ impl NodeDependencies {
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
         let staged = self.spawn_model_stager(&shared);
         self.spawn_heartbeat_sender(&shared, &gateway, staged.clone(), deleted_replicas);
+        self.spawn_erasure_list_task(&shared, &gateway);
         let purge = self.spawn_purger(&shared, &storage, &gateway, worker.clone());
         self.spawn_training_tasks(&shared, &gateway, worker);
         self.spawn_readiness_monitor(&shared, &gateway, staged, purge);
@@ -601,6 +603,19 @@ impl NodeDependencies {
             OnExit::Fatal,
             job_runner.run(shared.cluster_metadata.clone(), supervisor.clone()),
         );
+    }
+
+    fn spawn_erasure_list_task(&self, shared: &SharedComponents, gateway: &Gateway) {
+        let task = ErasureListTask {
+            node: shared.node_id,
+            backup_dir: self.settings.backup_dir.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            coordinators: self.coordinators.clone(),
+            gateway: gateway.clone(),
+            disk: self.platform.disk.clone(),
+            threads: self.platform.threads,
+        };
+        self.supervisor.spawn_cancellable("erasure list", OnExit::Fatal, task.run());
     }
 
     /// Spawns the purger, and returns the handle that tells whether a purge delays readiness.

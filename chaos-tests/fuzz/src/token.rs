@@ -1,5 +1,5 @@
-//! Fuzzes the parsers of cursors, session tokens, join tokens and user tokens. An accepted user token must be signed
-//! and short-lived, and any other token must be unchanged after it is encoded and parsed again.
+//! Fuzzes the parsers of cursors, session tokens, join tokens, user tokens and the headers of erasure lists. An accepted
+//! user token must be signed and short-lived, and anything else must be unchanged after it is encoded and parsed again.
 //!
 //! The first line of an input names the parser. A cursor or a session is an encoded record, so `cursor-record` and
 //! `session-record` add the version byte and the text encoding, which a fuzzer would rarely get right. Likewise,
@@ -12,6 +12,7 @@ use docent_gateway::SessionToken;
 use docent_security::JoinToken;
 use docent_security::data_key::DataKey;
 use docent_security::user_token::{self, MAX_TOKEN_LIFETIME_MS, SigningRootKey};
+use docent_security::erasure_list::ErasureListHeader;
 use docent_steering::cursor::PageCursor;
 use docent_steering::page::PageBuilder;
 use docent_types::api_key::{ApiKeyId, ApiKeyKind, ApiKeySpec};
@@ -35,6 +36,7 @@ pub(crate) fn run(input: &[u8]) {
         "join" => check_join_token(&text),
         "user" => check_unsigned_user_token(&text),
         "user-claims" => check_user_claims(&text),
+        "erasure-list" => check_erasure_list_header(bytes),
         _ => {}
     }
 }
@@ -49,6 +51,11 @@ fn check_cursor(text: &str) {
 fn check_session(text: &str) {
     let Ok(session) = SessionToken::parse(Some(text)) else { return };
     assert_eq!(SessionToken::parse(Some(&session.encode())), Ok(session));
+}
+
+fn check_erasure_list_header(json: &[u8]) {
+    let Ok(header) = ErasureListHeader::parse(json) else { return };
+    assert_eq!(ErasureListHeader::parse(header.to_json().as_bytes()), Ok(header));
 }
 
 fn check_join_token(text: &str) {

@@ -1,6 +1,6 @@
 //! Tests replica verification, backup and restore on clusters of real processes.
 
-use crate::support::start_cluster;
+use crate::support::{must, start_cluster};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::acked_events::AckedEvents;
 use docent_chaos::client::{NodeClient, item_ids};
@@ -257,7 +257,11 @@ fn a_backup_is_rejected_by_a_cluster_with_another_placement_key_or_shard_count()
         let listed: Value =
             serde_json::from_str(&cluster.run_cli(&["backup", "list", path, "--output", "json"]).unwrap()).unwrap();
         assert_eq!(listed["backups"][0]["name"], "b", "{listed}");
-        let settings = cluster.run_cli(&["backup", "show", path, "--settings"]).unwrap();
+        let error = run_expecting_failure(&cluster, &["backup", "show", path, "--settings"]);
+        assert!(error.contains("the backup needs data key") && error.contains("--data-key-file"), "{error}");
+        let key_file = cluster.data_key_file();
+        let show = ["backup", "show", path, "--settings", "--data-key-file", key_file.to_str().unwrap()];
+        let settings = cluster.run_cli(&show).unwrap();
         assert_eq!(
             settings,
             "placement_key = \"000102030405060708090a0b0c0d0e0f\"\nuser_shards = 2\nitem_shards = 1\n"
@@ -269,6 +273,111 @@ fn a_backup_is_rejected_by_a_cluster_with_another_placement_key_or_shard_count()
     let other = TestClusterOptions { user_shards: 3, ..small_options() };
     let error = run_expecting_failure(&TestCluster::start(&other).unwrap(), &["backup", "restore", path]);
     assert!(error.contains("2 of users and 1 of items"), "{error}");
+}
+
+/// Returns the only erasure list in a backup location.
+fn only_erasure_list(location: &Path) -> std::path::PathBuf {
+    let paths = std::fs::read_dir(location).unwrap().map(|entry| entry.unwrap().path());
+    let mut lists: Vec<_> = paths.filter(|path| path.extension().is_some_and(|name| name == "erasures")).collect();
+    assert_eq!(lists.len(), 1, "{lists:?}");
+    lists.remove(0)
+}
+
+/// Exchanges two shard files of a backup and corrects all checksums, as someone without the data key can.
+fn swap_shard_files(backup: &Path) {
+    let mut manifest: Value = serde_json::from_slice(&std::fs::read(backup.join("manifest.json")).unwrap()).unwrap();
+    let shards = manifest["shards"].as_array_mut().unwrap();
+    let paths = [0, 1].map(|index| backup.join(shards[index]["file"].as_str().unwrap()));
+    let contents = [1, 0].map(|index| std::fs::read(&paths[index]).unwrap());
+    for index in [0, 1] {
+        std::fs::write(&paths[index], &contents[index]).unwrap();
+        shards[index]["bytes"] = json!(contents[index].len());
+        shards[index]["blake3"] = json!(blake3::hash(&contents[index]).to_string());
+    }
+    let text = manifest.to_string();
+    let old_hashes = std::fs::read_to_string(backup.join("manifest.blake3")).unwrap();
+    let hashes = format!("{}{}", blake3::hash(text.as_bytes()), &old_hashes[64..]);
+    std::fs::write(backup.join("manifest.json"), text).unwrap();
+    std::fs::write(backup.join("manifest.blake3"), hashes).unwrap();
+}
+
+#[test]
+fn a_restore_needs_a_current_erasure_list_and_applies_it_under_every_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let options = TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 2,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    };
+    let node_settings = format!("backup_dir = {:?}\n", path("mounted"));
+    let source = TestCluster::start(&TestClusterOptions { node_settings, ..options.clone() }).unwrap();
+    let client = source.client(0);
+    source.run_cli(&["backup", "create", &path("backups"), "--name", "first"]).unwrap();
+    let list = only_erasure_list(&dir.path().join("backups"));
+    std::fs::copy(&list, path("old-list")).unwrap();
+    send_events(&client, 0..10, &mut AckedEvents::default());
+    source.run_cli(&["backup", "create", &path("backups"), "--name", "b"]).unwrap();
+    std::fs::remove_file(&list).unwrap();
+
+    // In the backup, u1 and u3 are still separate users.
+    must(client.post("/v1/users/u2/merge", &json!({ "from": "u1" })));
+    must(client.delete("/v1/users/u2"));
+    must(client.post("/v1/users/newcomer/merge", &json!({ "from": "u3" })));
+    must(client.put("/v1/users/newcomer/consent", &json!({ "collect": true, "recommend": true, "train": false })));
+
+    let error = run_expecting_failure(&source, &["purge", "--wait"]);
+    assert!(error.contains("the erasure list is not written yet") && error.contains("mounted"), "{error}");
+    let has_problem = || must(client.get("/v1/cluster")).to_string().contains("erasure_list_outdated");
+    eventually("the problem", has_problem);
+    std::fs::create_dir(path("mounted")).unwrap();
+    eventually("the end of the problem", || !has_problem());
+    eventually("the list", || must(client.get("/v1/purges/latest"))["erasure_list_purge"] == 1);
+    let new_list = only_erasure_list(&dir.path().join("mounted"));
+
+    let restored = source.start_another(&options).unwrap();
+    let backup = path("backups/b");
+    assert!(run_expecting_failure(&restored, &["backup", "restore", &backup]).contains("no current erasure list"));
+    let purge = restored.run_cli_unchecked(&["purge"]).unwrap();
+    assert!(String::from_utf8_lossy(&purge.stderr).contains("no backup location is known"));
+    restored.run_cli(&["purge", "--backup-dir", &path("backups")]).unwrap();
+    assert!(run_expecting_failure(&restored, &["backup", "restore", &backup]).contains("belongs to another cluster"));
+    std::fs::remove_file(only_erasure_list(&dir.path().join("backups"))).unwrap();
+    let error = run_expecting_failure(&restored, &["backup", "restore", &backup, "--erasure-list", &path("old-list")]);
+    assert!(error.contains("is older than the backup"), "{error}");
+
+    std::fs::copy(new_list, &list).unwrap();
+    copy_dir(Path::new(&backup), Path::new(&path("backups/swapped")));
+    swap_shard_files(Path::new(&path("backups/swapped")));
+    restored.run_cli(&["backup", "list", &path("backups/swapped")]).unwrap();
+    let error = run_expecting_failure(&restored, &["backup", "restore", &path("backups/swapped")]);
+    assert!(error.contains("cannot authenticate"), "{error}");
+    std::fs::remove_dir_all(path("backups/swapped")).unwrap();
+
+    let printed = restored.run_cli(&["backup", "restore", &backup]).unwrap();
+    assert!(printed.contains("repeat those made in the last"), "{printed}");
+    must(restored.client(0).delete("/v1/users/u4"));
+
+    // The restored cluster's own list must be complete without the first cluster's.
+    std::fs::remove_file(&list).unwrap();
+    restored.run_cli(&["purge", "--backup-dir", &path("backups")]).unwrap();
+    let restored_again = source.start_another(&options).unwrap();
+    restored_again.run_cli(&["backup", "restore", &backup]).unwrap();
+    for cluster in [&restored, &restored_again] {
+        let client = cluster.client(0);
+        let statuses = ["u1", "u2", "u4", "u5"].map(|user| client.get(&format!("/v1/users/{user}")).unwrap().0);
+        assert_eq!(statuses, [404, 404, 404, 200]);
+        for user in ["u3", "newcomer"] {
+            assert_eq!(must(client.get(&format!("/v1/users/{user}/consent")))["train"], false, "{user}");
+        }
+        assert_eq!(client.ingest(&[event(1), event(5)]).unwrap(), ["erased", "duplicate"]);
+    }
+
+    source.run_cli(&["backup", "expire", &path("backups"), "--older-than", "0s"]).unwrap();
+    assert!(!Path::new(&path("backups/first")).exists() && Path::new(&backup).exists());
 }
 
 /// `verify` reports an unreachable replica by node and shard and exits with an error, but still compares the other

@@ -23,7 +23,7 @@ const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("remove", &["0 replicas moved"]),
     ("replace", &["users/0"]),
     ("ready", &["(ready)"]),
-    ("backup", &["nightly", "placement_key = ", "user_shards = 8"]),
+    ("backup", &["nightly", "placement_key = ", "user_shards = 8", "erasure list", "no backup has expired"]),
     ("carry", &["events.jsonl", "users.jsonl", "duplicate"]),
     ("recover", &["nothing to recover"]),
 ];
@@ -109,6 +109,7 @@ fn the_operations_guide_works_as_written() {
     TrafficGenerator::new("seed", &GatewayPool::new(&[]), load).seed_histories(&cluster.client(0), 5).unwrap();
     cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     let dir = tempfile::tempdir().unwrap();
+    std::fs::copy(cluster.data_key_file(), dir.path().join("data.key")).unwrap();
     for (name, expected) in GUIDE_STEPS {
         match *name {
             "remove" => {

@@ -163,6 +163,11 @@ const MATRIX: &str = "
     BackupShard                                    | operate
     GetRestoreStatus                               | operate
     RestoreShard                                   | operate
+    SealBackupSettings                             | operate
+    OpenBackupSettings                             | operate
+    ExportErasureList                              | operate personal-data
+    VerifyErasureList                              | operate
+    RestoreErasureList                             | operate
 
     GET /v1/cluster                                | operate
     POST /v1/placement                             | operate

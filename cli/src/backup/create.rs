@@ -1,7 +1,8 @@
 //! Creates a backup. It is written to a hidden directory, synced, and renamed when it is complete.
 
 use crate::backup::manifest::{self, BackupManifest, ManifestModel, ShardFile};
-use crate::backup::{encode_hex, shard_file, sync_dir};
+use crate::backup::settings::BackupSettings;
+use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, shard_file, sync_dir};
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
 use crate::output::{self, ProgressReporter};
@@ -9,6 +10,8 @@ use crate::snapshot::with_snapshot;
 use crate::{model_summary, omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_runtime::entropy;
+use docent_types::backup::ClusterLineage;
 use docent_types::{Error, ErrorKind};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -22,10 +25,6 @@ use std::time::Duration;
 const MAX_CONCURRENT_SHARDS: usize = 3;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of attempts for one shard. A download restarts when the shard's leader fails.
-const MAX_ATTEMPTS: u32 = 5;
-/// The delay before a download restarts. An election takes about two seconds.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Removes the directory of an incomplete backup on drop.
 struct PartialDirGuard {
@@ -42,7 +41,8 @@ impl Drop for PartialDirGuard {
     }
 }
 
-/// Backs up the cluster into `dir/name`, and returns that path and the manifest. A failure leaves no partial backup.
+/// Backs up the cluster into `dir/name`, writes its erasure list into `dir`, and returns the backup's path and
+/// manifest. A failure leaves no partial backup.
 pub async fn create_backup(
     cluster: &ClusterClient,
     dir: &Path,
@@ -69,8 +69,10 @@ pub async fn create_backup(
     let mut cleanup = PartialDirGuard { dir: partial_dir.clone(), is_complete: false };
     DirBuilder::new().mode(0o700).create(&partial_dir).map_err(|error| CliError::io("create", &partial_dir, &error))?;
 
+    let id = u64::from_be_bytes(entropy::bytes().map_err(|error| CliError::failed(error.to_string()))?);
     let shards = with_snapshot(cluster, async |snapshot| {
-        download_all_shards(cluster, &partial_dir, &placement.shards, snapshot).await
+        let request = v1::BackupShardRequest { shard: String::new(), snapshot: Some(snapshot.clone()), backup_id: id };
+        download_all_shards(cluster, &partial_dir, &placement.shards, &request).await
     })
     .await?;
     // Read the import registry last. It then covers every import number in the backup's events, so none of them is
@@ -78,34 +80,36 @@ pub async fn create_backup(
     let imports = registry::list_imports(cluster).await?.into_iter().map(Into::into).collect();
     let manifest = BackupManifest {
         format: manifest::BACKUP_FORMAT_VERSION,
+        id,
         name: name.to_owned(),
         cluster_id: placement.cluster_id,
+        lineage: ClusterLineage::try_from(placement.lineage).map_err(CliError::failed)?,
         created_ms,
-        placement_key: placement.placement_key,
+        sealed_placement_key: encode_hex(&placement.sealed_placement_key),
         placement_key_fingerprint: placement.placement_key_fingerprint,
         data_key_fingerprint: placement.data_key_fingerprint,
         live_model: placement.live_model.map(to_manifest_model),
-        schema: schema::to_toml(&schema),
-        scenarios,
-        schedules,
         omissions,
-        imports,
         shards,
     };
-    write_manifest(&partial_dir, &manifest)?;
+    let settings = BackupSettings { schema: schema::to_toml(&schema), scenarios, schedules, imports };
+    write_manifest(cluster, &partial_dir, &manifest, &settings).await?;
     sync_dir(&partial_dir)?;
+    // The list is written before the backup appears, so that there is never a backup that is newer than the list.
+    let list = erasure_list::write_list(cluster, dir).await;
+    list.map_err(|failure| failure.with_hint("no backup was written; run the command again"))?;
     std::fs::rename(&partial_dir, &target).map_err(|error| CliError::io("write", &target, &error))?;
     cleanup.is_complete = true;
     sync_dir(dir)?;
     Ok((target, manifest))
 }
 
-/// Writes the file of every shard into `dir`.
+/// Writes the file of every shard into `dir`. `template` is the request for each, apart from the shard's id.
 async fn download_all_shards(
     cluster: &ClusterClient,
     dir: &Path,
     shards: &[v1::Shard],
-    snapshot: &v1::Snapshot,
+    template: &v1::BackupShardRequest,
 ) -> Result<Vec<ShardFile>> {
     let progress =
         Mutex::new(BackupProgress { reporter: ProgressReporter::new("backing up", 0), bytes: 0, finished_shards: 0 });
@@ -115,7 +119,7 @@ async fn download_all_shards(
     for mut group in [users, items] {
         while !group.is_empty() {
             let downloads = futures::stream::iter(std::mem::take(&mut group))
-                .map(|shard| download_shard(cluster, dir, shard, snapshot, &progress));
+                .map(|shard| download_shard(cluster, dir, shard, template, &progress));
             let results: Vec<ShardDownloadOutcome> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
             for result in results {
                 match result {
@@ -149,10 +153,17 @@ fn to_manifest_model(model: v1::Model) -> ManifestModel {
     }
 }
 
-fn write_manifest(dir: &Path, manifest: &BackupManifest) -> Result<()> {
-    let (text, _) = manifest.encode()?;
-    let hash = format!("{}  {}\n", encode_hex(blake3::hash(text.as_bytes()).as_bytes()), manifest::MANIFEST_FILE);
-    for (name, text) in [(manifest::MANIFEST_FILE, &text), (manifest::HASH_FILE, &hash)] {
+async fn write_manifest(
+    cluster: &ClusterClient,
+    dir: &Path,
+    manifest: &BackupManifest,
+    settings: &BackupSettings,
+) -> Result<()> {
+    let (text, manifest_hash) = manifest.encode()?;
+    let settings_file = settings.write(cluster, dir, manifest_hash).await?;
+    let hashes = manifest::hash_line(manifest::MANIFEST_FILE, &manifest_hash)
+        + &manifest::hash_line(manifest::SETTINGS_FILE, &settings_file.blake3);
+    for (name, text) in [(manifest::MANIFEST_FILE, &text), (manifest::HASH_FILE, &hashes)] {
         let path = dir.join(name);
         write_private_file(&path, text).map_err(|error| CliError::io("write", &path, &error))?;
     }
@@ -214,7 +225,7 @@ async fn download_shard(
     cluster: &ClusterClient,
     dir: &Path,
     shard: v1::Shard,
-    snapshot: &v1::Snapshot,
+    template: &v1::BackupShardRequest,
     progress: &Mutex<BackupProgress>,
 ) -> Result<ShardDownloadOutcome> {
     let Some(file) = manifest::shard_file_name(&shard.id) else {
@@ -224,7 +235,7 @@ async fn download_shard(
     let (summary, trailer) = loop {
         attempt += 1;
         let mut writer = shard_file::ShardFileWriter::create(&dir.join(&file))?;
-        match stream_shard_to_file(cluster, &shard.id, snapshot, &mut writer, progress).await {
+        match stream_shard_to_file(cluster, &shard.id, template, &mut writer, progress).await {
             Ok(trailer) => break (writer.finish()?, trailer),
             Err(DownloadError::Stream(error)) if attempt < MAX_ATTEMPTS && is_transient(&error) => {
                 let successors = fetch_successors(cluster, &shard).await.unwrap_or_default();
@@ -268,11 +279,11 @@ enum DownloadError {
 async fn stream_shard_to_file(
     cluster: &ClusterClient,
     shard: &str,
-    snapshot: &v1::Snapshot,
+    template: &v1::BackupShardRequest,
     writer: &mut shard_file::ShardFileWriter,
     progress: &Mutex<BackupProgress>,
 ) -> Result<v1::BackupEnd, DownloadError> {
-    let request = v1::BackupShardRequest { shard: shard.to_owned(), snapshot: Some(snapshot.clone()) };
+    let request = v1::BackupShardRequest { shard: shard.to_owned(), ..template.clone() };
     let mut pages = cluster.call_idempotent(GrpcClient::backup_shard, request).await.map_err(DownloadError::Stream)?;
     loop {
         let page = next_page(&mut pages, shard).await.map_err(DownloadError::Stream)?;

@@ -1,11 +1,12 @@
 //! The manifest of a backup, and the functions that find, read and verify backups on disk.
 
-use crate::backup::{decode_hex, encode_hex, shard_file};
+use crate::backup::{decode_hex, decode_hex_bytes, encode_hex, shard_file};
 use crate::error::{CliError, Result};
 use docent_placement::split::initial_shard_count;
+use docent_security::backup_key::{BackupKey, PageContext};
+use docent_security::data_key::DataKey;
+use docent_types::backup::ClusterLineage;
 use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
-use docent_types::command::BackupId;
-use docent_types::import::ImportEntry;
 use docent_types::{Keyspace, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -13,44 +14,44 @@ use std::path::{Path, PathBuf};
 
 /// The name of the manifest's file.
 pub const MANIFEST_FILE: &str = "manifest.json";
-/// The name of the file that holds the manifest's hash.
+/// The name of the file that holds the encrypted settings.
+pub const SETTINGS_FILE: &str = "settings.part";
+/// The name of the file that holds the hashes of the manifest and of the settings, as `b3sum` prints them.
 pub const HASH_FILE: &str = "manifest.blake3";
 /// The format version of the manifest and of the records in the shard files.
 pub const BACKUP_FORMAT_VERSION: u32 = FORMAT_VERSION as u32;
-/// The size limit of a manifest. A shard takes only a few hundred bytes, but scenarios can take 4 MB, or seven times
-/// that if every character must be escaped.
-const MAX_MANIFEST_BYTES: u64 = 64 << 20;
+/// The size limit of the manifest and of the settings, which are read into memory.
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
-/// A backup's metadata and the list of its shard files.
+/// The BLAKE3 hash of `manifest.json`.
+pub type ManifestHash = [u8; 32];
+
+/// A backup's metadata and the list of its shard files. It can be read without the data key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupManifest {
     /// The version of this layout.
     pub format: u32,
+    /// The random number to which the encrypted pages are bound.
+    pub id: u64,
     /// The backup's name.
     pub name: String,
     /// The id of the cluster that was backed up.
     pub cluster_id: String,
+    /// Decides which erasure lists belong to the backup.
+    pub lineage: ClusterLineage,
     /// Start time in milliseconds since 1970.
     pub created_ms: i64,
-    /// The key of the slot hash, in hexadecimal. The backup can be restored only into a cluster with the same key.
-    pub placement_key: String,
+    /// The encrypted key of the slot hash, in hexadecimal. The backup can be restored only into a cluster with that key.
+    pub sealed_placement_key: String,
     /// Lets two clusters check that they have the same placement key.
     pub placement_key_fingerprint: String,
-    /// Names the data key of the pseudonyms in the records. The key itself is in no backup.
+    /// Names the data key under which the backup is encrypted. The key itself is in no backup.
     pub data_key_fingerprint: String,
     /// The model that was live. Its parts are not in the backup: train after a restore.
     pub live_model: Option<ManifestModel>,
-    /// The schema at backup time, as `docent schema show` prints it.
-    pub schema: String,
-    /// The scenarios, as `docent scenario show` prints them.
-    pub scenarios: String,
-    /// The training schedules, as JSON.
-    pub schedules: String,
     /// The state that the backup does not include, as one sentence for each omission.
     pub omissions: Vec<String>,
-    /// The registry of imports. It is needed because events refer to their import by number.
-    pub imports: Vec<ImportEntry>,
     /// One file per shard.
     pub shards: Vec<ShardFile>,
 }
@@ -130,26 +131,43 @@ impl BackupManifest {
         self.shards.iter().map(|file| file.records).sum()
     }
 
-    /// Returns the text of `manifest.json` and the backup's id, which is derived from that text.
-    pub fn encode(&self) -> Result<(String, BackupId)> {
+    /// Returns the position of the user shards' logs, as in an erasure list's summary.
+    pub fn log_position(&self) -> u64 {
+        let files = self.shards.iter().filter(|file| file.is_user_shard());
+        let positions =
+            files.map(|file| file.max_sequence.saturating_mul(file.slot_end.saturating_sub(file.slot_first).into()));
+        positions.fold(0, u64::saturating_add)
+    }
+
+    /// Decrypts the placement key with the data key in `key_file`, and returns it in hexadecimal.
+    ///
+    /// # Errors
+    /// Fails if the file is missing or holds another key.
+    pub fn placement_key(&self, key_file: &Path) -> Result<String> {
+        let hint = "name the file with the data key of the cluster that was backed up with --data-key-file";
+        let needed = format!("the backup needs data key {}", self.data_key_fingerprint);
+        if !key_file.exists() {
+            return Err(CliError::usage(format!("{needed}, but {} does not exist", key_file.display())).with_hint(hint));
+        }
+        let data_key = DataKey::read(key_file)?;
+        if data_key.fingerprint().to_string() != self.data_key_fingerprint {
+            let message = format!("{needed}, but {} holds data key {}", key_file.display(), data_key.fingerprint());
+            return Err(CliError::usage(message).with_hint(hint));
+        }
+        let sealed = decode_hex_bytes(&self.sealed_placement_key).unwrap_or_default();
+        Ok(encode_hex(&BackupKey::new(&data_key).open(PageContext::PlacementKey, &sealed)?))
+    }
+
+    /// Returns the text of `manifest.json` and its hash.
+    pub fn encode(&self) -> Result<(String, ManifestHash)> {
         let text = serde_json::to_string_pretty(self).map_err(|error| CliError::failed(error.to_string()))?;
         let text = format!("{text}\n");
-        if text.len() as u64 > MAX_MANIFEST_BYTES {
-            let message =
-                format!("the manifest has {} bytes, and a restore reads at most {MAX_MANIFEST_BYTES}", text.len());
-            return Err(
-                CliError::failed(message).with_hint("no backup was written; remove large scenarios and try again")
-            );
-        }
-        let id = compute_backup_id(text.as_bytes());
-        Ok((text, id))
+        let hash = blake3::hash(text.as_bytes()).into();
+        Ok((text, hash))
     }
 
     /// Checks the constraints that deserialization does not. In particular, no file name can point outside the backup.
     fn validate(&self, path: &Path) -> Result<()> {
-        if decode_hex::<16>(&self.placement_key).is_none() {
-            return Err(corruption_error(path, "its placement_key is not 32 hexadecimal digits"));
-        }
         if self.shards.is_empty() {
             return Err(corruption_error(path, "it lists no shards"));
         }
@@ -169,7 +187,7 @@ impl BackupManifest {
         Ok(())
     }
 
-    /// Checks the size and hash of every shard file in `dir`, calling `progress` with the bytes of each read.
+    /// Checks the size and hash of every file in `dir`, calling `progress` with the bytes of each read.
     ///
     /// # Errors
     /// Names the first file that is missing or differs from the manifest.
@@ -177,7 +195,7 @@ impl BackupManifest {
         for file in &self.shards {
             shard_file::verify(&dir.join(&file.file), file.bytes, &file.blake3, progress)?;
         }
-        Ok(())
+        read_checked(dir, SETTINGS_FILE).map(drop)
     }
 }
 
@@ -190,12 +208,6 @@ pub fn slot_range(first: u32, end: u32) -> SlotRange {
 pub fn shard_file_name(shard: &str) -> Option<String> {
     let shard = docent_proto::convert::parse_shard_id(shard).ok()?;
     Some(format!("{}.part", shard.to_string().replace('/', "-")))
-}
-
-fn compute_backup_id(manifest: &[u8]) -> BackupId {
-    let mut id = BackupId::default();
-    id.copy_from_slice(&blake3::hash(manifest).as_bytes()[..16]);
-    id
 }
 
 fn corruption_error(path: &Path, reason: &str) -> CliError {
@@ -238,18 +250,11 @@ pub fn list_backups(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Reads and validates the manifest of the backup in `dir`, and returns it with the backup's id. The shard files are
+/// Reads and validates the manifest of the backup in `dir`, and returns it with its hash. The shard files are
 /// not read.
-pub fn read(dir: &Path) -> Result<(BackupManifest, BackupId)> {
+pub fn read(dir: &Path) -> Result<(BackupManifest, ManifestHash)> {
     let path = dir.join(MANIFEST_FILE);
-    let bytes = read_bounded(&path)?;
-    let hash_path = dir.join(HASH_FILE);
-    let expected = read_bounded(&hash_path)?;
-    let expected = String::from_utf8_lossy(&expected);
-    let actual = encode_hex(blake3::hash(&bytes).as_bytes());
-    if expected.split_whitespace().next() != Some(actual.as_str()) {
-        return Err(corruption_error(&path, &format!("its hash differs from the one in {HASH_FILE}")));
-    }
+    let bytes = read_checked(dir, MANIFEST_FILE)?;
 
     // Read the version first, so that a backup in another format is not reported as corrupt.
     #[derive(Deserialize)]
@@ -264,12 +269,28 @@ pub fn read(dir: &Path) -> Result<(BackupManifest, BackupId)> {
     let manifest: BackupManifest =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
     manifest.validate(&path)?;
-    Ok((manifest, compute_backup_id(&bytes)))
+    Ok((manifest, blake3::hash(&bytes).into()))
+}
+
+/// Writes the line of [`HASH_FILE`] for one file.
+pub fn hash_line(name: &str, hash: &[u8; 32]) -> String {
+    format!("{}  {name}\n", encode_hex(hash))
+}
+
+/// Reads a file of the backup in `dir`, and checks it against its line in [`HASH_FILE`].
+fn read_checked(dir: &Path, name: &str) -> Result<Vec<u8>> {
+    let path = dir.join(name);
+    let bytes = read_bounded(&path)?;
+    let hashes = read_bounded(&dir.join(HASH_FILE))?;
+    if !String::from_utf8_lossy(&hashes).contains(&hash_line(name, blake3::hash(&bytes).as_bytes())) {
+        return Err(corruption_error(&path, &format!("its hash differs from the one in {HASH_FILE}")));
+    }
+    Ok(bytes)
 }
 
 fn read_bounded(path: &Path) -> Result<Vec<u8>> {
     let metadata = std::fs::metadata(path).map_err(|error| read_error(path, &error))?;
-    if metadata.len() > MAX_MANIFEST_BYTES {
+    if metadata.len() > MAX_FILE_BYTES {
         return Err(corruption_error(path, "it is too large"));
     }
     std::fs::read(path).map_err(|error| read_error(path, &error))
@@ -295,38 +316,40 @@ pub(crate) mod tests {
             records: 0,
             pages: 0,
             bytes: 0,
-            blake3: "0".repeat(64),
+            blake3: blake3::hash(b"").to_string(),
             content: "0".repeat(64),
         };
         BackupManifest {
             format: BACKUP_FORMAT_VERSION,
+            id: 1,
             name: "monday".into(),
             cluster_id: "c".into(),
+            lineage: ClusterLineage::new(docent_types::ClusterId(1)),
             created_ms: 1,
-            placement_key: "00".repeat(16),
+            sealed_placement_key: "00".into(),
             placement_key_fingerprint: "p".into(),
             data_key_fingerprint: "0".repeat(16),
             live_model: None,
-            scenarios: String::new(),
-            schedules: "[]".into(),
             omissions: Vec::new(),
-            schema: "[types]\n".into(),
-            imports: Vec::new(),
             shards: vec![shard],
         }
     }
 
-    fn write_manifest(dir: &Path, manifest: &BackupManifest) -> BackupId {
-        let (text, id) = manifest.encode().unwrap();
-        std::fs::write(dir.join(HASH_FILE), encode_hex(blake3::hash(text.as_bytes()).as_bytes())).unwrap();
+    /// Writes a backup whose files, other than the manifest, are empty.
+    pub(crate) fn write_backup(dir: &Path, manifest: &BackupManifest) -> ManifestHash {
+        let (text, hash) = manifest.encode().unwrap();
+        let hashes = hash_line(MANIFEST_FILE, &hash) + &hash_line(SETTINGS_FILE, blake3::hash(b"").as_bytes());
+        std::fs::write(dir.join(HASH_FILE), hashes).unwrap();
         std::fs::write(dir.join(MANIFEST_FILE), text).unwrap();
-        id
+        std::fs::write(dir.join(SETTINGS_FILE), "").unwrap();
+        std::fs::write(dir.join("users-0.part"), "").unwrap();
+        hash
     }
 
     #[test]
     fn a_manifest_is_found_and_read_back() {
         let dir = tempfile::tempdir().unwrap();
-        let id = write_manifest(dir.path(), &sample_manifest());
+        let id = write_backup(dir.path(), &sample_manifest());
         assert_eq!(read(dir.path()).unwrap(), (sample_manifest(), id));
         assert_eq!(locate_backup(dir.path()).unwrap(), dir.path());
     }
@@ -334,7 +357,7 @@ pub(crate) mod tests {
     #[test]
     fn an_altered_manifest_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        write_manifest(dir.path(), &sample_manifest());
+        write_backup(dir.path(), &sample_manifest());
         let path = dir.path().join(MANIFEST_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replace("\"log_index\": 7", "\"log_index\": 8")).unwrap();
@@ -347,7 +370,7 @@ pub(crate) mod tests {
     fn a_manifest_in_another_format_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let format = BACKUP_FORMAT_VERSION + 1;
-        write_manifest(dir.path(), &BackupManifest { format, ..sample_manifest() });
+        write_backup(dir.path(), &BackupManifest { format, ..sample_manifest() });
         let error = read(dir.path()).unwrap_err().to_string();
         assert!(error.contains(&format!("has format {format}")), "{error}");
     }
@@ -357,21 +380,8 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut manifest = sample_manifest();
         manifest.shards[0].file = "../secret".into();
-        write_manifest(dir.path(), &manifest);
+        write_backup(dir.path(), &manifest);
         assert!(read(dir.path()).unwrap_err().to_string().contains("wrong file"));
-    }
-
-    #[test]
-    fn a_manifest_with_the_largest_scenarios_is_read_back() {
-        use docent_types::rules::{MAX_BOOSTS, MAX_FILTER_BYTES, MAX_PINS, MAX_SCENARIOS};
-        let scenario_bytes = (1 + MAX_BOOSTS) * MAX_FILTER_BYTES + MAX_PINS * docent_types::limits::MAX_ID_BYTES;
-        let manifest =
-            BackupManifest { scenarios: r"\u0001".repeat(MAX_SCENARIOS * scenario_bytes), ..sample_manifest() };
-        let dir = tempfile::tempdir().unwrap();
-        write_manifest(dir.path(), &manifest);
-        let (read_back, _) = read(dir.path()).unwrap();
-        // A failing `assert_eq!` would print megabytes.
-        assert!(read_back == manifest);
     }
 
     #[test]
@@ -381,7 +391,7 @@ pub(crate) mod tests {
         for name in ["b", "a", ".c.partial"] {
             let backup = dir.path().join(name);
             std::fs::create_dir(&backup).unwrap();
-            write_manifest(&backup, &sample_manifest());
+            write_backup(&backup, &sample_manifest());
         }
         assert_eq!(list_backups(dir.path()).unwrap(), [dir.path().join("a"), dir.path().join("b")]);
         assert!(locate_backup(dir.path()).unwrap_err().to_string().contains("holds 2 backups"));

@@ -1,29 +1,43 @@
 //! Backups. Each is a directory with one file per shard and a manifest that lists the files with their hashes.
 //!
 //! ```text
-//! DIR/NAME/manifest.json     format, cluster, placement key, schema; per shard: log index, size, hashes
-//! DIR/NAME/manifest.blake3   the hash of manifest.json, which identifies the backup
-//! DIR/NAME/users-0.part ...  the raw records of one shard
+//! DIR/NAME/manifest.json     format, cluster, encrypted placement key; per shard: log index, size, hashes
+//! DIR/NAME/manifest.blake3   the hashes of manifest.json and settings.part
+//! DIR/NAME/settings.part     the encrypted schema, scenarios, schedules and imports
+//! DIR/NAME/users-0.part ...  the encrypted records of one shard
+//! DIR/ID.erasures            the latest encrypted list of one cluster's erasures and opt-outs
 //! ```
 //!
 //! Each file holds the exact state of a shard at one index of its log. User shards are read from one snapshot, and item
-//! shards afterwards, so that the backup has every item that its events refer to. Directories have mode 0700 and files
-//! 0600, because they hold personal data and the placement key.
+//! shards afterwards, so that the backup has every item that its events refer to. The nodes encrypt and decrypt, so the
+//! CLI needs the data key only to read the placement key for a new cluster (decision 0068).
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`manifest`] | the manifest, and the verification of the files against it |
 //! | [`shard_file`] | the format of one shard's file |
+//! | [`settings`] | the schema, scenarios, schedules and imports |
+//! | [`erasure_list`] | writing the erasure list, and choosing the lists for a restore |
 //! | [`create`] | backing up a cluster into a directory |
 //! | [`restore`] | restoring a backup into an empty cluster |
+//! | [`expire`] | removing old backups |
 
 pub mod create;
+pub mod erasure_list;
+pub mod expire;
 pub mod manifest;
 pub mod restore;
+pub mod settings;
 pub mod shard_file;
 
 use crate::error::{CliError, Result};
 use std::path::Path;
+use std::time::Duration;
+
+/// The maximum number of attempts for one download. It restarts when a shard's leader fails.
+const MAX_ATTEMPTS: u32 = 5;
+/// The delay before a download restarts. An election takes about two seconds.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Syncs a directory, so that the files created or renamed in it survive a power loss.
 fn sync_dir(dir: &Path) -> Result<()> {
@@ -38,12 +52,11 @@ pub fn encode_hex(bytes: &[u8]) -> String {
 
 /// Decodes exactly `N` bytes from hexadecimal digits. Returns `None` for any other text.
 pub fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let mut bytes = [0; N];
-    if text.len() != 2 * N || !text.is_ascii() {
-        return None;
-    }
-    for (byte, digits) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
-    Some(bytes)
+    decode_hex_bytes(text)?.try_into().ok()
+}
+
+/// Decodes pairs of hexadecimal digits. Returns `None` for any other text.
+fn decode_hex_bytes(text: &str) -> Option<Vec<u8>> {
+    let starts = (0..text.len()).step_by(2);
+    starts.map(|start| u8::from_str_radix(text.get(start..start + 2)?, 16).ok()).collect()
 }

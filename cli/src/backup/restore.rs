@@ -1,17 +1,20 @@
-//! Restores a backup into an empty cluster. No record is sent before every file is verified and every shard is found to
-//! be empty.
+//! Restores a backup into an empty cluster. Nothing is changed before every file is authenticated and every shard is
+//! found to be empty, and no record is sent before the shards hold the erasure list.
 
-use crate::backup::manifest::{self, BackupManifest, ShardFile};
+use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
+use crate::backup::manifest::{self, BackupManifest, ManifestHash, ShardFile};
+use crate::backup::settings::BackupSettings;
 use crate::backup::{decode_hex, shard_file};
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
 use crate::output::{self, ProgressReporter};
-use crate::{scenarios, schema, shard_splits};
+use crate::{scenarios, schedules, schema, shard_splits};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_placement::split::can_reach_by_splits;
 use docent_proto::v1;
-use docent_types::command::BackupId;
-use docent_types::{ErrorKind, Keyspace};
+use docent_runtime::{Clock, SystemClock};
+use docent_types::backup::{RestoreId, restore_id, restored_backup_id};
+use docent_types::{Error, ErrorKind, Keyspace};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,10 +32,9 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// The outcome of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreResult {
-    /// This run completed the restore.
-    Restored,
+    /// This run completed the restore, with these erasure lists.
+    Restored(Vec<ErasureListFile>),
     /// An earlier run had completed the restore, and nothing was sent.
     AlreadyRestored,
 }
@@ -44,7 +46,8 @@ type RestoreStatusByShard = BTreeMap<String, v1::RestoreStatus>;
 struct BackupRestorer<'a> {
     cluster: &'a ClusterClient,
     dir: &'a Path,
-    backup_id: BackupId,
+    manifest: &'a BackupManifest,
+    restore_id: RestoreId,
     progress: Mutex<ByteProgress>,
 }
 
@@ -68,20 +71,57 @@ impl ByteProgress {
 /// Restores the backup in `dir`, or resumes an interrupted restore of the same backup.
 ///
 /// # Errors
-/// Fails before sending anything if a file is corrupt, or if the cluster has other data, other shards or another
-/// placement key or data key.
+/// Fails before sending anything if a file is not authentic, if there is no current erasure list, or if the cluster has
+/// other data, other shards or another placement key or data key.
 pub async fn restore_backup(
     cluster: &ClusterClient,
     dir: &Path,
     manifest: &BackupManifest,
-    backup_id: BackupId,
+    manifest_hash: ManifestHash,
+    list_args: &ErasureListArgs,
 ) -> Result<RestoreResult> {
     let mut progress = ByteProgress::new("verifying", manifest);
     manifest.verify_files(dir, &mut |bytes| progress.add(bytes))?;
     drop(progress);
+    let shards = check_target(cluster, manifest).await?;
+    let settings = BackupSettings::read(cluster, dir, manifest_hash).await?;
+    let saved_schedules = schedules::parse(&dir.join(manifest::SETTINGS_FILE), &settings.schedules)?;
+
+    let statuses = fetch_restore_statuses(cluster, &shards).await?;
+    let result = if statuses.values().all(|status| status.state == "restored" && is_from_backup(status, manifest.id)) {
+        RestoreResult::AlreadyRestored
+    } else {
+        let lists = erasure_list::choose_lists(list_args, dir, manifest)?;
+        for list in &lists {
+            list.authenticate(cluster).await?;
+        }
+        restore_shards(cluster, dir, manifest, &settings, &lists).await?;
+        RestoreResult::Restored(lists)
+    };
+    // Do this even if the shards were already restored, because an earlier run may have stopped just before this step.
+    schedules::restore(cluster, saved_schedules).await?.iter().for_each(output::print_note);
+    Ok(result)
+}
+
+/// Returns true if the shard's restore reads this backup, with whichever erasure lists.
+fn is_from_backup(status: &v1::RestoreStatus, backup_id: u64) -> bool {
+    RestoreId::try_from(&status.backup[..]).is_ok_and(|restore| restored_backup_id(restore) == backup_id)
+}
+
+async fn restore_shards(
+    cluster: &ClusterClient,
+    dir: &Path,
+    manifest: &BackupManifest,
+    settings: &BackupSettings,
+    lists: &[ErasureListFile],
+) -> Result<()> {
+    let restore_id = restore_id(manifest.id, erasure_list::digest_lists(lists));
     let mut shards = check_target(cluster, manifest).await?;
     let mut statuses = fetch_restore_statuses(cluster, &shards).await?;
-    check_empty(backup_id, &statuses)?;
+    check_empty(restore_id, &statuses)?;
+    for list in lists {
+        output::print_note(list.describe(SystemClock::default().now_ms()));
+    }
     while let Some(shard) = shards.iter().find(|shard| file_for_shard(manifest, shard).is_none()) {
         output::print_note(format!("splitting the empty shard {}, as in the backup", shard.id));
         let plan = shard_splits::request(cluster, &shard.id, false).await?;
@@ -94,25 +134,25 @@ pub async fn restore_backup(
         .iter()
         .filter_map(|shard| Some(ShardFile { shard: shard.id.clone(), ..file_for_shard(manifest, shard)?.clone() }))
         .collect();
-    if statuses.values().all(|status| status.state == "restored") {
-        return Ok(RestoreResult::AlreadyRestored);
-    }
 
     // Restore the metadata first. Once all shards are restored, a repeated run returns early and would never send it.
-    let spec = schema::parse(&dir.join(manifest::MANIFEST_FILE), &manifest.schema)?;
-    schema::apply(cluster, spec, false).await?;
-    scenarios::restore(cluster, &dir.join(manifest::MANIFEST_FILE), &manifest.scenarios).await?;
-    for import in &manifest.imports {
+    let settings_path = dir.join(manifest::SETTINGS_FILE);
+    schema::apply(cluster, schema::parse(&settings_path, &settings.schema)?, false).await?;
+    scenarios::restore(cluster, &settings_path, &settings.scenarios).await?;
+    for import in &settings.imports {
         registry::record_import(cluster, import.clone().into()).await?;
     }
 
     let progress = Mutex::new(ByteProgress::new("restoring", manifest));
-    let restorer = BackupRestorer { cluster, dir, backup_id, progress };
+    let restorer = BackupRestorer { cluster, dir, manifest, restore_id, progress };
     // Close every shard to clients before sending any record, so that no write is applied to a half-restored cluster.
     for file in &files {
-        let has_started = statuses.get(&file.shard).is_some_and(|status| *status.backup == backup_id);
-        if !has_started {
-            restorer.send_chunk(&file.shard, 0, Vec::new(), None).await?;
+        restorer.send_chunk(&file.shard, 0, Vec::new(), None).await?;
+    }
+    // An earlier run that has sent a record to any shard had sent all the lists before.
+    if !statuses.values().any(|status| status.state == "restored" || status.next_seq > 1) {
+        for list in lists {
+            list.send(cluster, restore_id).await?;
         }
     }
     output::print_note("all files are verified and all shards are closed to other writes; sending the records");
@@ -123,7 +163,7 @@ pub async fn restore_backup(
         let shards = futures::stream::iter(group).map(|file| restorer.restore_shard(file, statuses.get(&file.shard)));
         shards.buffer_unordered(MAX_CONCURRENT_SHARDS).try_collect::<()>().await?;
     }
-    Ok(RestoreResult::Restored)
+    Ok(())
 }
 
 /// Returns the file with the records of the shard's slots.
@@ -186,15 +226,18 @@ async fn fetch_restore_statuses(cluster: &ClusterClient, shards: &[v1::Shard]) -
 }
 
 /// Checks that every shard is empty or belongs to this restore, because a restore never overwrites data.
-fn check_empty(backup_id: BackupId, statuses: &RestoreStatusByShard) -> Result<()> {
+fn check_empty(restore_id: RestoreId, statuses: &RestoreStatusByShard) -> Result<()> {
     let hint = "a restore never overwrites: start a new, empty cluster for it";
     for (shard, status) in statuses {
-        let is_same_backup = *status.backup == backup_id;
+        let is_same_backup = *status.backup == restore_id;
         let reason = match status.state.as_str() {
             "empty" => continue,
             "restoring" | "restored" if is_same_backup => continue,
             // Another restore closed the shard but sent no records. The shard itself decides whether to accept ours.
             "restoring" if status.next_seq <= 1 => continue,
+            "restoring" | "restored" if is_from_backup(status, restored_backup_id(restore_id)) => {
+                "was restored in part with an erasure list that has changed since"
+            }
             "restoring" => "is being restored from another backup",
             "restored" => "was restored from another backup",
             _ => "has data of its own",
@@ -209,7 +252,7 @@ impl BackupRestorer<'_> {
     /// Sends one shard's file, resuming after the chunks that the shard already has.
     async fn restore_shard(&self, file: &ShardFile, status: Option<&v1::RestoreStatus>) -> Result<()> {
         let status = status.cloned().unwrap_or_default();
-        let is_same_backup = *status.backup == self.backup_id;
+        let is_same_backup = *status.backup == self.restore_id;
         if status.state == "restored" && is_same_backup {
             self.progress.lock().add(file.bytes);
             return Ok(());
@@ -241,24 +284,28 @@ impl BackupRestorer<'_> {
     async fn send_chunk(&self, shard: &str, seq: u64, records: Vec<u8>, end: Option<v1::BackupEnd>) -> Result<()> {
         let request = v1::RestoreShardRequest {
             shard: shard.to_owned(),
-            backup: self.backup_id.to_vec().into(),
+            backup: self.restore_id.to_vec().into(),
+            lineage: self.manifest.lineage.clone().into(),
             seq,
             records: records.into(),
             end,
         };
-        let deadline = Instant::now() + RETRY_TIMEOUT;
-        loop {
-            match self.cluster.call_idempotent(GrpcClient::restore_shard, request.clone()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if is_transient(&error) && Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                // Resuming cannot help if the data is corrupt.
-                Err(error) if error.kind == ErrorKind::Corrupt => return Err(error.into()),
-                Err(error) => {
-                    return Err(CliError::from(error)
-                        .with_hint("incomplete shards stay closed; run the same restore again to resume"));
-                }
+        retry_step(async || self.cluster.call_idempotent(GrpcClient::restore_shard, request.clone()).await).await
+    }
+}
+
+/// Runs one idempotent step of a restore, and repeats it after transient errors.
+pub(super) async fn retry_step<T>(step: impl AsyncFn() -> Result<T, Error>) -> Result<()> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        match step().await {
+            Ok(_) => return Ok(()),
+            Err(error) if is_transient(&error) && Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
+            // Resuming cannot help if the data is corrupt.
+            Err(error) if error.kind == ErrorKind::Corrupt => return Err(error.into()),
+            Err(error) => {
+                return Err(CliError::from(error)
+                    .with_hint("incomplete shards stay closed; run the same restore again to resume"));
             }
         }
     }
@@ -268,12 +315,12 @@ impl BackupRestorer<'_> {
 mod tests {
     use super::*;
 
-    const NO_BACKUP: BackupId = [0; 16];
-    const THIS_BACKUP: BackupId = [1; 16];
-    const OTHER_BACKUP: BackupId = [2; 16];
+    const NO_BACKUP: RestoreId = [0; 16];
+    const THIS_BACKUP: RestoreId = [1; 16];
+    const OTHER_BACKUP: RestoreId = [2; 16];
 
     /// Checks whether [`THIS_BACKUP`] may be restored into a cluster whose only shard has the given status.
-    fn check_shard_status(state: &str, backup: BackupId, next_seq: u64) -> Result<()> {
+    fn check_shard_status(state: &str, backup: RestoreId, next_seq: u64) -> Result<()> {
         let status = v1::RestoreStatus { state: state.to_owned(), backup: backup.to_vec().into(), next_seq };
         let statuses = RestoreStatusByShard::from([("users/0".to_owned(), status)]);
         check_empty(THIS_BACKUP, &statuses)
@@ -293,6 +340,7 @@ mod tests {
             ("live", NO_BACKUP, 0, "users/0 has data of its own"),
             ("restored", OTHER_BACKUP, 0, "from another backup"),
             ("restoring", OTHER_BACKUP, 2, "from another backup"),
+            ("restoring", restore_id(restored_backup_id(THIS_BACKUP), 0), 2, "list that has changed"),
         ] {
             let error = check_shard_status(state, backup, next_seq).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");

@@ -1,5 +1,5 @@
-//! The file that holds one shard's records: a magic number, pages of the form `[length: u32 LE][records]`, and a final
-//! page of length 0.
+//! The file that holds one shard's records, or a backup's settings: a magic number, encrypted pages of the form
+//! `[length: u32 LE][page]`, and a final page of length 0.
 
 use crate::backup::encode_hex;
 use crate::error::{CliError, Result};
@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The first bytes of every file. The last of them is the format version.
-const MAGIC: &[u8; 8] = b"docentB\x01";
+const MAGIC: &[u8; 8] = b"docentB\x02";
 /// The size limit of a page. Nodes end a page after 1 MiB, but its last record can exceed that.
 const MAX_PAGE_BYTES: u32 = 4 << 20;
 /// The size of the buffers for reading and writing.

@@ -1,10 +1,12 @@
-//! `docent backup create|list|show|restore`.
+//! `docent backup create|list|show|restore|expire`.
 
+use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
 use crate::backup::restore::RestoreResult;
-use crate::backup::{create, encode_hex, manifest, restore};
+use crate::backup::{create, expire, manifest, restore};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
-use crate::{output, schedules};
+use crate::output;
+use docent_api::keys::parse_lifetime_ms;
 use docent_runtime::{Clock, SystemClock};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -12,8 +14,8 @@ use std::path::{Path, PathBuf};
 /// Subcommands of `docent backup`. Backups contain no models, so train after a restore.
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
-    /// Back up every shard into DIR/NAME. The backup contains user data and the placement key: protect it like the
-    /// cluster itself
+    /// Back up every shard into DIR/NAME, encrypted under the data key, and update the list of erasures and opt-outs in
+    /// DIR
     Create {
         /// Directory that holds backups; created with mode 0700
         dir: PathBuf,
@@ -21,7 +23,7 @@ pub enum BackupCommand {
         #[arg(long)]
         name: Option<String>,
     },
-    /// Verify every backup in DIR against its manifest and list them
+    /// Verify the checksums of every backup and erasure list in DIR, and list them. This needs no data key
     List {
         /// Directory that holds backups, or a single backup
         dir: PathBuf,
@@ -33,12 +35,28 @@ pub enum BackupCommand {
         /// Print the coordinator settings that a cluster needs to restore this backup
         #[arg(long)]
         settings: bool,
+        /// File with the backup's data key, which --settings needs to decrypt the placement key
+        #[arg(long, value_name = "FILE", default_value = "docent-data.key")]
+        data_key_file: PathBuf,
     },
-    /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. If interrupted,
-    /// run it again to resume. Erasures and opt-outs made after the backup are not included and must be repeated
+    /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. It applies the
+    /// list of erasures and opt-outs first. If interrupted, run it again to resume
     Restore {
         /// Directory of the backup
         dir: PathBuf,
+        #[command(flatten)]
+        lists: ErasureListArgs,
+    },
+    /// Remove old backups from DIR. A cluster's newest intact backup and the erasure lists are always kept
+    Expire {
+        /// Directory that holds backups
+        dir: PathBuf,
+        /// Age above which a backup is removed, such as 36h or 30d
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime_ms)]
+        older_than: u64,
+        /// Print what would be removed, and remove nothing
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -47,8 +65,9 @@ pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create { dir, name } => run_create(flags, dir, name.as_deref()).await,
         BackupCommand::List { dir } => run_list(flags, dir),
-        BackupCommand::Show { dir, settings } => run_show(dir, *settings),
-        BackupCommand::Restore { dir } => run_restore(flags, dir).await,
+        BackupCommand::Show { dir, settings, data_key_file } => run_show(dir, *settings, data_key_file),
+        BackupCommand::Restore { dir, lists } => run_restore(flags, dir, lists).await,
+        BackupCommand::Expire { dir, older_than, dry_run } => run_expire(flags, dir, *older_than, *dry_run),
     }
 }
 
@@ -92,6 +111,14 @@ fn backup_json(path: &Path, manifest: &manifest::BackupManifest, damage: Option<
     })
 }
 
+/// Describes an erasure list for `--output json`.
+fn erasure_list_json(list: &ErasureListFile, now_ms: i64) -> Value {
+    json!({
+        "path": list.path.display().to_string(), "created_ms": list.summary.created_ms, "age_s": list.age_s(now_ms),
+        "erasures": list.summary.erasures, "opt_outs": list.summary.opt_outs,
+    })
+}
+
 fn run_list(flags: &GlobalFlags, dir: &Path) -> Result<()> {
     let mut rows = Vec::new();
     let mut json_entries = Vec::new();
@@ -123,11 +150,24 @@ fn run_list(flags: &GlobalFlags, dir: &Path) -> Result<()> {
         }
     }
 
+    let mut lists = Vec::new();
+    for list in erasure_list::open_lists(dir)? {
+        match list.and_then(|list| list.verify_checksum().map(|_| list)) {
+            Ok(list) => lists.push(list),
+            Err(damage) => damage_messages.push(damage.error.message),
+        }
+    }
+
+    let now_ms = SystemClock::default().now_ms();
     if flags.is_json() {
-        output::print_json(&json!({ "backups": json_entries }));
+        let lists: Vec<Value> = lists.iter().map(|list| erasure_list_json(list, now_ms)).collect();
+        output::print_json(&json!({ "backups": json_entries, "erasure_lists": lists }));
     } else {
         let header = ["backup", "created", "shards", "records", "bytes", "state"];
         output::print_table(&header, &["shards", "records", "bytes"], rows);
+        for list in &lists {
+            output::print_line(list.describe(now_ms));
+        }
     }
     if !damage_messages.is_empty() {
         return Err(CliError::failed(damage_messages.join("\n")).with_hint("a damaged backup cannot be restored"));
@@ -135,36 +175,34 @@ fn run_list(flags: &GlobalFlags, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn run_show(dir: &Path, settings: bool) -> Result<()> {
+fn run_show(dir: &Path, settings: bool, data_key_file: &Path) -> Result<()> {
     let path = manifest::locate_backup(dir)?;
-    let (manifest, backup_id) = manifest::read(&path)?;
+    let (manifest, _) = manifest::read(&path)?;
     if settings {
         let (users, items) = manifest.shard_counts();
-        let key = &manifest.placement_key;
+        let key = manifest.placement_key(data_key_file)?;
         output::print_line(format!("placement_key = \"{key}\"\nuser_shards = {users}\nitem_shards = {items}"));
         return Ok(());
     }
     let mut value = backup_json(&path, &manifest, None);
-    value["id"] = Value::from(encode_hex(&backup_id));
+    value["id"] = Value::from(format!("{:016x}", manifest.id));
     output::print_json(&value);
     Ok(())
 }
 
-async fn run_restore(flags: &GlobalFlags, dir: &Path) -> Result<()> {
+async fn run_restore(flags: &GlobalFlags, dir: &Path, list_args: &ErasureListArgs) -> Result<()> {
     let path = manifest::locate_backup(dir)?;
-    let (manifest, backup_id) = manifest::read(&path)?;
+    let (manifest, manifest_hash) = manifest::read(&path)?;
     let cluster = flags.cluster_client()?;
-    let saved_schedules = schedules::parse(&path.join(manifest::MANIFEST_FILE), &manifest.schedules)?;
-    let result = restore::restore_backup(&cluster, &path, &manifest, backup_id).await?;
-    // Do this even if the shards were already restored, because an earlier run may have stopped just before this step.
-    let notes = schedules::restore(&cluster, saved_schedules).await?;
-    notes.iter().for_each(output::print_note);
+    let result = restore::restore_backup(&cluster, &path, &manifest, manifest_hash, list_args).await?;
     if flags.is_json() {
         let mut value = backup_json(&path, &manifest, None);
-        value["restored"] = Value::from(match result {
-            RestoreResult::Restored => "now",
-            RestoreResult::AlreadyRestored => "before",
-        });
+        value["restored"] = Value::from("before");
+        if let RestoreResult::Restored(lists) = &result {
+            let now_ms = SystemClock::default().now_ms();
+            value["restored"] = Value::from("now");
+            value["erasure_lists"] = lists.iter().map(|list| erasure_list_json(list, now_ms)).collect();
+        }
         output::print_json(&value);
         return Ok(());
     }
@@ -174,8 +212,15 @@ async fn run_restore(flags: &GlobalFlags, dir: &Path) -> Result<()> {
         output::pluralize(manifest.shards.len() as u64, "shard")
     );
     match result {
-        RestoreResult::Restored => {
+        RestoreResult::Restored(lists) => {
             output::print_line(format!("restored {contents} from {}; every digest matches the backup", path.display()));
+            if let Some(newest) = lists.iter().max_by_key(|list| list.summary.created_ms) {
+                output::print_line(format!(
+                    "left out the erased users and applied the opt-outs; repeat those made in the last {}, since {}",
+                    newest.format_age(SystemClock::default().now_ms()),
+                    output::format_time(newest.summary.created_ms)
+                ));
+            }
             manifest.omissions.iter().for_each(output::print_note);
         }
         RestoreResult::AlreadyRestored => {
@@ -184,6 +229,28 @@ async fn run_restore(flags: &GlobalFlags, dir: &Path) -> Result<()> {
                 path.display()
             ));
         }
+    }
+    Ok(())
+}
+
+fn run_expire(flags: &GlobalFlags, dir: &Path, max_age_ms: u64, is_dry_run: bool) -> Result<()> {
+    let cutoff_ms = SystemClock::default().now_ms().saturating_sub_unsigned(max_age_ms);
+    let plan = expire::plan_expiry(dir, cutoff_ms)?;
+    plan.notes.iter().for_each(output::print_note);
+    for path in &plan.expired {
+        if !is_dry_run {
+            expire::remove_backup(path)?;
+        }
+        if !flags.is_json() {
+            let action = if is_dry_run { "would remove" } else { "removed" };
+            output::print_line(format!("{action} {}", path.display()));
+        }
+    }
+    if flags.is_json() {
+        let paths: Vec<String> = plan.expired.iter().map(|path| path.display().to_string()).collect();
+        output::print_json(&json!({ "expired": paths, "is_dry_run": is_dry_run }));
+    } else if plan.expired.is_empty() {
+        output::print_line("no backup has expired");
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `docent purge`: removes erased and deleted personal data from the files of all nodes.
 
+use crate::backup::erasure_list;
 use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -7,6 +8,7 @@ use crate::output::{self, ProgressReporter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::ErrorKind;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -16,7 +18,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Flags of `docent purge`.
 #[derive(Debug, clap::Args)]
 pub struct PurgeArgs {
-    /// Wait until every node that is up has purged; fail if a node is down
+    /// Directory of the backups, to which this command writes the list of erasures and opt-outs. Nodes with the setting
+    /// backup_dir write it there in any case
+    #[arg(long, value_name = "DIR")]
+    backup_dir: Option<PathBuf>,
+    /// Wait until every node that is up has purged and the list is written; fail if a node is down
     #[arg(long)]
     wait: bool,
     /// Time limit for --wait
@@ -29,6 +35,17 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let mut status = cluster.call_idempotent(GrpcClient::start_purge, v1::StartPurgeRequest {}).await?;
     let number = status.number;
+    if let Some(dir) = &args.backup_dir {
+        let path = erasure_list::write_list(&cluster, dir).await;
+        let path =
+            path.map_err(|failure| failure.with_hint("the purge has started all the same; run the command again"))?;
+        output::print_note(format!("wrote the erasure list to {}", path.display()));
+    } else if status.erasure_list_writers.is_empty() {
+        output::print_note(
+            "no backup location is known, so the erasure list was not written, and a restore would undo the erasures and \
+             opt-outs since the last backup; pass --backup-dir DIR, or set backup_dir on the nodes",
+        );
+    }
     if args.wait {
         status = wait_for_purge(&cluster, status, Duration::from_secs(args.wait_timeout.into())).await?;
     }
@@ -45,7 +62,31 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
         return Err(CliError::failed(format!("purge {number} is not complete: {}", describe_pending_nodes(&status)))
             .with_hint("it continues in the background; start the nodes that are down, and watch `docent status`"));
     }
+    if args.wait && lacks_erasure_list(&status, number) {
+        return Err(CliError::failed(format!("purge {number}: {}", describe_missing_list(&status)))
+            .with_hint("the nodes keep trying; check their backup_dir, and watch `docent status`"));
+    }
     Ok(())
+}
+
+/// Returns true if nodes should write an erasure list for purge `number` and have not done so yet.
+fn lacks_erasure_list(status: &v1::PurgeStatus, number: u64) -> bool {
+    !status.erasure_list_writers.is_empty() && status.erasure_list_purge < number
+}
+
+/// Returns true if a node that is up is working on purge `number` or, without having failed, on its erasure list.
+fn is_in_progress(status: &v1::PurgeStatus, number: u64) -> bool {
+    let is_purging = status.completed < number && status.pending_nodes.iter().any(|pending| pending.is_alive);
+    let has_working_writer = status.erasure_list_writers.iter().any(|writer| writer.is_alive && writer.error.is_none());
+    is_purging || (lacks_erasure_list(status, number) && has_working_writer)
+}
+
+fn describe_missing_list(status: &v1::PurgeStatus) -> String {
+    let writers = status.erasure_list_writers.iter().map(|writer| {
+        let state = if writer.is_alive { writer.error.as_deref().unwrap_or("not finished") } else { "down" };
+        format!("node {} ({state})", writer.node)
+    });
+    format!("the erasure list is not written yet by {}", writers.collect::<Vec<_>>().join(" or "))
 }
 
 /// Polls until the purge is complete, only nodes that are down remain, or the time is up. Returns the last status.
@@ -57,11 +98,9 @@ async fn wait_for_purge(
     let number = status.number;
     let deadline = Instant::now() + timeout;
     let mut progress = ProgressReporter::new("purging", 0);
-    while status.completed < number
-        && status.pending_nodes.iter().any(|pending| pending.is_alive)
-        && Instant::now() < deadline
-    {
-        progress.update(0, describe_pending_nodes(&status));
+    while is_in_progress(&status, number) && Instant::now() < deadline {
+        let is_purged = status.pending_nodes.is_empty();
+        progress.update(0, if is_purged { describe_missing_list(&status) } else { describe_pending_nodes(&status) });
         tokio::time::sleep(POLL_INTERVAL).await;
         match cluster.call_idempotent(GrpcClient::get_purge, v1::GetPurgeRequest {}).await {
             Ok(latest) if latest.number >= number => status = latest,

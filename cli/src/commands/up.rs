@@ -5,6 +5,7 @@ use crate::commands::member::ShutdownSignals;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::local::children::{MemberProcesses, log_tail};
+use crate::local::data_key;
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::{access, readiness};
 use crate::output;
@@ -72,7 +73,9 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
         // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
         requested.user_shards = u16::try_from(users).ok();
         requested.item_shards = u16::try_from(items).ok();
-        requested.placement_key = Some(manifest.placement_key);
+        let data_dir: PathBuf = args.data_dir.components().collect();
+        let key_file = args.data_key_file.clone().unwrap_or_else(|| data_key::default_path(&data_dir));
+        requested.placement_key = Some(manifest.placement_key(&key_file)?);
         requested.data_key_fingerprint = Some(manifest.data_key_fingerprint);
     }
     let mut signals = ShutdownSignals::listen()?;

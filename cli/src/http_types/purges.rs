@@ -1,7 +1,7 @@
 //! Conversions of purges and of the receipts of erasures.
 
 use docent_api::Timestamp;
-use docent_api::purges::{ErasureReceipt, PendingPurge, PurgeStatus, ReceiptReplica};
+use docent_api::purges::{ErasureListWriter, ErasureReceipt, PendingPurge, PurgeStatus, ReceiptReplica};
 use docent_proto::v1;
 
 /// Converts the status of a purge.
@@ -11,11 +11,18 @@ pub fn purge_status(status: &v1::PurgeStatus) -> PurgeStatus {
         is_alive: pending.is_alive,
         message: pending.message.clone(),
     });
+    let writers = status.erasure_list_writers.iter().map(|writer| ErasureListWriter {
+        node: writer.node,
+        is_alive: writer.is_alive,
+        error: writer.error.clone(),
+    });
     PurgeStatus {
         number: status.number,
         started_at: Timestamp(status.started_ms),
         completed: status.completed,
         pending_nodes: pending_nodes.collect(),
+        erasure_list_writers: writers.collect(),
+        erasure_list_purge: status.erasure_list_purge,
     }
 }
 

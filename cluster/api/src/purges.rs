@@ -26,6 +26,22 @@ pub struct PurgeStatus {
     pub completed: u64,
     /// The nodes that have not finished the latest purge.
     pub pending_nodes: Vec<PendingPurge>,
+    /// The nodes that write the list of erasures and opt-outs to their `backup_dir`. If there are none, purges do not
+    /// write it.
+    pub erasure_list_writers: Vec<ErasureListWriter>,
+    /// Number of the latest purge for which one of them has written the list, or 0.
+    pub erasure_list_purge: u64,
+}
+
+/// A node that has a `backup_dir`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ErasureListWriter {
+    /// Id of the node.
+    pub node: u64,
+    /// Whether the node is up.
+    pub is_alive: bool,
+    /// Why its last attempt to write the list failed. Null if it did not, or if another node has succeeded since.
+    pub error: Option<String>,
 }
 
 /// A node that has not finished the latest purge.
@@ -51,11 +67,18 @@ impl PurgeStatus {
             is_alive: metadata.is_node_alive(node),
             message: metadata.describe_pending_purge(node),
         });
+        let writers = metadata.backups.list_writers.iter().map(|(node, error)| ErasureListWriter {
+            node: node.0,
+            is_alive: metadata.is_node_alive(*node),
+            error: error.clone(),
+        });
         Some(PurgeStatus {
             number: purges.latest,
             started_at: Timestamp(purges.started_ms?),
             completed: purges.completed,
             pending_nodes: pending_nodes.collect(),
+            erasure_list_writers: writers.collect(),
+            erasure_list_purge: metadata.backups.list_written_for_purge,
         })
     }
 }

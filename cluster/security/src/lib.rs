@@ -7,6 +7,8 @@
 //! | [`user_token`] | the tokens that browsers present for one user, and their signing keys |
 //! | [`data_key`] | the key that only nodes have |
 //! | [`pseudonym`] | the encryption of user, session and event ids |
+//! | [`backup_key`] | the encryption of backups |
+//! | [`erasure_list`] | the file that lists erasures and opt-outs beside the backups |
 //! | [`secret_file`] | files that hold one random secret |
 //! | `cluster_secret` | the cluster secret, and its rotation |
 //! | `join_token` | the tokens that admit nodes |
@@ -16,10 +18,12 @@
 //! | [`server_tls`] | TLS for clients, and certificate files |
 
 pub mod api_key;
+pub mod backup_key;
 mod certificate_authority;
 mod cluster_secret;
 mod credentials;
 pub mod data_key;
+pub mod erasure_list;
 mod join_token;
 pub mod member_tls;
 pub mod pseudonym;

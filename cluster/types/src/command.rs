@@ -2,6 +2,7 @@
 //!
 //! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
+use crate::backup::{ErasureListEntry, RestoreId};
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::id::{EventId, ItemId, TenantId, UserId};
@@ -119,6 +120,8 @@ pub enum UserCommand {
     ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
+    /// Stores erasures and opt-outs in a shard that is closed for a restore, before the records of the backup arrive.
+    RestoreErasureList { restore: RestoreId, tenant: TenantId, entries: Vec<ErasureListEntry> },
     /// A command of a shard split.
     Split(SplitCommand),
     /// Records that the purge with this number has begun, so that later receipts name the next one.
@@ -300,24 +303,30 @@ pub fn revision_mismatch_error() -> Error {
     Error { field: Some(IF_MATCH.to_owned()), ..Error::new(crate::ErrorKind::Conflict, message) }
 }
 
-/// Identifies a backup by the first 16 bytes of its manifest's hash.
-pub type BackupId = [u8; 16];
-
 /// A batch of records from a shard's backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreChunk {
-    pub backup: BackupId,
+    pub backup: RestoreId,
     /// The chunk's number, counted from 0. Chunks must arrive in order, and one that was already applied has no effect.
     pub chunk_number: u64,
     /// Records in key order, framed by `docent-shard`: at most 1 MiB, or a single larger record. The first chunk is
     /// empty and only closes the shard to other writes.
     pub records: Vec<u8>,
+    /// Set if the leader has removed the records of erased users, which the backup's digest still covers.
+    pub unfiltered: Option<UnfilteredDigest>,
+}
+
+/// The content digest of a backup up to the end of a chunk, including the records that are not restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnfilteredDigest {
+    pub record_count: u64,
+    pub content_digest: [u8; 32],
 }
 
 /// The expected state of a shard after all chunks are restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreEnd {
-    pub backup: BackupId,
+    pub backup: RestoreId,
     /// The number of chunks.
     pub chunk_count: u64,
     /// An upper bound on the sequence numbers of the restored records. Later writes get higher ones.

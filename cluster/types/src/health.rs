@@ -28,6 +28,8 @@ pub enum HealthProblemKind {
     SplitStalled,
     /// A node's purge keeps failing or is overdue.
     PurgeStalled,
+    /// The erasure list of the latest purge could not be written to the backup location.
+    ErasureListOutdated,
     /// A node cannot serve the live model version.
     ModelLoadFailed,
     /// A model version that was meant to go live is held back.
@@ -53,6 +55,7 @@ impl HealthProblemKind {
             HealthProblemKind::SlowMove => "slow_move",
             HealthProblemKind::SplitStalled => "split_stalled",
             HealthProblemKind::PurgeStalled => "purge_stalled",
+            HealthProblemKind::ErasureListOutdated => "erasure_list_outdated",
             HealthProblemKind::ModelLoadFailed => "model_load_failed",
             HealthProblemKind::HeldBack => "held_back",
             HealthProblemKind::AtLimit => "at_limit",

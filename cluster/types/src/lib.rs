@@ -28,6 +28,7 @@
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
+//! | [`backup`] | the pages of backups, and the list of erasures and opt-outs |
 //! | [`health`] | problems that need an operator's attention |
 //! | [`training`] | the settings of a training job |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
@@ -40,6 +41,7 @@
 pub mod admission;
 pub mod anonymity;
 pub mod api_key;
+pub mod backup;
 pub mod codec;
 pub mod command;
 pub mod context;

@@ -5,6 +5,7 @@
 
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
+use crate::backup::BackupState;
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
@@ -72,6 +73,8 @@ pub struct ClusterMetadata {
     pub retired_shards: BTreeMap<ShardId, SlotRange>,
     /// The latest purge, and how far each replica is purged.
     pub purges: PurgeState,
+    /// The backups from which this cluster descends, and the nodes that write its erasure list.
+    pub backups: BackupState,
 }
 
 /// Parameters fixed at cluster creation.

@@ -125,6 +125,7 @@ impl ClusterMetadata {
         }
         purges.replicas.retain(|_, replica| self.nodes.contains_key(&replica.node));
         purges.progress.retain(|node, _| self.nodes.contains_key(node));
+        self.backups.list_writers.retain(|node, _| self.nodes.contains_key(node));
 
         let completed = purges.replicas.values().map(|replica| replica.purged_through).min().unwrap_or(0);
         if completed > purges.completed {

@@ -6,6 +6,7 @@
 use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_types::backup::BackupReport;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{
     ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob,
@@ -202,6 +203,8 @@ pub enum CoordinatorCommand {
     StartPurge { now_ms: i64 },
     /// Records a node's progress in a purge, or that it has finished one.
     RecordPurgeReport { node: NodeId, report: PurgeReport },
+    /// Records the start of a restore, or a report on the writing of the erasure list.
+    RecordBackupReport(BackupReport),
     /// Queues the split of one shard, or of all shards of a keyspace.
     QueueSplits(SplitTarget),
     /// Starts a shard's queued split. The ids of the children's replicas are derived from this entry's log index.

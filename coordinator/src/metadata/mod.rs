@@ -176,6 +176,7 @@ impl CoordinatorState {
             CoordinatorCommand::StartPurgeSchedule { now_ms } => Ok(self.start_purge_schedule(now_ms)),
             CoordinatorCommand::StartPurge { now_ms } => self.start_purge(now_ms),
             CoordinatorCommand::RecordPurgeReport { node, report } => self.record_purge_report(node, report),
+            CoordinatorCommand::RecordBackupReport(report) => Ok(self.record_backup_report(report)),
             CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
             CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
             CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {

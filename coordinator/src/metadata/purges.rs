@@ -1,7 +1,8 @@
-//! Starts purges and records how far each replica is purged (decision 0066).
+//! Starts purges, and records how far each replica is purged and who writes the erasure list (decisions 0066 and 0068).
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
 use docent_types::NodeId;
+use docent_types::backup::BackupReport;
 use docent_types::purge::PurgeReport;
 
 impl CoordinatorState {
@@ -23,6 +24,16 @@ impl CoordinatorState {
         purges.started_ms = Some(now_ms);
         purges.incomplete_since_ms.get_or_insert(now_ms);
         Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    pub(super) fn record_backup_report(&mut self, report: BackupReport) -> CommandEffect {
+        let mut backups = self.metadata.backups.clone();
+        report.apply_to(&mut backups);
+        if backups == self.metadata.backups {
+            return CommandEffect::Unchanged(CommandOutput::Done);
+        }
+        self.metadata_mut().backups = backups;
+        CommandEffect::Changed(CommandOutput::Done)
     }
 
     /// Records a node's report. A node can report only on its own replicas, and only on a purge that has started.

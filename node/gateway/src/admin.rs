@@ -12,11 +12,13 @@
 //! | [`keys`] | API keys |
 //! | [`backup`] | backup and restore of entire shards |
 //! | [`purges`] | purges, and the receipts of erasures |
+//! | [`erasure_list`] | the list of erasures and opt-outs that a restore applies |
 //! | [`verify`] | comparison of a shard's replicas by digest |
 //! | [`recovery`] | recovery of shards that have lost their quorum |
 
 pub mod backup;
 pub mod cluster;
+pub mod erasure_list;
 pub mod join_tokens;
 pub mod keys;
 pub mod purges;

@@ -112,7 +112,7 @@ impl UserShard {
         Ok(erasures)
     }
 
-    fn own_mark_key(&self, tenant: &TenantId, user_id: &UserId) -> Vec<u8> {
+    pub(crate) fn own_mark_key(&self, tenant: &TenantId, user_id: &UserId) -> Vec<u8> {
         key::erasure_mark(self.slot(tenant, user_id), tenant, self.erasure_hasher.user_hash(tenant, user_id))
     }
 
@@ -300,30 +300,40 @@ pub(crate) fn import_marks(
 
     for mark in marks {
         let mark_key = key::imported_erasure(tenant, &mark.hash_key, mark.user_hash);
-        let imported =
-            ErasedRecord { erased_ms: mark.erased_ms, consent: mark.consent, event_id_hashes: mark.event_hashes };
-        let combined = match read_mark(tx, &mark_key)? {
-            None => imported,
-            Some(stored) => {
-                let consent = stored.consent.intersect(imported.consent);
-                // A later mark from the same cluster already includes the event ids of an earlier one.
-                let later = if stored.erased_ms > imported.erased_ms { stored } else { imported };
-                ErasedRecord { consent, ..later }
-            }
-        };
-        tx.put(mark_key, encode(&combined));
+        add_mark(tx, mark_key, mark.into())?;
     }
     Ok(UserOutcome::Done)
 }
 
-fn imported_hash_keys(view: &dyn StateView) -> Result<BTreeSet<[u8; 16]>> {
+/// Stores a mark, or combines it with the one under the same key so that the restrictions of both apply.
+pub(crate) fn add_mark(tx: &mut Transaction<'_>, mark_key: Vec<u8>, mark: ErasedRecord) -> Result<()> {
+    let combined = match read_mark(tx, &mark_key)? {
+        None => mark,
+        Some(stored) => {
+            let consent = stored.consent.intersect(mark.consent);
+            // A later mark from the same cluster already includes the event ids of an earlier one.
+            let later = if stored.erased_ms > mark.erased_ms { stored } else { mark };
+            ErasedRecord { consent, ..later }
+        }
+    };
+    tx.put(mark_key, encode(&combined));
+    Ok(())
+}
+
+impl From<ErasureMark> for ErasedRecord {
+    fn from(mark: ErasureMark) -> ErasedRecord {
+        ErasedRecord { erased_ms: mark.erased_ms, consent: mark.consent, event_id_hashes: mark.event_hashes }
+    }
+}
+
+pub(crate) fn imported_hash_keys(view: &dyn StateView) -> Result<BTreeSet<[u8; 16]>> {
     match view.get(&key::imported_erasure_keys())? {
         Some(bytes) => decode("list of erasure hash keys", &bytes),
         None => Ok(BTreeSet::new()),
     }
 }
 
-fn read_mark(view: &dyn StateView, key: &[u8]) -> Result<Option<ErasedRecord>> {
+pub(crate) fn read_mark(view: &dyn StateView, key: &[u8]) -> Result<Option<ErasedRecord>> {
     view.get(key)?.map(|bytes| decode("mark of an erased user", &bytes)).transpose()
 }
 

@@ -33,6 +33,7 @@
 //! | [`purge`] | the marks of purges, the receipts of erasures, and the events that a leader rejects |
 //! | [`digest`] | digests for comparing replicas and verifying backups |
 //! | [`restore`] | reading a backup from a shard, and restoring a shard from one |
+//! | [`erasure_list`] | the list of erasures and opt-outs, and its effect on a restore |
 //! | [`split`] | the phases of a split, and the copying of records from a parent to its children |
 //! | [`recommendation_store`] | stored recommendations, their expiry, and fatigue |
 //! | `outcomes` | clicks and purchases, counted from stored recommendations and events |
@@ -42,6 +43,7 @@ pub mod conformance;
 pub mod context_features;
 pub mod digest;
 pub mod erasure;
+pub mod erasure_list;
 mod event_details;
 pub mod event_expiry;
 pub mod event_view;

@@ -76,6 +76,7 @@ pub fn may_remove_data(command: &UserCommandView<'_>) -> bool {
             | UserCommand::StoreReceipt { .. }
             // A child copies its parent's purge record, and a restore is recorded when it completes.
             | UserCommand::Split(_)
+            | UserCommand::RestoreErasureList { .. }
             | UserCommand::Restore(_)
     )
 }

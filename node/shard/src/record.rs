@@ -30,7 +30,8 @@ pub struct UserRecord {
     pub consent: Consent,
     /// Free-form key-value pairs.
     pub attributes: BTreeMap<String, String>,
-    /// Whether the user was erased and the id was later used again. If so, an [`ErasedRecord`] exists too.
+    /// Whether the user was erased and the id was later used again. If so, an [`ErasedRecord`] exists too. A
+    /// restore also sets this for a user whom it knows only from an opt-out, and who may have no such record.
     pub was_erased: bool,
     /// Whether an import has explicitly restored the user since the latest erasure. Until then imports skip the user.
     pub was_restored: bool,

@@ -5,13 +5,14 @@
 //! number that the backup can contain. This keeps new events ordered after restored ones.
 
 use crate::digest::ContentHashChain;
+use crate::erasure_list::put_restored_record;
 use crate::item_import::UndoRecord;
 use crate::key::{self, RecordKind};
 use crate::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
-use bytes::Bytes;
 use docent_placement::SlotHasher;
-use docent_types::command::{BackupId, RestoreChunk, RestoreEnd, RestoreOutcome};
+use docent_types::backup::{RestoreId, restored_backup_id};
+use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
 use docent_types::{EventId, ItemId, Keyspace, TenantId, UserId};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ const RECORD_HEADER_BYTES: usize = 6;
 /// The backup that a shard was restored from, and the progress of the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreLineage {
-    pub backup: BackupId,
+    pub backup: RestoreId,
     /// The number of the chunk that is expected next.
     pub next_chunk: u64,
     /// Whether all chunks have been applied and verified, so that the shard accepts other commands.
@@ -31,8 +32,10 @@ pub struct RestoreLineage {
     /// The offset from log indexes to sequence numbers.
     pub sequence_base: u64,
     /// The number of records that `content_digest` covers so far.
-    record_count: u64,
-    content_digest: [u8; 32],
+    pub(crate) record_count: u64,
+    pub(crate) content_digest: [u8; 32],
+    /// Whether entries of an erasure list have been stored.
+    pub(crate) has_erasure_list: bool,
     /// The last key restored so far; empty before the first record and once the restore is complete.
     last_key: Vec<u8>,
 }
@@ -43,9 +46,9 @@ pub enum StoredRestoreStatus {
     /// Nothing was ever written.
     Empty,
     /// A restore is in progress. The number is that of the chunk expected next.
-    Restoring(BackupId, u64),
+    Restoring(RestoreId, u64),
     /// A restore is complete.
-    Restored(BackupId),
+    Restored(RestoreId),
     /// The shard has records and was never restored.
     Live,
 }
@@ -145,7 +148,7 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
 }
 
 /// Appends a record to a page. The lengths fit their fields because of the limits in `docent_types::limits`.
-fn write_frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+pub(crate) fn write_frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     records.extend_from_slice(&(key.len() as u16).to_le_bytes());
     records.extend_from_slice(&(value.len() as u32).to_le_bytes());
     records.extend_from_slice(key);
@@ -153,7 +156,7 @@ fn write_frame(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 }
 
 /// Splits off the first record. Returns its key, its value and the remaining bytes, or `None` if it is truncated.
-fn read_frame(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+pub(crate) fn read_frame(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (header, rest) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
     let key_bytes = usize::from(u16::from_le_bytes(header[..2].try_into().ok()?));
     let value_bytes = u32::from_le_bytes(header[2..].try_into().ok()?) as usize;
@@ -196,7 +199,10 @@ pub(crate) fn apply_chunk(
         lineage.last_key = last_key.to_vec();
     }
     for (key, value) in records {
-        tx.put(key.to_vec(), Bytes::copy_from_slice(value));
+        put_restored_record(tx, key, value)?;
+    }
+    if let Some(unfiltered) = chunk.unfiltered {
+        chain = ContentHashChain { record_count: unfiltered.record_count, digest: unfiltered.content_digest };
     }
     lineage.record_count = chain.record_count;
     lineage.content_digest = chain.digest;
@@ -206,10 +212,10 @@ pub(crate) fn apply_chunk(
 }
 
 /// Returns the restore's progress record if the shard can accept this chunk now, and otherwise the outcome to report.
-fn lineage_for_chunk(
+pub(crate) fn lineage_for_chunk(
     view: &dyn StateView,
     stored: Option<RestoreLineage>,
-    backup: BackupId,
+    backup: RestoreId,
     chunk_number: u64,
 ) -> Result<std::result::Result<RestoreLineage, RestoreOutcome>> {
     let initial = RestoreLineage {
@@ -219,6 +225,7 @@ fn lineage_for_chunk(
         sequence_base: 0,
         record_count: 0,
         content_digest: ContentHashChain::default().digest,
+        has_erasure_list: false,
         last_key: Vec::new(),
     };
     Ok(match stored {
@@ -226,11 +233,13 @@ fn lineage_for_chunk(
         None if chunk_number == 0 => Ok(initial),
         None => Err(RestoreOutcome::OutOfOrder(0)),
         Some(stored) if stored.backup != backup => {
+            let is_same_backup = restored_backup_id(stored.backup) == restored_backup_id(backup);
+            let has_other_data = !stored.last_key.is_empty() || (stored.has_erasure_list && !is_same_backup);
             if stored.is_complete {
                 Err(RestoreOutcome::NotEmpty)
-            } else if stored.last_key.is_empty() && chunk_number == 0 {
-                // The other restore has written no record yet, so this one can replace it.
-                Ok(initial)
+            } else if !has_other_data && chunk_number == 0 {
+                // The other restore has written nothing that this one would not, so this one can replace it.
+                Ok(RestoreLineage { has_erasure_list: stored.has_erasure_list, ..initial })
             } else {
                 Err(RestoreOutcome::OtherBackup)
             }

@@ -86,7 +86,12 @@ impl UserShard {
         let lineage = restore::read_lineage(tx, Keyspace::Users)?;
         let is_restore = matches!(
             command,
-            UserCommandView::Owned(UserCommand::Digest | UserCommand::Restore(_) | UserCommand::RestoreDone(_))
+            UserCommandView::Owned(
+                UserCommand::Digest
+                    | UserCommand::RestoreErasureList { .. }
+                    | UserCommand::Restore(_)
+                    | UserCommand::RestoreDone(_)
+            )
         );
         if lineage.as_ref().is_some_and(|lineage| !lineage.is_complete) && !is_restore {
             return Ok((UserOutcome::Restoring, ApplyEffects::default()));
@@ -182,6 +187,10 @@ impl UserShard {
             UserCommand::Split(step) => {
                 let applied = split::apply_command(tx, Keyspace::Users, log_index, step)?;
                 Ok((UserOutcome::Split(applied.outcome), ApplyEffects::for_split_step()))
+            }
+            UserCommand::RestoreErasureList { restore, tenant, entries } => {
+                let outcome = self.restore_erasure_list(tx, restore, &tenant, entries)?;
+                Ok((UserOutcome::Restore(outcome), ApplyEffects::default()))
             }
             UserCommand::Restore(chunk) => {
                 let outcome = restore::apply_chunk(tx, Keyspace::Users, self.hasher, &chunk)?;

@@ -3,6 +3,7 @@
 
 use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCertificates, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
+use docent_types::backup::BackupReport;
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
@@ -79,6 +80,8 @@ pub enum CoordinatorRequest {
         node: NodeId,
         report: PurgeReport,
     },
+    /// Records the start of a restore, or reports on the writing of the erasure list.
+    ReportBackups(BackupReport),
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
     /// Reads the leader's clock and the schema's revision, which a node confirms before it deletes expired events.

@@ -5,8 +5,9 @@ use super::fingerprints::Fingerprints;
 use super::query::EncodedQuery;
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
+use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
 use docent_types::codec;
-use docent_types::command::{BackupId, ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
@@ -100,6 +101,9 @@ pub enum ShardRequest {
     },
     /// Reads the shard's restore status; leader only, linearizable.
     GetRestoreStatus { shard: ShardId },
+    /// Restores a page of a user shard's backup, without the users whom the erasure list names; leader only. The reply
+    /// is `WroteUsers`.
+    RestoreUsers { shard: ShardId, restore: RestoreId, chunk_number: u64, page: BackupRecords },
     /// Reads this replica's log position and leader; any replica.
     ReplicaLog { shard: ShardId },
     /// Makes this replica the shard's only one, because the majority is permanently lost.
@@ -375,9 +379,9 @@ pub enum RestoreStatus {
     /// Nothing was ever written.
     Empty,
     /// A restore of this backup is in progress, and expects the chunk with this number next.
-    Restoring(BackupId, u64),
+    Restoring(RestoreId, u64),
     /// A restore of this backup is complete.
-    Restored(BackupId),
+    Restored(RestoreId),
     /// The shard has data that did not come from a restore.
     Live,
 }
@@ -510,6 +514,8 @@ pub enum ExportKind {
     State,
     /// The erasure marks (tombstones) of erased users. Imported marks are sent only by the shard of the first slot.
     Erasures,
+    /// The erasures and opt-outs of a user shard, for the erasure list.
+    ErasureList,
 }
 
 /// A page of an export, at most 1 MiB of payload.
@@ -525,11 +531,17 @@ pub enum ExportPage {
     UserIds(Vec<UserId>),
     /// Users, by id.
     Users(Vec<User>),
-    /// Framed records, in key order.
-    State(Vec<u8>),
+    /// Records for a backup.
+    State(BackupRecords),
     /// The last page of a shard's state in a backup.
     BackupTrailer(BackupTrailer),
     Erasures(Vec<ErasureMark>),
+    ErasureList(Vec<ErasureListEntry>),
+    /// The last page of a shard's part of the erasure list. `max_sequence` is as in [`BackupTrailer`].
+    ErasureListEnd {
+        slots: SlotRange,
+        max_sequence: u64,
+    },
 }
 
 /// A basket or an anonymous session, to be folded into a query for a model version.

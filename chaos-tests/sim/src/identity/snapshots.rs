@@ -8,17 +8,23 @@ use docent_gateway::admin::backup::ShardStatePage;
 use docent_gateway::data::export::ExportReadPoint;
 use docent_gateway::data::snapshot::UserSnapshot;
 use docent_placement::SlotHasher;
+use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
+use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::{InMemoryView, StateView, Transaction, UserShard, key};
 use docent_trial::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};
-use docent_types::command::{BackupId, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
+use docent_types::backup::{BackupRecords, restore_id};
+use docent_types::command::{RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::user::User;
-use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, SlotRange, TenantId, UserId, codec};
 use futures::{FutureExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
+
+/// The id of every backup. No page of one is ever restored with another.
+const BACKUP_ID: u64 = 1;
 
 /// The identity workload's part of a backup or an export.
 #[derive(Clone, Default)]
@@ -91,14 +97,15 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let state_machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
     let mut cipher = PseudonymKey::new(gateway.data_key()).cipher();
     let mut contents = SnapshotContents::default();
-    let shards: Vec<ShardId> = metadata.shards.keys().copied().filter(|id| id.keyspace == Keyspace::Users).collect();
-    for shard in shards {
+    let backup_key = BackupKey::new(gateway.data_key());
+    for placement in metadata.shards.values().filter(|shard| shard.id.keyspace == Keyspace::Users) {
+        let shard = placement.id;
         let pages: Vec<ShardStatePage> =
-            gateway.backup_shard(shard, Some(snapshot.clone())).await?.try_collect().await?;
+            gateway.backup_shard(BACKUP_ID, shard, Some(snapshot.clone())).await?.try_collect().await?;
         if !matches!(pages.last(), Some(ShardStatePage::End(_))) {
             return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
         }
-        restore(state_machine, pages)
+        restore(state_machine, &backup_key, placement.slots, pages)
             .and_then(|view| contents.add_shard(state_machine, &view, &mut cipher))
             .map_err(|error| SnapshotError::Unreadable(format!("{shard}: {error}")))?;
     }
@@ -106,15 +113,32 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
 }
 
 /// Applies the commands of a restore to an empty shard.
-fn restore(state_machine: UserShard, pages: Vec<ShardStatePage>) -> Result<InMemoryView> {
-    let backup = BackupId::default();
+fn restore(
+    state_machine: UserShard,
+    key: &BackupKey,
+    slots: SlotRange,
+    pages: Vec<ShardStatePage>,
+) -> Result<InMemoryView> {
+    let backup = restore_id(BACKUP_ID, 0);
     let mut view = InMemoryView::default();
     let mut last_outcome = UserOutcome::Done;
     // An empty first page starts the restore, even for a shard without records.
-    let pages = std::iter::once(ShardStatePage::Records(Vec::new())).chain(pages);
-    for (chunk_number, page) in (0..).zip(pages) {
+    let pages = std::iter::once(ShardStatePage::Sealed(Vec::new())).chain(pages);
+    for (chunk_number, page) in (0u64..).zip(pages) {
         let command = match page {
-            ShardStatePage::Records(records) => UserCommand::Restore(RestoreChunk { backup, chunk_number, records }),
+            ShardStatePage::Sealed(sealed) => {
+                let mut records = BackupRecords::default();
+                if let Some(page) = chunk_number.checked_sub(1) {
+                    let context = PageContext::Shard { backup_id: BACKUP_ID, keyspace: Keyspace::Users, slots, page };
+                    records = codec::decode("a page of a backup", &key.open(context, &sealed)?)?;
+                }
+                match state_machine.filter_restore_chunk(&view, backup, chunk_number, &records)? {
+                    FilteredChunk::Propose(chunk) => UserCommand::Restore(chunk),
+                    FilteredChunk::Respond(outcome) => {
+                        return Err(Error::new(ErrorKind::Corrupt, format!("a page was answered with {outcome:?}")));
+                    }
+                }
+            }
             ShardStatePage::End(end) => UserCommand::RestoreDone(RestoreEnd {
                 backup,
                 chunk_count: chunk_number,

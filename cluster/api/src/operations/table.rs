@@ -853,14 +853,40 @@ operations! {
             permission: read(&[Ingest, Catalog, Train, Operate, PersonalData]),
             rpcs: ["DescribePlacement"],
         }
-        /// Adds the placement key to the description of the shards, for a request that sets `with_key`.
+        /// Adds the encrypted placement key to the description of the shards, for a request that sets `with_key`.
         GetPlacementKey { name: "get_placement_key", permission: read(&[Operate]).audit_admin(), rpcs: [], }
-        /// Streams the complete state of one shard.
+        /// Streams the complete state of one shard, encrypted.
         BackupShard { name: "backup_shard", permission: stream(&[Operate]).audit_admin(), rpcs: ["BackupShard"], }
         /// Reports how far the restore of a shard has progressed.
         GetRestoreStatus { name: "get_restore_status", permission: read(&[Operate]), rpcs: ["GetRestoreStatus"], }
         /// Writes one chunk of a backup into an empty shard.
         RestoreShard { name: "restore_shard", permission: write(&[Operate]).audit_admin(), rpcs: ["RestoreShard"], }
+        /// Encrypts a page of a backup's settings.
+        SealBackupSettings {
+            name: "seal_backup_settings",
+            permission: read(&[Operate]).audit_admin(),
+            rpcs: ["SealBackupSettings"],
+        }
+        /// Decrypts a page of a backup's settings, which authenticates its manifest.
+        OpenBackupSettings {
+            name: "open_backup_settings",
+            permission: read(&[Operate]).audit_admin(),
+            rpcs: ["OpenBackupSettings"],
+        }
+        /// Streams the encrypted list of all erasures and opt-outs.
+        ExportErasureList {
+            name: "export_erasure_list",
+            permission: stream(&[Operate, PersonalData]).audit_admin(),
+            rpcs: ["ExportErasureList"],
+        }
+        /// Authenticates the header of an erasure list.
+        VerifyErasureList { name: "verify_erasure_list", permission: read(&[Operate]), rpcs: ["VerifyErasureList"], }
+        /// Writes one page of an erasure list into the shards of a restore.
+        RestoreErasureList {
+            name: "restore_erasure_list",
+            permission: write(&[Operate]).audit_admin(),
+            rpcs: ["RestoreErasureList"],
+        }
     }
 
     group "cluster", "Members, shards and health" {

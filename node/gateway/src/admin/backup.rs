@@ -1,32 +1,34 @@
-//! Streams the state of an entire shard for a backup, and restores it into an empty shard of another cluster.
+//! Streams the encrypted state of an entire shard for a backup, and restores it into an empty shard of another cluster.
 
 use crate::data::snapshot::UserSnapshot;
 use crate::gateway::Gateway;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use docent_api::operations::Operation;
+use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::{
     BackupTrailer, ExportKind, ExportPage, RestoreStatus, ShardRequest, ShardResponse,
 };
-use docent_runtime::Deadline;
+use docent_runtime::{Deadline, entropy};
+use docent_security::backup_key::{BackupKey, MAX_PAGE_BYTES, PageContext};
+use docent_types::backup::{BackupRecords, BackupReport, ClusterLineage, RestoreId, restored_backup_id};
 use docent_types::command::{
-    BackupId, ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
+    ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
 };
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
+use docent_types::{ClusterId, Error, ErrorKind, Keyspace, Result, ShardId, SlotRange, codec};
+use futures::StreamExt;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum size of the records in one restore chunk. A single block list can take 2.5 MiB, and Raft accepts proposals
-/// of up to 4 MiB.
-const MAX_RESTORE_CHUNK_BYTES: usize = 3 << 20;
+/// The size limit of a page of a backup's settings before it is encrypted.
+const MAX_SETTINGS_PAGE_BYTES: usize = 1 << 20;
 
 /// A page of a shard's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardStatePage {
-    /// Framed records, in key order.
-    Records(Vec<u8>),
+    /// [`BackupRecords`], sealed for their [`PageContext::Shard`].
+    Sealed(Vec<u8>),
     /// The last page, with the digest of the complete state.
     End(BackupTrailer),
 }
@@ -34,14 +36,17 @@ pub enum ShardStatePage {
 /// One step of a shard's restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardRestoreStep {
-    Chunk(RestoreChunk),
+    /// Closes the shard to all other writes. `source` is the lineage of the cluster that was backed up.
+    Begin { restore: RestoreId, source: ClusterLineage },
+    /// Restores the page with this number, counted from 0.
+    Page { restore: RestoreId, page: u64, sealed: Vec<u8> },
     /// Completes the restore after all chunks have been written.
     End(RestoreEnd),
 }
 
-/// Returns a hash that shows whether two clusters have the same placement key, without revealing the key.
-pub fn placement_key_fingerprint(placement_key: &[u8; 16]) -> [u8; 32] {
-    blake3::derive_key("docent 2026-11 proof of a placement key", placement_key)
+/// Returns a hexadecimal hash that shows whether two clusters have the same placement key, without revealing the key.
+pub fn placement_key_fingerprint(placement_key: &[u8; 16]) -> String {
+    blake3::Hash::from(blake3::derive_key("docent 2026-11 proof of a placement key", placement_key)).to_string()
 }
 
 impl Gateway {
@@ -53,19 +58,21 @@ impl Gateway {
         self.admit(Operation::DescribePlacement, async { Ok(self.metadata_view()?.cluster_metadata) }).await
     }
 
-    /// Streams the complete state of a shard: a user shard as of `snapshot`, or an item shard as it is now.
+    /// Streams the complete state of a shard: a user shard as of `snapshot`, or an item shard as it is now. The pages
+    /// are encrypted, and can be restored only under `backup_id`.
     ///
     /// # Errors
     /// `Invalid` for a user shard without a snapshot; `NotFound` if the snapshot has expired; `Overloaded` if too many
     /// exports are running; `Unavailable` if the shard has no leader or is being restored. An error ends the stream.
     pub async fn backup_shard(
         &self,
+        backup_id: u64,
         shard: ShardId,
         snapshot: Option<UserSnapshot>,
     ) -> Result<BoxStream<'static, Result<ShardStatePage>>> {
         let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
         let open = async {
-            self.check_shard_exists(shard)?;
+            let slots = self.shard_slots(shard)?;
             if shard.keyspace == Keyspace::Users && snapshot.is_none() {
                 return Err(Error::invalid(
                     "snapshot",
@@ -73,9 +80,10 @@ impl Gateway {
                 ));
             }
             let open_deadline = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-            self.open_export(shard, ExportKind::State, snapshot.as_ref(), open_deadline).await
+            let chunks = self.open_export(shard, ExportKind::State, snapshot.as_ref(), open_deadline).await?;
+            Ok((chunks, slots))
         };
-        let (chunks, permit) = self.admit_export(Operation::BackupShard, open).await?;
+        let ((chunks, slots), permit) = self.admit_export(Operation::BackupShard, open).await?;
         // The transport does not time out a stream that stalls, so each page gets its own timeout.
         let page_timeout = Duration::from_millis(self.settings().write_deadline_ms);
         let pages = futures::stream::try_unfold(chunks, move |mut chunks| async move {
@@ -83,9 +91,11 @@ impl Gateway {
             let bytes = deadline.at_most(page_timeout).run_with_timeout("the next page of a backup", next).await?;
             Ok::<_, Error>(bytes.map(|bytes| (bytes, chunks)))
         });
-        let pages = pages.and_then(move |bytes| {
+        let key = self.backup_key();
+        let pages = pages.enumerate().map(move |(page, bytes)| {
             let _permit = &permit;
-            std::future::ready(decode_state_page(shard, &bytes))
+            let context = PageContext::Shard { backup_id, keyspace: shard.keyspace, slots, page: page as u64 };
+            seal_state_page(&key, shard, context, &bytes?)
         });
         Ok(pages.boxed())
     }
@@ -96,7 +106,7 @@ impl Gateway {
     /// `Invalid` for an unknown shard; `Unavailable` if the shard has no leader.
     pub async fn restore_status(&self, shard: ShardId) -> Result<RestoreStatus> {
         let work = async {
-            self.check_shard_exists(shard)?;
+            self.shard_slots(shard)?;
             let request = ShardRequest::GetRestoreStatus { shard };
             match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, self.write_deadline()).await? {
                 ShardResponse::RestoreStatus(status) => Ok(status),
@@ -110,74 +120,127 @@ impl Gateway {
     ///
     /// # Errors
     /// `Conflict` if the shard is not empty, is being restored from another backup, or expects another chunk. `Corrupt`
-    /// if a record cannot belong to this shard, or if the restored state does not match the backup's digest.
+    /// if a page is not authentic or not in its place, or if the restored state does not match the backup's digest.
     pub async fn restore_shard(&self, shard: ShardId, step: ShardRestoreStep) -> Result<RestoreStatus> {
         let work = async {
-            self.check_shard_exists(shard)?;
-            let backup = match &step {
-                ShardRestoreStep::Chunk(chunk) if chunk.records.len() > MAX_RESTORE_CHUNK_BYTES => {
-                    return Err(Error::invalid(
-                        "records",
-                        format!("a chunk has at most {MAX_RESTORE_CHUNK_BYTES} bytes"),
-                    ));
+            let slots = self.shard_slots(shard)?;
+            match step {
+                ShardRestoreStep::Begin { restore, source } => {
+                    let request = chunk_request(shard, restore, 0, BackupRecords::default());
+                    let status = self.send_restore_step(shard, restore, request).await?;
+                    if matches!(status, RestoreStatus::Restoring(..)) {
+                        self.record_lineage(&source).await?;
+                    }
+                    Ok(status)
                 }
-                ShardRestoreStep::Chunk(chunk) => chunk.backup,
-                ShardRestoreStep::End(end) => end.backup,
-            };
-            let request = build_restore_request(shard, step);
-            let response = self
-                .inner
-                .router
-                .call_leader(shard, &request, RetryPolicy::Deduplicated, self.write_deadline())
-                .await?;
-            let outcome = match response {
-                ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. }
-                | ShardResponse::WroteItems { outcome: ItemOutcome::Restore(outcome), .. } => outcome,
-                _ => return Err(unexpected_shard_response(shard)),
-            };
-            to_restore_status(shard, backup, outcome)
+                ShardRestoreStep::Page { restore, page, sealed } => {
+                    if sealed.len() > MAX_PAGE_BYTES {
+                        return Err(Error::invalid("records", format!("a chunk has at most {MAX_PAGE_BYTES} bytes")));
+                    }
+                    let backup_id = restored_backup_id(restore);
+                    let context = PageContext::Shard { backup_id, keyspace: shard.keyspace, slots, page };
+                    let records = codec::decode("a page of a backup", &self.backup_key().open(context, &sealed)?)?;
+                    self.send_restore_step(shard, restore, chunk_request(shard, restore, page + 1, records)).await
+                }
+                ShardRestoreStep::End(end) => self.send_restore_step(shard, end.backup, end_request(shard, end)).await,
+            }
         };
         self.admit(Operation::RestoreShard, work).await
     }
 
-    fn check_shard_exists(&self, shard: ShardId) -> Result<()> {
+    async fn send_restore_step(
+        &self,
+        shard: ShardId,
+        restore: RestoreId,
+        request: ShardRequest,
+    ) -> Result<RestoreStatus> {
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, self.write_deadline()).await? {
+            ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. }
+            | ShardResponse::WroteItems { outcome: ItemOutcome::Restore(outcome), .. } => {
+                to_restore_status(shard, restore, outcome)
+            }
+            _ => Err(unexpected_shard_response(shard)),
+        }
+    }
+
+    /// Records that this cluster descends from `source`, so that its erasure lists apply to that cluster's backups.
+    async fn record_lineage(&self, source: &ClusterLineage) -> Result<()> {
+        let metadata = self.routing_metadata();
+        let current = metadata.cluster.as_ref().map(|cluster| metadata.backups.lineage(cluster.id));
+        if current.is_some_and(|current| current == source.with_descendant(current.latest())) {
+            return Ok(());
+        }
+        let id = entropy::u128().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+        let report = BackupReport::restoring(source.with_descendant(ClusterId(id)));
+        self.change_cluster_metadata(CoordinatorRequest::ReportBackups(report)).await
+    }
+
+    /// Encrypts a page of a backup's settings, and binds it to the manifest with this hash.
+    ///
+    /// # Errors
+    /// `Invalid` if the page has more than 1 MiB.
+    pub async fn seal_backup_settings(&self, manifest_hash: [u8; 32], page: u64, plain: &[u8]) -> Result<Vec<u8>> {
+        let work = async {
+            if plain.len() > MAX_SETTINGS_PAGE_BYTES {
+                return Err(Error::invalid("content", format!("a page has at most {MAX_SETTINGS_PAGE_BYTES} bytes")));
+            }
+            self.backup_key().seal(PageContext::Settings { manifest_hash, page }, plain)
+        };
+        self.admit(Operation::SealBackupSettings, work).await
+    }
+
+    /// Decrypts a page of a backup's settings. No page with personal data can be opened this way.
+    ///
+    /// # Errors
+    /// `Corrupt` if the page or the manifest was altered, or if the backup has another data key.
+    pub async fn open_backup_settings(&self, manifest_hash: [u8; 32], page: u64, sealed: &[u8]) -> Result<Vec<u8>> {
+        let work = async { self.backup_key().open(PageContext::Settings { manifest_hash, page }, sealed) };
+        self.admit(Operation::OpenBackupSettings, work).await
+    }
+
+    pub(crate) fn backup_key(&self) -> BackupKey {
+        BackupKey::new(self.data_key())
+    }
+
+    /// Returns the slots of a shard, or an error if it does not exist.
+    fn shard_slots(&self, shard: ShardId) -> Result<SlotRange> {
         let view = self.metadata_view()?;
         if view.is_retired(shard) {
             return Err(Error::shard_retired(shard));
         }
-        if view.cluster_metadata.hosted_shard(shard).is_none() {
-            return Err(Error::invalid("shard", format!("there is no shard {shard}")));
-        }
-        Ok(())
+        let placement = view.cluster_metadata.hosted_shard(shard);
+        let placement = placement.ok_or_else(|| Error::invalid("shard", format!("there is no shard {shard}")))?;
+        Ok(placement.slots)
     }
 }
 
-fn decode_state_page(shard: ShardId, bytes: &[u8]) -> Result<ShardStatePage> {
+/// Encrypts the records of a page that a shard has sent.
+fn seal_state_page(key: &BackupKey, shard: ShardId, context: PageContext, bytes: &[u8]) -> Result<ShardStatePage> {
     match codec::decode("a page of a backup", bytes)? {
-        ExportPage::State(records) => Ok(ShardStatePage::Records(records)),
+        ExportPage::State(records) => Ok(ShardStatePage::Sealed(key.seal(context, &codec::encode(&records))?)),
         ExportPage::BackupTrailer(end) => Ok(ShardStatePage::End(end)),
         _ => Err(unexpected_shard_response(shard)),
     }
 }
 
-fn build_restore_request(shard: ShardId, step: ShardRestoreStep) -> ShardRequest {
-    match (shard.keyspace, step) {
-        (Keyspace::Users, ShardRestoreStep::Chunk(chunk)) => {
-            ShardRequest::WriteUsers { shard, command: UserCommand::Restore(chunk) }
-        }
-        (Keyspace::Users, ShardRestoreStep::End(end)) => {
-            ShardRequest::WriteUsers { shard, command: UserCommand::RestoreDone(end) }
-        }
-        (Keyspace::Items, ShardRestoreStep::Chunk(chunk)) => {
+fn chunk_request(shard: ShardId, restore: RestoreId, chunk_number: u64, page: BackupRecords) -> ShardRequest {
+    match shard.keyspace {
+        Keyspace::Users => ShardRequest::RestoreUsers { shard, restore, chunk_number, page },
+        Keyspace::Items => {
+            let chunk = RestoreChunk { backup: restore, chunk_number, records: page.records, unfiltered: None };
             ShardRequest::WriteItems { shard, command: ItemCommand::Restore(chunk) }
-        }
-        (Keyspace::Items, ShardRestoreStep::End(end)) => {
-            ShardRequest::WriteItems { shard, command: ItemCommand::RestoreDone(end) }
         }
     }
 }
 
-fn to_restore_status(shard: ShardId, backup: BackupId, outcome: RestoreOutcome) -> Result<RestoreStatus> {
+fn end_request(shard: ShardId, end: RestoreEnd) -> ShardRequest {
+    match shard.keyspace {
+        Keyspace::Users => ShardRequest::WriteUsers { shard, command: UserCommand::RestoreDone(end) },
+        Keyspace::Items => ShardRequest::WriteItems { shard, command: ItemCommand::RestoreDone(end) },
+    }
+}
+
+pub(super) fn to_restore_status(shard: ShardId, backup: RestoreId, outcome: RestoreOutcome) -> Result<RestoreStatus> {
     let reject = |kind, message: String| Err(Error::new(kind, format!("shard {shard} {message}")));
     match outcome {
         RestoreOutcome::NextChunk(next) => Ok(RestoreStatus::Restoring(backup, next)),

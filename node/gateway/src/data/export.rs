@@ -209,7 +209,7 @@ impl Gateway {
     }
 
     /// Streams the pages of every shard of a keyspace, in shard order.
-    async fn export_keyspace(
+    pub(crate) async fn export_keyspace(
         &self,
         operation: Operation,
         keyspace: Keyspace,

@@ -141,6 +141,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
             return owner_of_user_command(view, command);
         }
         UserCommand::Digest
+        | UserCommand::RestoreErasureList { .. }
         | UserCommand::Restore(_)
         | UserCommand::RestoreDone(_)
         | UserCommand::ImportErasures { .. }

@@ -600,4 +600,40 @@ impl Docent for GrpcService {
     async fn restore_shard(&self, request: Request<v1::RestoreShardRequest>) -> GrpcResult<v1::RestoreStatus> {
         backup::restore_shard(&self.gateway, request.into_inner()).await
     }
+
+    async fn seal_backup_settings(
+        &self,
+        request: Request<v1::BackupSettingsPage>,
+    ) -> GrpcResult<v1::BackupSettingsPage> {
+        backup::seal_backup_settings(&self.gateway, request.into_inner()).await
+    }
+
+    async fn open_backup_settings(
+        &self,
+        request: Request<v1::BackupSettingsPage>,
+    ) -> GrpcResult<v1::BackupSettingsPage> {
+        backup::open_backup_settings(&self.gateway, request.into_inner()).await
+    }
+
+    type ExportErasureListStream = GrpcStream<v1::ErasureListPart>;
+    async fn export_erasure_list(
+        &self,
+        _: Request<v1::ExportErasureListRequest>,
+    ) -> GrpcResult<Self::ExportErasureListStream> {
+        backup::export_erasure_list(&self.gateway).await
+    }
+
+    async fn verify_erasure_list(
+        &self,
+        request: Request<v1::VerifyErasureListRequest>,
+    ) -> GrpcResult<v1::VerifyErasureListResponse> {
+        backup::verify_erasure_list(&self.gateway, request.into_inner()).await
+    }
+
+    async fn restore_erasure_list(
+        &self,
+        request: Request<v1::RestoreErasureListRequest>,
+    ) -> GrpcResult<v1::RestoreErasureListResponse> {
+        backup::restore_erasure_list(&self.gateway, request.into_inner()).await
+    }
 }

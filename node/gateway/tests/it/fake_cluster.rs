@@ -665,7 +665,11 @@ impl FakeClusterState {
                 };
                 vec![ExportPage::Vectors(self.items_in_shard(export.shard).map(to_entry).collect())]
             }
-            ExportKind::Users | ExportKind::Events { .. } | ExportKind::State | ExportKind::Erasures => Vec::new(),
+            ExportKind::Users
+            | ExportKind::Events { .. }
+            | ExportKind::State
+            | ExportKind::Erasures
+            | ExportKind::ErasureList => Vec::new(),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod erasure_list;
 mod imports;
 mod items;
 mod listing;

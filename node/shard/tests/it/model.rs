@@ -141,7 +141,7 @@ impl Model {
             UserCommand::StoreRecommendations { .. } | UserCommand::ExpireRecommendations { .. } => {
                 unreachable!("these commands are tested in recommendation_store.rs")
             }
-            UserCommand::Restore(_) | UserCommand::RestoreDone(_) => {
+            UserCommand::RestoreErasureList { .. } | UserCommand::Restore(_) | UserCommand::RestoreDone(_) => {
                 unreachable!("these commands are tested in restore.rs")
             }
         }

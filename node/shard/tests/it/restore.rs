@@ -42,7 +42,7 @@ fn pages(view: &dyn StateView, max_bytes: usize) -> Vec<Vec<u8>> {
 }
 
 fn chunk(backup: [u8; 16], chunk_number: u64, records: &[u8]) -> RestoreChunk {
-    RestoreChunk { backup, chunk_number, records: records.to_vec() }
+    RestoreChunk { backup, chunk_number, records: records.to_vec(), unfiltered: None }
 }
 
 fn end(backup: [u8; 16], chunk_count: usize, max_sequence: u64, digest: ShardDigest) -> RestoreEnd {

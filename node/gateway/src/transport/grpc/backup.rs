@@ -11,7 +11,10 @@ use docent_proto::convert::error::to_status;
 use docent_proto::convert::{metadata, parse_shard_id};
 use docent_proto::internal::shard::{RestoreStatus, StateDigest};
 use docent_proto::v1;
-use docent_types::command::{BackupId, RestoreChunk, RestoreEnd};
+use docent_security::backup_key::PageContext;
+use docent_security::erasure_list::ErasureListPart;
+use docent_types::backup::{ClusterLineage, RestoreId};
+use docent_types::command::RestoreEnd;
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement};
 use docent_types::{Error, Result, ShardId};
 use futures::{StreamExt, TryStreamExt};
@@ -84,17 +87,26 @@ pub(super) async fn describe_placement(
     if request.with_key {
         gateway.principal.authorize(Operation::GetPlacementKey).map_err(to_status)?;
     }
-    to_grpc_response(gateway.describe_placement().await, |cluster_metadata| {
-        encode_placement(&cluster_metadata, request.with_key)
-    })
+    let cluster_metadata = gateway.describe_placement().await.map_err(to_status)?;
+    let mut placement = encode_placement(&cluster_metadata);
+    if request.with_key
+        && let Some(cluster) = &cluster_metadata.cluster
+    {
+        let sealed = gateway.backup_key().seal(PageContext::PlacementKey, &cluster.placement_key);
+        placement.sealed_placement_key = sealed.map_err(to_status)?.into();
+    }
+    Ok(tonic::Response::new(placement))
 }
 
-fn encode_placement(cluster_metadata: &ClusterMetadata, with_key: bool) -> v1::Placement {
-    let key = cluster_metadata.cluster.as_ref().map(|cluster| cluster.placement_key);
+fn encode_placement(cluster_metadata: &ClusterMetadata) -> v1::Placement {
+    let cluster = cluster_metadata.cluster.as_ref();
     v1::Placement {
-        cluster_id: cluster_metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-        placement_key: key.filter(|_| with_key).map(|key| to_hex(&key)).unwrap_or_default(),
-        placement_key_fingerprint: key.map(|key| to_hex(&placement_key_fingerprint(&key))).unwrap_or_default(),
+        cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        lineage: cluster.map(|cluster| cluster_metadata.backups.lineage(cluster.id).into()).unwrap_or_default(),
+        sealed_placement_key: Default::default(),
+        placement_key_fingerprint: cluster
+            .map(|cluster| placement_key_fingerprint(&cluster.placement_key))
+            .unwrap_or_default(),
         shards: cluster_metadata.shards.values().map(|shard| metadata::shard_to_proto(shard, None, None)).collect(),
         data_key_fingerprint: cluster_metadata.data_key_fingerprint.map(|key| key.to_string()).unwrap_or_default(),
         live_model: cluster_metadata.live_model().map(Into::into),
@@ -135,14 +147,14 @@ pub(super) async fn backup_shard(
 ) -> GrpcResult<GrpcStream<v1::BackupPage>> {
     let shard = parse_shard_id(&request.shard).map_err(to_status)?;
     let snapshot = decode_user_snapshot(request.snapshot)?;
-    to_grpc_response(gateway.backup_shard(shard, snapshot).await, |pages| {
+    to_grpc_response(gateway.backup_shard(request.backup_id, shard, snapshot).await, |pages| {
         pages.map_ok(encode_backup_page).map_err(to_status).boxed()
     })
 }
 
 fn encode_backup_page(page: ShardStatePage) -> v1::BackupPage {
     match page {
-        ShardStatePage::Records(records) => v1::BackupPage { records: records.into(), end: None },
+        ShardStatePage::Sealed(records) => v1::BackupPage { records: records.into(), end: None },
         ShardStatePage::End(end) => {
             let end = v1::BackupEnd {
                 log_index: end.log_index,
@@ -172,15 +184,72 @@ pub(super) async fn restore_shard(
     to_grpc_response(gateway.restore_shard(shard, step).await, encode_restore_status)
 }
 
+pub(super) async fn seal_backup_settings(
+    gateway: &Gateway,
+    page: v1::BackupSettingsPage,
+) -> GrpcResult<v1::BackupSettingsPage> {
+    let manifest_hash = decode_fixed_bytes("manifest_hash", &page.manifest_hash)?;
+    let sealed = gateway.seal_backup_settings(manifest_hash, page.number, &page.content).await;
+    to_grpc_response(sealed, |content| v1::BackupSettingsPage { content: content.into(), ..page })
+}
+
+pub(super) async fn open_backup_settings(
+    gateway: &Gateway,
+    page: v1::BackupSettingsPage,
+) -> GrpcResult<v1::BackupSettingsPage> {
+    let manifest_hash = decode_fixed_bytes("manifest_hash", &page.manifest_hash)?;
+    let plain = gateway.open_backup_settings(manifest_hash, page.number, &page.content).await;
+    to_grpc_response(plain, |content| v1::BackupSettingsPage { content: content.into(), ..page })
+}
+
+pub(super) async fn export_erasure_list(gateway: &Gateway) -> GrpcResult<GrpcStream<v1::ErasureListPart>> {
+    to_grpc_response(gateway.export_erasure_list().await, |parts| {
+        parts.map_ok(encode_erasure_list_part).map_err(to_status).boxed()
+    })
+}
+
+fn encode_erasure_list_part(part: ErasureListPart) -> v1::ErasureListPart {
+    match part {
+        ErasureListPart::Page(page) => v1::ErasureListPart { page: page.into(), header: String::new() },
+        ErasureListPart::Header(header) => v1::ErasureListPart { header: header.to_json(), ..Default::default() },
+    }
+}
+
+pub(super) async fn verify_erasure_list(
+    gateway: &Gateway,
+    request: v1::VerifyErasureListRequest,
+) -> GrpcResult<v1::VerifyErasureListResponse> {
+    to_grpc_response(
+        gateway.verify_erasure_list(request.header.as_bytes()).await,
+        |()| v1::VerifyErasureListResponse {},
+    )
+}
+
+pub(super) async fn restore_erasure_list(
+    gateway: &Gateway,
+    request: v1::RestoreErasureListRequest,
+) -> GrpcResult<v1::RestoreErasureListResponse> {
+    let restore = decode_fixed_bytes("restore", &request.restore)?;
+    let stored = gateway.restore_erasure_list(restore, request.list_id, request.number, &request.page).await;
+    to_grpc_response(stored, |()| v1::RestoreErasureListResponse {})
+}
+
 fn decode_fixed_bytes<const N: usize>(field: &str, bytes: &[u8]) -> Result<[u8; N], Status> {
     bytes.try_into().map_err(|_| to_status(Error::invalid(field, format!("{field} must have {N} bytes"))))
 }
 
 fn decode_restore_step(request: v1::RestoreShardRequest) -> Result<ShardRestoreStep, Status> {
-    let backup: BackupId = decode_fixed_bytes("backup", &request.backup)?;
+    let backup: RestoreId = decode_fixed_bytes("backup", &request.backup)?;
     let Some(end) = request.end else {
-        let chunk = RestoreChunk { backup, chunk_number: request.seq, records: request.records.into() };
-        return Ok(ShardRestoreStep::Chunk(chunk));
+        if let Some(page) = request.seq.checked_sub(1) {
+            return Ok(ShardRestoreStep::Page { restore: backup, page, sealed: request.records.into() });
+        }
+        if !request.records.is_empty() {
+            return Err(to_status(Error::invalid("records", "chunk 0 only closes the shard, and has no records")));
+        }
+        let source = ClusterLineage::try_from(request.lineage);
+        let source = source.map_err(|message| to_status(Error::invalid("lineage", message)))?;
+        return Ok(ShardRestoreStep::Begin { restore: backup, source });
     };
     Ok(ShardRestoreStep::End(RestoreEnd {
         backup,

@@ -9,11 +9,18 @@ pub(super) fn encode_purge_status(status: PurgeStatus) -> v1::PurgeStatus {
         is_alive: pending.is_alive,
         message: pending.message,
     });
+    let writers = status.erasure_list_writers.into_iter().map(|writer| v1::ErasureListWriter {
+        node: writer.node,
+        is_alive: writer.is_alive,
+        error: writer.error,
+    });
     v1::PurgeStatus {
         number: status.number,
         started_ms: status.started_at.0,
         completed: status.completed,
         pending_nodes: pending_nodes.collect(),
+        erasure_list_writers: writers.collect(),
+        erasure_list_purge: status.erasure_list_purge,
     }
 }
 

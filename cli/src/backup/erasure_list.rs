@@ -1,0 +1,344 @@
+//! Writes a cluster's erasure list to the backup location, and chooses, verifies and sends the lists for a restore.
+
+use crate::backup::manifest::BackupManifest;
+use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, restore};
+use crate::error::{CliError, Result, is_transient};
+use crate::output::{self, ProgressReporter};
+use docent_client::{ClusterClient, GrpcClient};
+use docent_proto::convert::error::from_status;
+use docent_proto::v1;
+use docent_runtime::disk::RealDisk;
+use docent_security::erasure_list::{
+    ErasureListHeader, ErasureListReader, ErasureListSummary, ErasureListWriter, FILE_EXTENSION,
+};
+use docent_types::backup::RestoreId;
+use docent_types::{Error, ErrorKind};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Seek;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The longest wait for another process that is writing a list to the same directory.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout for one page. If few users have opted out, a page takes a scan of all users.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// Flags that choose the erasure lists of a restore.
+#[derive(Debug, clap::Args)]
+pub struct ErasureListArgs {
+    /// File with a list of erasures and opt-outs to apply; may be repeated [default: the *.erasures files beside the
+    /// backup]
+    #[arg(long, value_name = "FILE")]
+    erasure_list: Vec<PathBuf>,
+    /// Restore even if no list of this cluster is as new as the backup. People who were erased since the backup come
+    /// back, and their later opt-outs are lost
+    #[arg(long)]
+    allow_missing_erasure_list: bool,
+}
+
+/// Writes the cluster's current list into `dir`, and returns its path. A failure leaves the previous list in place.
+pub async fn write_list(cluster: &ClusterClient, dir: &Path) -> Result<PathBuf> {
+    let mut attempt = 1;
+    loop {
+        let writer = create_writer(dir).await?;
+        match download_list(cluster, dir, writer).await {
+            Err(failure) if attempt < MAX_ATTEMPTS && is_worth_retrying(&failure.error) => {
+                output::print_note(format!("the erasure list: {}; retrying", failure.error.message));
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            result => return result,
+        }
+        attempt += 1;
+    }
+}
+
+/// Returns true for a transient error, and for a snapshot that was lost with its node.
+fn is_worth_retrying(error: &Error) -> bool {
+    is_transient(error) || error.kind == ErrorKind::NotFound
+}
+
+async fn create_writer(dir: &Path) -> Result<ErasureListWriter> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    let mut progress = ProgressReporter::new("waiting", 0);
+    loop {
+        match ErasureListWriter::create(Arc::new(RealDisk), dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && Instant::now() < deadline => {
+                progress.update(0, format!("another process is writing an erasure list to {}", dir.display()));
+                tokio::time::sleep(LOCK_POLL_INTERVAL).await;
+            }
+            created => return created.map_err(|error| write_error(dir, &error)),
+        }
+    }
+}
+
+async fn download_list(cluster: &ClusterClient, dir: &Path, mut writer: ErasureListWriter) -> Result<PathBuf> {
+    let mut parts = cluster.call_idempotent(GrpcClient::export_erasure_list, v1::ExportErasureListRequest {}).await?;
+    loop {
+        let part = match tokio::time::timeout(PAGE_TIMEOUT, parts.message()).await {
+            Ok(Ok(Some(part))) => part,
+            Ok(Ok(None)) => return Err(Error::new(ErrorKind::Unavailable, "the erasure list ended early").into()),
+            Ok(Err(status)) => return Err(from_status(&status).into()),
+            Err(_) => return Err(CliError::failed("timed out waiting for a page of the erasure list")),
+        };
+        if !part.header.is_empty() {
+            let header = ErasureListHeader::parse(part.header.as_bytes())?;
+            return writer.finish(&header).map_err(|error| write_error(dir, &error));
+        }
+        writer.write_page(&part.page).map_err(|error| write_error(dir, &error))?;
+    }
+}
+
+fn write_error(dir: &Path, error: &std::io::Error) -> CliError {
+    CliError::io("write the erasure list to", dir, error)
+}
+
+/// A list on disk. Its file stays open, so the list that is sent is the one that was verified, even if a purge replaces
+/// it in between.
+pub struct ErasureListFile {
+    pub path: PathBuf,
+    pub summary: ErasureListSummary,
+    file: File,
+}
+
+impl ErasureListFile {
+    fn open(path: &Path) -> Result<ErasureListFile> {
+        let file = File::open(path).map_err(|error| CliError::io("read", path, &error))?;
+        let summary = ErasureListReader::new(&file).map_err(|error| list_error(path, error))?.header.summary;
+        Ok(ErasureListFile { path: path.to_owned(), summary, file })
+    }
+
+    fn reader(&self) -> Result<ErasureListReader<&File>> {
+        (&self.file).rewind().map_err(|error| CliError::io("read", &self.path, &error))?;
+        ErasureListReader::new(&self.file).map_err(|error| list_error(&self.path, error))
+    }
+
+    /// Checks the pages against the hash in the header, and returns the header.
+    pub fn verify_checksum(&self) -> Result<ErasureListHeader> {
+        let mut reader = self.reader()?;
+        while reader.next_page().map_err(|error| list_error(&self.path, error))?.is_some() {}
+        Ok(reader.header)
+    }
+
+    /// Checks that a node with the cluster's data key has written every byte of the list.
+    pub async fn authenticate(&self, cluster: &ClusterClient) -> Result<()> {
+        let request = v1::VerifyErasureListRequest { header: self.verify_checksum()?.to_json() };
+        match cluster.call_idempotent(GrpcClient::verify_erasure_list, request).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind == ErrorKind::Corrupt => Err(list_error(&self.path, error)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Stores the list in the user shards, which must be closed for the restore.
+    pub async fn send(&self, cluster: &ClusterClient, restore_id: RestoreId) -> Result<()> {
+        let mut progress = ProgressReporter::new("applying erasures", self.summary.pages);
+        let mut reader = self.reader()?;
+        let mut number = 0;
+        while let Some(page) = reader.next_page()? {
+            let request = v1::RestoreErasureListRequest {
+                restore: restore_id.to_vec().into(),
+                list_id: self.summary.id,
+                number,
+                page: page.into(),
+            };
+            restore::retry_step(async || {
+                cluster.call_idempotent(GrpcClient::restore_erasure_list, request.clone()).await
+            })
+            .await?;
+            number += 1;
+            progress.update(number, output::pluralize(number, "page"));
+        }
+        Ok(())
+    }
+
+    /// Returns the list's age at `now_ms`, in whole seconds.
+    pub fn age_s(&self, now_ms: i64) -> i64 {
+        now_ms.saturating_sub(self.summary.created_ms).max(0) / 1_000
+    }
+
+    /// Returns the list's age at `now_ms` in a form such as `3h 12m 5s`.
+    pub fn format_age(&self, now_ms: i64) -> String {
+        format!("{:#}", jiff::SignedDuration::from_secs(self.age_s(now_ms)))
+    }
+
+    /// Describes the list and its age in one line.
+    pub fn describe(&self, now_ms: i64) -> String {
+        format!(
+            "erasure list {} is {} old (written {}), with {} and {}",
+            self.path.display(),
+            self.format_age(now_ms),
+            output::format_time(self.summary.created_ms),
+            output::pluralize(self.summary.erasures, "erased id"),
+            output::pluralize(self.summary.opt_outs, "opt-out")
+        )
+    }
+}
+
+fn list_error(path: &Path, error: Error) -> CliError {
+    CliError::failed(format!("{}: {}", path.display(), error.message))
+        .with_hint("write a new list with `docent purge --backup-dir DIR`, or name a good copy with --erasure-list")
+}
+
+/// Opens the lists in a backup location, sorted by name. Each fails by itself.
+pub fn open_lists(location: &Path) -> Result<Vec<Result<ErasureListFile>>> {
+    let mut paths = BTreeSet::new();
+    for entry in std::fs::read_dir(location).map_err(|error| CliError::io("read", location, &error))? {
+        let path = entry.map_err(|error| CliError::io("read", location, &error))?.path();
+        if path.extension().is_some_and(|extension| extension == FILE_EXTENSION) && !path.is_dir() {
+            paths.insert(path);
+        }
+    }
+    Ok(paths.iter().map(|path| ErasureListFile::open(path)).collect())
+}
+
+/// How a list relates to a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ListRelation {
+    /// It belongs to other data.
+    Unrelated,
+    /// It is from the backup's cluster or one of its ancestors, and older than the backup. Applying it would only
+    /// bring back opt-outs that were withdrawn.
+    Superseded,
+    /// It may have erasures that the backup lacks, but need not have all of those of the backup's cluster.
+    Additional,
+    /// It is from the backup's cluster or one of its descendants, and at least as new as the backup.
+    Current,
+}
+
+fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation {
+    if list.lineage.origin() != backup.lineage.origin()
+        || list.data_key_fingerprint != backup.data_key_fingerprint
+        || list.placement_key_fingerprint != backup.placement_key_fingerprint
+    {
+        return ListRelation::Unrelated;
+    }
+    let was_written_later = list.created_ms >= backup.created_ms;
+    let is_same_cluster = list.lineage.latest() == backup.lineage.latest();
+    let is_as_new = if is_same_cluster { list.log_position >= backup.log_position() } else { was_written_later };
+    if is_as_new && list.lineage.includes(&backup.lineage) {
+        ListRelation::Current
+    } else if !was_written_later && backup.lineage.includes(&list.lineage) {
+        ListRelation::Superseded
+    } else {
+        ListRelation::Additional
+    }
+}
+
+/// Returns the lists to apply to the backup in `backup_dir`.
+///
+/// # Errors
+/// Fails if a list cannot be read, or if none is current and the flags do not allow that.
+pub fn choose_lists(
+    args: &ErasureListArgs,
+    backup_dir: &Path,
+    backup: &BackupManifest,
+) -> Result<Vec<ErasureListFile>> {
+    let backup_dir = backup_dir.canonicalize().map_err(|error| CliError::io("read", backup_dir, &error))?;
+    let location = backup_dir.parent().unwrap_or(&backup_dir);
+    let is_named = !args.erasure_list.is_empty();
+    let opened = if is_named {
+        args.erasure_list.iter().map(|path| ErasureListFile::open(path)).collect()
+    } else {
+        open_lists(location)?
+    };
+
+    let mut lists = Vec::new();
+    let mut rejections = Vec::new();
+    let mut has_current_list = false;
+    for list in opened {
+        let list = match list {
+            Err(failure) if args.allow_missing_erasure_list && !is_named => {
+                output::print_note(format!("skipping {}", failure.error.message));
+                continue;
+            }
+            list => list?,
+        };
+        let path = list.path.display().to_string();
+        match relation(&list.summary, backup) {
+            ListRelation::Unrelated if is_named => {
+                return Err(CliError::usage(format!(
+                    "{path} belongs to another cluster than the backup; nothing was sent"
+                )));
+            }
+            ListRelation::Unrelated => rejections.push(format!("{path} belongs to another cluster")),
+            ListRelation::Superseded => rejections.push(format!("{path} is older than the backup")),
+            ListRelation::Additional => {
+                rejections.push(format!("{path} may lack erasures of the cluster that was backed up"));
+                lists.push(list);
+            }
+            ListRelation::Current => {
+                has_current_list = true;
+                lists.push(list);
+            }
+        }
+    }
+    if has_current_list {
+        return Ok(lists);
+    }
+
+    if rejections.is_empty() {
+        rejections.push(format!("{} has no *.{FILE_EXTENSION} file", location.display()));
+    }
+    let problem = format!("there is no current erasure list for this backup: {}", rejections.join("; "));
+    if !args.allow_missing_erasure_list {
+        return Err(CliError::failed(format!("{problem}; nothing was sent")).with_hint(
+            "without it, erased people come back; name the newest list with --erasure-list FILE, or pass \
+             --allow-missing-erasure-list and repeat the erasures and opt-outs yourself",
+        ));
+    }
+    output::print_note(format!("{problem}; repeat the erasures and opt-outs that were made after the backup"));
+    Ok(lists)
+}
+
+/// Returns a digest of the lists' entries. A restore can be resumed only while it stays the same.
+pub fn digest_lists(lists: &[ErasureListFile]) -> u64 {
+    let digests: BTreeSet<u64> = lists.iter().map(|list| list.summary.entries_digest).collect();
+    // The digests are keyed hashes, so their sum is as good as a hash of them.
+    digests.into_iter().fold(0, u64::wrapping_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::sample_manifest;
+    use docent_types::ClusterId;
+    use docent_types::backup::ClusterLineage;
+
+    #[test]
+    fn only_a_newer_list_of_the_same_cluster_or_a_descendant_is_current() {
+        let parent = ClusterLineage::new(ClusterId(1));
+        let own = parent.with_descendant(ClusterId(2));
+        let backup = BackupManifest { lineage: own.clone(), created_ms: 100, ..sample_manifest() };
+        let position = backup.log_position();
+        for (lineage, created_ms, log_position, expected) in [
+            (own.clone(), 99, position, ListRelation::Current),
+            (own.clone(), 99, position - 1, ListRelation::Superseded),
+            (own.clone(), 101, position - 1, ListRelation::Additional),
+            (own.with_descendant(ClusterId(3)), 101, 0, ListRelation::Current),
+            (own.with_descendant(ClusterId(3)), 99, 0, ListRelation::Additional),
+            (parent.clone(), 99, position, ListRelation::Superseded),
+            (parent.clone(), 101, position, ListRelation::Additional),
+            (parent.with_descendant(ClusterId(4)), 101, position, ListRelation::Additional),
+            (ClusterLineage::new(ClusterId(5)), 101, position, ListRelation::Unrelated),
+        ] {
+            let list = ErasureListSummary {
+                id: 0,
+                lineage,
+                data_key_fingerprint: backup.data_key_fingerprint.clone(),
+                placement_key_fingerprint: backup.placement_key_fingerprint.clone(),
+                created_ms,
+                log_position,
+                erasures: 0,
+                opt_outs: 0,
+                entries_digest: 0,
+                pages: 0,
+                blake3: String::new(),
+            };
+            assert_eq!(relation(&list, &backup), expected, "{list:?}");
+        }
+    }
+}

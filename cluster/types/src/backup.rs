@@ -1,0 +1,187 @@
+//! The contents of backups, and the *erasure list*, which names everybody who was erased or has opted out, so that a
+//! restore does not bring their data back (decision 0068).
+
+use crate::id::{ClusterId, NodeId, UserId};
+use crate::merge::ErasureMark;
+use crate::shard::Slot;
+use crate::user::Consent;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The maximum length of a lineage.
+pub const MAX_LINEAGE_LENGTH: usize = 32;
+
+/// Identifies a restore: 8 bytes for the backup, and 8 for the contents of the erasure lists that it applies.
+pub type RestoreId = [u8; 16];
+
+/// Returns the id of the restore that applies the erasure lists with this digest to a backup.
+pub fn restore_id(backup_id: u64, erasure_lists_digest: u64) -> RestoreId {
+    ((u128::from(backup_id) << 64) | u128::from(erasure_lists_digest)).to_be_bytes()
+}
+
+/// Returns the id of the backup that a restore reads.
+pub fn restored_backup_id(restore: RestoreId) -> u64 {
+    (u128::from_be_bytes(restore) >> 64) as u64
+}
+
+/// The plain contents of one page of a shard's backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRecords {
+    /// Records in key order, framed by `docent-shard`.
+    pub records: Vec<u8>,
+    /// For the users of these records who had been erased and had come back before the backup, the key of their erasure
+    /// mark and its time. A restore drops a user only if the erasure list has a later time.
+    pub erasure_times: BTreeMap<Vec<u8>, i64>,
+}
+
+/// One entry of the erasure list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ErasureListEntry {
+    /// An id that was erased in this cluster or in one from which it was restored.
+    Erasure { slot: Slot, mark: ErasureMark },
+    /// An erasure mark from an imported export. Every user shard stores it.
+    ImportedErasure(ErasureMark),
+    /// A user, or one of a user's aliases, with at least one opt-out.
+    OptOut { user_id: UserId, consent: Consent },
+}
+
+/// The clusters through whose backups a cluster's data has come, oldest first and ending with the cluster itself.
+///
+/// A cluster that was never restored appears under its cluster id. A restored one has a random id, because it may have
+/// been given the same secret, and therefore the same cluster id, as its source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<String>", into = "Vec<String>")]
+pub struct ClusterLineage(Vec<ClusterId>);
+
+impl ClusterLineage {
+    /// Returns the lineage of a cluster that was never restored.
+    pub fn new(cluster: ClusterId) -> ClusterLineage {
+        ClusterLineage(vec![cluster])
+    }
+
+    /// Returns the lineage of a cluster that is restored from this one. A full lineage loses its second entry.
+    pub fn with_descendant(&self, descendant: ClusterId) -> ClusterLineage {
+        let mut clusters = self.0.clone();
+        if clusters.len() == MAX_LINEAGE_LENGTH {
+            clusters.remove(1);
+        }
+        clusters.push(descendant);
+        ClusterLineage(clusters)
+    }
+
+    /// Returns the cluster in which the data originated.
+    pub fn origin(&self) -> ClusterId {
+        self.0[0]
+    }
+
+    /// Returns the id of the cluster itself.
+    pub fn latest(&self) -> ClusterId {
+        self.0[self.0.len() - 1]
+    }
+
+    /// Returns true if `other` is the lineage of this cluster or of one of its ancestors.
+    pub fn includes(&self, other: &ClusterLineage) -> bool {
+        self.0.contains(&other.latest())
+    }
+}
+
+impl TryFrom<Vec<String>> for ClusterLineage {
+    type Error = String;
+
+    fn try_from(texts: Vec<String>) -> Result<ClusterLineage, String> {
+        if !(1..=MAX_LINEAGE_LENGTH).contains(&texts.len()) {
+            return Err(format!("a lineage has 1 to {MAX_LINEAGE_LENGTH} cluster ids"));
+        }
+        let clusters: Result<Vec<ClusterId>, _> = texts.iter().map(|text| text.parse()).collect();
+        clusters.map(ClusterLineage).map_err(|_| "a lineage consists of hexadecimal cluster ids".to_owned())
+    }
+}
+
+impl From<ClusterLineage> for Vec<String> {
+    fn from(lineage: ClusterLineage) -> Vec<String> {
+        lineage.0.iter().map(ToString::to_string).collect()
+    }
+}
+
+/// What the cluster metadata records about backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupState {
+    /// The cluster's [`ClusterLineage`] if it was restored, and otherwise empty.
+    restored_lineage: Vec<ClusterId>,
+    /// The nodes that have a `backup_dir`, each with the error of its last attempt to write the erasure list there. The
+    /// errors are cleared when any node succeeds.
+    pub list_writers: BTreeMap<NodeId, Option<String>>,
+    /// The number of the latest purge for which a node has written the erasure list, or 0.
+    pub list_written_for_purge: u64,
+}
+
+impl BackupState {
+    /// Returns the lineage of the cluster with this state and id.
+    pub fn lineage(&self, cluster: ClusterId) -> ClusterLineage {
+        if self.restored_lineage.is_empty() {
+            return ClusterLineage::new(cluster);
+        }
+        ClusterLineage(self.restored_lineage.clone())
+    }
+}
+
+/// A change of the [`BackupState`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupReport {
+    /// A restore has begun, and the cluster has this lineage from now on.
+    Restoring { lineage: Vec<ClusterId> },
+    /// A node has started with or without a `backup_dir`.
+    Configured { node: NodeId, has_backup_dir: bool },
+    /// A node has written an erasure list that is newer than the start of this purge.
+    ListWritten { purge: u64 },
+    /// A node could not write the erasure list for this purge.
+    ListFailed { node: NodeId, purge: u64, message: String },
+}
+
+impl BackupReport {
+    /// Returns the report that gives a cluster this lineage.
+    pub fn restoring(lineage: ClusterLineage) -> BackupReport {
+        BackupReport::Restoring { lineage: lineage.0 }
+    }
+
+    /// Applies the report. One that is late or repeated has no effect.
+    pub fn apply_to(self, state: &mut BackupState) {
+        match self {
+            BackupReport::Restoring { lineage } => state.restored_lineage = lineage,
+            BackupReport::Configured { node, has_backup_dir: true } => {
+                state.list_writers.entry(node).or_default();
+            }
+            BackupReport::Configured { node, has_backup_dir: false } => {
+                state.list_writers.remove(&node);
+            }
+            BackupReport::ListWritten { purge } | BackupReport::ListFailed { purge, .. }
+                if purge <= state.list_written_for_purge => {}
+            BackupReport::ListWritten { purge } => {
+                state.list_written_for_purge = purge;
+                for error in state.list_writers.values_mut() {
+                    *error = None;
+                }
+            }
+            BackupReport::ListFailed { node, message, .. } => {
+                if let Some(error) = state.list_writers.get_mut(&node) {
+                    *error = Some(message);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_lineage_keeps_its_origin_and_its_latest_clusters() {
+        let origin = ClusterLineage::new(ClusterId(0));
+        let lineage = (1..100).fold(origin.clone(), |lineage, id| lineage.with_descendant(ClusterId(id)));
+        assert_eq!((lineage.origin(), lineage.latest()), (ClusterId(0), ClusterId(99)));
+        assert!(lineage.includes(&origin) && !origin.includes(&lineage));
+        assert_eq!(ClusterLineage::try_from(Vec::<String>::from(lineage.clone())), Ok(lineage));
+        assert!(ClusterLineage::try_from(Vec::new()).is_err());
+    }
+}

@@ -1,0 +1,197 @@
+//! Streams the encrypted list of all erasures and opt-outs, and stores one in the shards of a restore (decision 0068).
+
+use super::backup::{placement_key_fingerprint, to_restore_status};
+use crate::data::export::ExportReadPoint;
+use crate::gateway::Gateway;
+use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use docent_api::operations::Operation;
+use docent_proto::internal::shard::{ExportKind, ExportPage, ShardRequest, ShardResponse};
+use docent_runtime::entropy;
+use docent_security::backup_key::{BackupKey, PageContext};
+use docent_security::erasure_list::{ErasureListHeader, ErasureListPart, ErasureListSummary, hash_page};
+use docent_types::backup::{ErasureListEntry, RestoreId};
+use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, codec};
+use futures::future::try_join_all;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
+
+/// A page is sealed once its entries have this many bytes. Shards send at most 1 MiB at a time.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// Packs the entries that the shards send into sealed pages, and sums them up.
+struct ErasureListBuilder {
+    key: BackupKey,
+    shard_pages: BoxStream<'static, Result<ExportPage>>,
+    /// Whether `shard_pages` has ended.
+    has_read_all: bool,
+    summary: ErasureListSummary,
+    pages_hasher: blake3::Hasher,
+    entries_hasher: blake3::Hasher,
+    /// The number of slots whose shards have sent all their entries.
+    complete_slots: u32,
+}
+
+impl ErasureListBuilder {
+    /// Returns the next sealed page, or `None` after the last.
+    async fn next_page(&mut self) -> Result<Option<Vec<u8>>> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        while bytes < PAGE_BYTES && !self.has_read_all {
+            match self.shard_pages.try_next().await? {
+                Some(ExportPage::ErasureList(more)) => {
+                    bytes += more.iter().map(|entry| self.count_entry(entry)).sum::<usize>();
+                    entries.extend(more);
+                }
+                Some(ExportPage::ErasureListEnd { slots, max_sequence }) => {
+                    let slot_count = slots.end - slots.first;
+                    let position = max_sequence.saturating_mul(slot_count.into());
+                    self.complete_slots += u32::from(slot_count);
+                    self.summary.log_position = self.summary.log_position.saturating_add(position);
+                }
+                Some(_) => return Err(Error::new(ErrorKind::Internal, "a shard sent a page of another export")),
+                None => self.has_read_all = true,
+            }
+        }
+        if entries.is_empty() {
+            return Ok(None);
+        }
+        let context = PageContext::ErasureList { list_id: self.summary.id, page: self.summary.pages };
+        let page = self.key.seal(context, &codec::encode(&entries))?;
+        hash_page(&mut self.pages_hasher, &page);
+        self.summary.pages += 1;
+        Ok(Some(page))
+    }
+
+    /// Adds an entry to the summary, and returns its encoded size.
+    fn count_entry(&mut self, entry: &ErasureListEntry) -> usize {
+        match entry {
+            ErasureListEntry::Erasure { .. } | ErasureListEntry::ImportedErasure(_) => self.summary.erasures += 1,
+            ErasureListEntry::OptOut { .. } => self.summary.opt_outs += 1,
+        }
+        let encoded = codec::encode(entry);
+        self.entries_hasher.update(&encoded);
+        encoded.len()
+    }
+
+    fn finish(mut self) -> Result<ErasureListHeader> {
+        if self.complete_slots != u32::from(SLOTS) {
+            return Err(Error::new(ErrorKind::Unavailable, "a user shard did not send all its erasures; try again"));
+        }
+        let digest = self.entries_hasher.finalize();
+        self.summary.entries_digest = u64::from_be_bytes(std::array::from_fn(|index| digest.as_bytes()[index]));
+        self.summary.blake3 = self.pages_hasher.finalize().to_string();
+        ErasureListHeader::new(&self.key, self.summary)
+    }
+}
+
+/// Returns the next part of the list, with the builder unless the part is the last.
+async fn next_part(
+    builder: Option<ErasureListBuilder>,
+) -> Result<Option<(ErasureListPart, Option<ErasureListBuilder>)>> {
+    let Some(mut builder) = builder else { return Ok(None) };
+    match builder.next_page().await? {
+        Some(page) => Ok(Some((ErasureListPart::Page(page), Some(builder)))),
+        None => Ok(Some((ErasureListPart::Header(builder.finish()?), None))),
+    }
+}
+
+impl Gateway {
+    /// Streams the erasure list, as of a new snapshot in which no merge or erasure is half done. Its header comes last.
+    ///
+    /// # Errors
+    /// `Overloaded` if too many exports are running; `Unavailable` if a user shard has no leader or is being restored.
+    /// An error ends the stream.
+    pub async fn export_erasure_list(&self) -> Result<BoxStream<'static, Result<ErasureListPart>>> {
+        let created_ms = self.inner.clock.now_ms();
+        let operation = Operation::ExportErasureList;
+        let shard_pages =
+            self.export_keyspace(operation, Keyspace::Users, ExportKind::ErasureList, ExportReadPoint::OwnSnapshot);
+        let shard_pages = shard_pages.await?;
+
+        let metadata = self.metadata_view()?.cluster_metadata;
+        let cluster = metadata.cluster.as_ref();
+        let cluster = cluster.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))?;
+        let id = entropy::bytes().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+        let summary = ErasureListSummary {
+            id: u64::from_be_bytes(id),
+            lineage: metadata.backups.lineage(cluster.id),
+            data_key_fingerprint: self.data_key().fingerprint().to_string(),
+            placement_key_fingerprint: placement_key_fingerprint(&cluster.placement_key),
+            created_ms,
+            log_position: 0,
+            erasures: 0,
+            opt_outs: 0,
+            entries_digest: 0,
+            pages: 0,
+            blake3: String::new(),
+        };
+        let digest_key = self.data_key().derive_key("docent 2026-12 digests of erasure lists");
+        let builder = ErasureListBuilder {
+            key: self.backup_key(),
+            shard_pages,
+            has_read_all: false,
+            summary,
+            pages_hasher: blake3::Hasher::new(),
+            entries_hasher: blake3::Hasher::new_keyed(&digest_key),
+            complete_slots: 0,
+        };
+        Ok(futures::stream::try_unfold(Some(builder), next_part).boxed())
+    }
+
+    /// Checks that a list's header was written under this cluster's data key. The header has the hash of the pages.
+    ///
+    /// # Errors
+    /// `Corrupt` if it was not, or if it is malformed.
+    pub async fn verify_erasure_list(&self, header: &[u8]) -> Result<()> {
+        let work = async { ErasureListHeader::parse(header)?.verify(&self.backup_key()) };
+        self.admit(Operation::VerifyErasureList, work).await
+    }
+
+    /// Stores one sealed page of a list in the user shards, which must be closed for `restore` and have none of its
+    /// records yet. The call can be repeated.
+    ///
+    /// # Errors
+    /// `Corrupt` if the page is not authentic; `Conflict` if a shard is in another state.
+    pub async fn restore_erasure_list(&self, restore: RestoreId, list_id: u64, page: u64, sealed: &[u8]) -> Result<()> {
+        let work = async {
+            let plain = self.backup_key().open(PageContext::ErasureList { list_id, page }, sealed)?;
+            let entries = self.group_entries_by_shard(codec::decode("a page of an erasure list", &plain)?)?;
+            let writes = entries.into_iter().map(|(shard, entries)| self.restore_entries(shard, restore, entries));
+            try_join_all(writes).await.map(drop)
+        };
+        self.admit(Operation::RestoreErasureList, work).await
+    }
+
+    fn group_entries_by_shard(
+        &self,
+        entries: Vec<ErasureListEntry>,
+    ) -> Result<BTreeMap<ShardId, Vec<ErasureListEntry>>> {
+        let view = self.metadata_view()?;
+        let tenant = self.tenant();
+        let mut groups: BTreeMap<ShardId, Vec<ErasureListEntry>> = BTreeMap::new();
+        for entry in entries {
+            let shards = match &entry {
+                ErasureListEntry::Erasure { slot, .. } => vec![view.shard_for_slot(Keyspace::Users, *slot)?],
+                ErasureListEntry::ImportedErasure(_) => view.shards(Keyspace::Users),
+                ErasureListEntry::OptOut { user_id, .. } => vec![view.user_shard(&tenant, user_id)?],
+            };
+            for shard in shards {
+                groups.entry(shard).or_default().push(entry.clone());
+            }
+        }
+        Ok(groups)
+    }
+
+    async fn restore_entries(&self, shard: ShardId, restore: RestoreId, entries: Vec<ErasureListEntry>) -> Result<()> {
+        let command = UserCommand::RestoreErasureList { restore, tenant: self.tenant(), entries };
+        let request = ShardRequest::WriteUsers { shard, command };
+        match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, self.write_deadline()).await? {
+            ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. } => {
+                to_restore_status(shard, restore, outcome).map(drop)
+            }
+            _ => Err(unexpected_shard_response(shard)),
+        }
+    }
+}

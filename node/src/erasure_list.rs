@@ -24,7 +24,7 @@ use tokio::sync::watch;
 const MIN_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit of one file operation. A network file system that hangs must not keep other nodes from trying.
+/// A file operation that takes longer is reported as a failure, so that other nodes try.
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The task that writes the erasure list.
@@ -102,9 +102,19 @@ impl ErasureListTask {
         }
     }
 
+    /// Runs a file operation. One that hangs is not abandoned, or each retry would block another thread.
     async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
-        let finished = tokio::time::timeout(DISK_TIMEOUT, self.threads.run_blocking(work)).await;
-        let result = finished.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let mut operation = std::pin::pin!(self.threads.run_blocking(work));
+        let result = loop {
+            if let Ok(result) = tokio::time::timeout(DISK_TIMEOUT, &mut operation).await {
+                break result;
+            }
+            let purge = self.cluster_metadata.borrow().purges.latest;
+            let message = "the file system does not respond".to_owned();
+            if let Err(error) = self.report(BackupReport::ListFailed { node: self.node, purge, message }).await {
+                tracing::debug!(%error, "could not report that backup_dir does not respond");
+            }
+        };
         result.and_then(|inner| inner).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Error::new(ErrorKind::Unavailable, "another process is writing a list there"),
             _ => Error::new(ErrorKind::Unavailable, error.to_string()),

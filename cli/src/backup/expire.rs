@@ -31,6 +31,14 @@ pub fn plan_expiry(location: &Path, cutoff_ms: i64) -> Result<ExpiryPlan> {
             )),
         }
     }
+    let entries = std::fs::read_dir(location).map_err(|error| CliError::io("read", location, &error))?;
+    for path in entries.flatten().map(|entry| entry.path()) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with('.') && name.ends_with(".partial") && path.is_dir() {
+            plan.notes
+                .push(format!("keeping {}, an incomplete backup; remove it unless it is running", path.display()));
+        }
+    }
     backups.sort_by_key(|(_, manifest)| std::cmp::Reverse(manifest.created_ms));
 
     let mut intact: Vec<&BackupManifest> = Vec::new();

@@ -110,7 +110,7 @@ fn each_command_works_with_the_role_that_its_user_has() {
     }
 
     let commands: &[(&str, &[&str])] = &[
-        ("ingest", &["import", "events", &path("events.csv")]),
+        ("ingest", &["import", "csv", &path("events.csv")]),
         ("catalog", &["import", "items", &path("items.csv")]),
         ("catalog", &["items", "get", "i1"]),
         ("train", &["train", "--wait", "--algorithm", "ials"]),

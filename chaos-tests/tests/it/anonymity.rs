@@ -36,7 +36,7 @@ fn items_with_reasons(client: &NodeClient) -> Vec<String> {
     let mut ids = Vec::new();
     for item in response["items"].as_array().unwrap() {
         if item["reasons"].as_array().is_some_and(|reasons| !reasons.is_empty()) {
-            ids.push(item["item_id"].as_str().unwrap().to_owned());
+            ids.push(item["id"].as_str().unwrap().to_owned());
         }
     }
     ids.sort();
@@ -55,7 +55,7 @@ fn what_fewer_users_than_the_threshold_did_is_not_shown_to_others() {
         likes("newcomer", 1, &["tent"]),
     ];
     client.ingest(&groups.concat()).unwrap();
-    let train = ["train", "--algorithm", "hybrid", "--dim", "4", "--holdout", "0", "--wait"];
+    let train = ["train", "--algorithm", "hybrid", "--dim", "4", "--wait"];
     cluster.run_cli(&train).unwrap();
     wait_for_items(&client, "/v1/popular?window=1d", &["mat", "medicine", "pot", "stove", "tent"]);
     assert!(sorted_items(&client, "/v1/items/tent/similar").contains(&"medicine".to_owned()));

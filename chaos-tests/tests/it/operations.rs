@@ -23,6 +23,7 @@ const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("remove", &["0 replicas moved"]),
     ("replace", &["users/0"]),
     ("ready", &["(ready)"]),
+    ("retention", &["keep_days"]),
     ("backup", &["nightly", "placement_key = ", "user_shards = 8", "erasure list", "no backup has expired"]),
     ("carry", &["events.jsonl", "users.jsonl", "duplicate"]),
     ("recover", &["nothing to recover"]),

@@ -182,7 +182,7 @@ fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
     shop.cluster.run_cli(&["keys", "revoke", &signing_key]).unwrap();
     assert_eq!(browser.get("/v1/popular").unwrap().0, 401);
     let audit_file = shop.cluster.nodes[0].data_dir.join("audit/refusals.jsonl");
-    let refusals = || std::fs::read_to_string(&audit_file).unwrap();
+    let refusals = || std::fs::read_to_string(&audit_file).unwrap_or_default();
     eventually("the refusals are audited", || refusals().contains("revoked_key"));
     assert_eq!(refusals().matches("permission_denied").count(), 9);
     assert!(!refusals().contains("planted") && !refusals().contains(&token));

@@ -63,6 +63,8 @@ impl<'a> ActiveImport<'a> {
         let import = v1::Import { source: self.source.clone(), started_ms, ..v1::Import::default() };
         match record_import(self.cluster, import).await {
             Ok(registered) => Some(registered),
+            // The first batch fails in the same way, and reports it.
+            Err(error) if docent_client::is_tls_misconfigured(&error) => None,
             Err(error) => {
                 output::print_note(format!(
                     "this import has no number ({}): --undo with the same file removes its events, but changes to \

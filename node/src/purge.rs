@@ -64,6 +64,12 @@ impl PurgeReadiness {
     fn stop_waiting_for(&self, number: u64) {
         self.0.fetch_max(number, Ordering::Relaxed);
     }
+
+    /// Ends the wait for all purges. One that ran since the node started covers what the node missed, and waiting for
+    /// newer ones could keep a slow node from ever becoming ready.
+    fn stop_waiting(&self) {
+        self.stop_waiting_for(u64::MAX);
+    }
 }
 
 /// The task that runs this node's part of each purge.
@@ -140,7 +146,7 @@ impl Purger {
 
             self.meta_store.put(PURGED_THROUGH_KEY, &number).map_err(internal_error)?;
             purged_through = number;
-            self.readiness.stop_waiting_for(number);
+            self.readiness.stop_waiting();
             let outcome = if plan.must_rewrite { "rewritten" } else { "nothing_to_remove" };
             metrics::counter!("docent_purges_total", "outcome" => outcome).increment(1);
             metrics::histogram!("docent_purge_seconds").record(started_at.elapsed().as_secs_f64());
@@ -204,7 +210,7 @@ impl Purger {
             }
 
             if started_at.elapsed() >= FAILING_AFTER {
-                self.readiness.stop_waiting_for(number);
+                self.readiness.stop_waiting();
             }
             self.report_step("waiting until the expired events are deleted").await;
             tokio::time::sleep(SHORT_RETRY_PAUSE).await;
@@ -270,7 +276,7 @@ impl Purger {
 
         // Waiting for readers must not keep a node that has just started from serving.
         if !earlier_jobs.is_empty() {
-            self.readiness.stop_waiting_for(plan.number);
+            self.readiness.stop_waiting();
         }
         self.report_step("step 3 of 3: waiting for the jobs, backups and exports that began before the purge").await;
         let deadline = Deadline::after(self.reader_timeout);
@@ -348,7 +354,7 @@ impl Purger {
         tracing::debug!(number, %error, "a purge cannot continue yet and will be tried again");
         if is_failing {
             metrics::counter!("docent_purges_total", "outcome" => "failed").increment(1);
-            self.readiness.stop_waiting_for(number);
+            self.readiness.stop_waiting();
         }
         self.report_progress(PurgeProgress { message: error.message.clone(), is_failing }).await;
     }

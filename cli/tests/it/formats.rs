@@ -32,7 +32,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = ;
+const KNOWN: (u8, &str) = (29, "0000000000000000");
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {
@@ -79,6 +79,7 @@ fn layout<T: Deserialize<'static>>() -> String {
     );
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);
+    inner!(docent_types::anonymity::SimilarityEvidence);
     inner!(docent_types::backup::BackupReport, docent_types::backup::ErasureListEntry);
     inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(

@@ -6,8 +6,8 @@
 //! [`TrainableAlgorithm::estimate_memory`]: crate::algorithm::TrainableAlgorithm::estimate_memory
 use crate::TrainError;
 
-/// A user's id, hash and offsets in the matrices, with the history's allocation while it is loaded.
-const BYTES_PER_USER: u64 = 160;
+/// A user's pseudonym, hash and offsets in the matrices, with the history's allocation while it is loaded.
+const BYTES_PER_USER: u64 = 192;
 /// A positive on its user's worker: in the matrix, in its transpose, and in the copy of both for the final run.
 const BYTES_PER_USER_POSITIVE: u64 = 32;
 /// A positive in its user's timeline, and in the copy for the final run.

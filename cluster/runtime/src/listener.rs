@@ -126,8 +126,11 @@ impl ClientConnections {
         if connections.values().any(|connection| connection.is_evicted.load(Relaxed)) {
             return None;
         }
+        // Of equally idle connections, `max_by_key` returns the last. That must be the oldest, or a burst of stalled
+        // connections could displace a client that arrived in the same millisecond.
         connections
             .values()
+            .rev()
             .filter(|connection| connection.active_requests.load(Relaxed) == 0)
             .max_by_key(|connection| connection.weighted_idle_ms(now_ms))
             .cloned()
@@ -495,6 +498,17 @@ mod tests {
             sockets[socket].write_all(b"x").await.unwrap();
             assert_eq!(accepted.read_u8().await.unwrap(), b'x', "connection {socket}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_oldest_of_equally_idle_connections_is_evicted_first() {
+        let (mut port, addr) = listen(100, LONG).await;
+        let _clients = [TcpNetwork.connect(&addr).await.unwrap(), TcpNetwork.connect(&addr).await.unwrap()];
+        let accepted = [port.accept().await, port.accept().await];
+        for socket in &accepted {
+            socket.connection().0.last_request_ms.store(0, Relaxed);
+        }
+        assert_eq!(port.connections.eviction_candidate().unwrap().id, accepted[0].connection().0.id);
     }
 
     #[tokio::test]

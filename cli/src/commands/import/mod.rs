@@ -44,7 +44,7 @@ pub struct ImportArgs {
     #[arg(long, global = true, value_name = "FILE")]
     rejects: Option<PathBuf>,
     /// Records per batch, 1 to 10000
-    #[arg(long, global = true, default_value_t = 5_000)]
+    #[arg(long, global = true, default_value_t = 10_000)]
     batch: usize,
     /// Number of batches that are sent concurrently, 1 to 64
     #[arg(long, global = true, default_value_t = 4)]

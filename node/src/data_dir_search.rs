@@ -15,9 +15,9 @@ const READ_BYTES: u64 = 1 << 20;
 /// The size of the largest file that is recognized as text without a known name.
 const MAX_TEXT_FILE_BYTES: u64 = 1 << 30;
 
-/// The format of a file in a data directory. Only [`FileFormat::StoreTable`] is compressed.
+/// The format of a file in a data directory. Only [`DataDirFileFormat::StoreTable`] is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileFormat {
+pub enum DataDirFileFormat {
     JournalSegment,
     RaftSnapshot,
     StoreTable,
@@ -33,20 +33,20 @@ pub enum FileFormat {
     Text,
 }
 
-impl FileFormat {
+impl DataDirFileFormat {
     /// Returns the name that the command line shows.
     pub fn name(self) -> &'static str {
         match self {
-            FileFormat::JournalSegment => "journal_segment",
-            FileFormat::RaftSnapshot => "raft_snapshot",
-            FileFormat::StoreTable => "store_table",
-            FileFormat::StoreJournal => "store_journal",
-            FileFormat::StoreManifest => "store_manifest",
-            FileFormat::MetaStore => "meta_store",
-            FileFormat::ModelPart => "model_part",
-            FileFormat::Checkpoint => "checkpoint",
-            FileFormat::Record => "record",
-            FileFormat::Text => "text",
+            DataDirFileFormat::JournalSegment => "journal_segment",
+            DataDirFileFormat::RaftSnapshot => "raft_snapshot",
+            DataDirFileFormat::StoreTable => "store_table",
+            DataDirFileFormat::StoreJournal => "store_journal",
+            DataDirFileFormat::StoreManifest => "store_manifest",
+            DataDirFileFormat::MetaStore => "meta_store",
+            DataDirFileFormat::ModelPart => "model_part",
+            DataDirFileFormat::Checkpoint => "checkpoint",
+            DataDirFileFormat::Record => "record",
+            DataDirFileFormat::Text => "text",
         }
     }
 }
@@ -57,7 +57,7 @@ pub struct SearchReport {
     /// The number of files that were searched completely.
     pub searched_count: u64,
     /// The files that contain the text.
-    pub matches: Vec<(PathBuf, FileFormat)>,
+    pub matches: Vec<(PathBuf, DataDirFileFormat)>,
     /// The files that could not be classified, read or decoded, each with the reason. They may contain the text.
     pub failures: Vec<(PathBuf, String)>,
 }
@@ -102,44 +102,44 @@ fn list_files(data_dir: &Path, relative_dir: &Path, paths: &mut Vec<PathBuf>) ->
 }
 
 /// Returns the file's format if the file contains the text.
-fn search_file(data_dir: &Path, relative_path: &Path, finder: &Finder<'_>) -> io::Result<Option<FileFormat>> {
+fn search_file(data_dir: &Path, relative_path: &Path, finder: &Finder<'_>) -> io::Result<Option<DataDirFileFormat>> {
     let path = data_dir.join(relative_path);
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
     let format = match format_from_path(relative_path) {
         Some(format) => format,
-        None if is_text_file(&path)? => FileFormat::Text,
+        None if is_text_file(&path)? => DataDirFileFormat::Text,
         None => return Err(io::Error::other("its format is unknown")),
     };
 
     let mut is_found = contains_bytes(&path, finder)?;
     match format {
-        FileFormat::StoreTable => {
+        DataDirFileFormat::StoreTable => {
             file_decoder::visit_table(&path, &mut |bytes| is_found |= finder.find(bytes).is_some())?;
         }
-        FileFormat::StoreJournal => file_decoder::ensure_journal_is_uncompressed(&path)?,
+        DataDirFileFormat::StoreJournal => file_decoder::ensure_journal_is_uncompressed(&path)?,
         _ => {}
     }
     Ok(is_found.then_some(format))
 }
 
-fn format_from_path(relative_path: &Path) -> Option<FileFormat> {
+fn format_from_path(relative_path: &Path) -> Option<DataDirFileFormat> {
     let names: Vec<&str> = relative_path.iter().map(|name| name.to_str()).collect::<Option<_>>()?;
     // A file that is replaced atomically is first written under a temporary name.
     let file_name = names.last()?.trim_end_matches(".new");
     let is_in_store = names[0] == "state" || names[0].starts_with("state.");
     match names.as_slice() {
-        ["journal", _] if file_name.ends_with(".journal") => Some(FileFormat::JournalSegment),
-        ["snapshots", _] if file_name.contains(".snap") => Some(FileFormat::RaftSnapshot),
-        [_, "keyspaces", _, "tables", _] if is_in_store => Some(FileFormat::StoreTable),
-        [_, _] if is_in_store && file_name.ends_with(".jnl") => Some(FileFormat::StoreJournal),
-        [_, "version"] | [_, "keyspaces", _, _] if is_in_store => Some(FileFormat::StoreManifest),
-        ["meta", "conf" | "db"] | ["meta", "blobs", _] => Some(FileFormat::MetaStore),
-        ["meta", _] if file_name.starts_with("snap.") => Some(FileFormat::MetaStore),
-        ["parts", _] if starts_with_hash(file_name) => Some(FileFormat::ModelPart),
-        ["checkpoints", _] if starts_with_hash(file_name) => Some(FileFormat::Checkpoint),
-        [_] | ["journal", _] if file_name.ends_with(".bin") => Some(FileFormat::Record),
+        ["journal", _] if file_name.ends_with(".journal") => Some(DataDirFileFormat::JournalSegment),
+        ["snapshots", _] if file_name.contains(".snap") => Some(DataDirFileFormat::RaftSnapshot),
+        [_, "keyspaces", _, "tables", _] if is_in_store => Some(DataDirFileFormat::StoreTable),
+        [_, _] if is_in_store && file_name.ends_with(".jnl") => Some(DataDirFileFormat::StoreJournal),
+        [_, "version"] | [_, "keyspaces", _, _] if is_in_store => Some(DataDirFileFormat::StoreManifest),
+        ["meta", "conf" | "db"] | ["meta", "blobs", _] => Some(DataDirFileFormat::MetaStore),
+        ["meta", _] if file_name.starts_with("snap.") => Some(DataDirFileFormat::MetaStore),
+        ["parts", _] if starts_with_hash(file_name) => Some(DataDirFileFormat::ModelPart),
+        ["checkpoints", _] if starts_with_hash(file_name) => Some(DataDirFileFormat::Checkpoint),
+        [_] | ["journal", _] if file_name.ends_with(".bin") => Some(DataDirFileFormat::Record),
         _ => None,
     }
 }
@@ -179,7 +179,7 @@ mod tests {
         fs::write(dir.path().join("journal/0000000000000001.journal"), segment).unwrap();
         fs::write(dir.path().join("copy.gz"), [0x1f, 0x8b, 0x08]).unwrap();
         let report = search(dir.path(), "planted").unwrap();
-        assert_eq!(report.matches, [("journal/0000000000000001.journal".into(), FileFormat::JournalSegment)]);
+        assert_eq!(report.matches, [("journal/0000000000000001.journal".into(), DataDirFileFormat::JournalSegment)]);
         assert_eq!(report.failures, [("copy.gz".into(), "its format is unknown".to_owned())]);
     }
 }

@@ -15,13 +15,13 @@ const SHOP_ORIGIN: &str = "https://shop.example";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 
 /// A cluster with three items, whose user `ann` has blocked the item `lamp`.
-struct Shop {
+struct BrowserTestCluster {
     cluster: TestCluster,
     admin: NodeClient,
 }
 
-impl Shop {
-    fn start() -> Shop {
+impl BrowserTestCluster {
+    fn start() -> BrowserTestCluster {
         let options = TestClusterOptions {
             nodes: 1,
             coordinators: 1,
@@ -39,7 +39,7 @@ impl Shop {
         admin.ingest(&[json!({ "user_id": "ann", "item_id": "desk", "event_id": "first" })]).unwrap();
         must(admin.put("/v1/users/ann/blocks", &json!({ "item_ids": ["lamp"] })));
         eventually("the items are served", || item_ids(&must(admin.get("/v1/popular"))).len() == 3);
-        Shop { cluster, admin }
+        BrowserTestCluster { cluster, admin }
     }
 
     fn create_key(&self, flags: &[&str]) -> String {
@@ -91,7 +91,7 @@ fn is_lamp_recommended(client: &NodeClient, request: Value) -> bool {
 
 #[test]
 fn a_publishable_key_reaches_no_known_user_and_learns_no_outcome() {
-    let shop = Shop::start();
+    let shop = BrowserTestCluster::start();
     let browser = shop.browser(&shop.create_key(&["--publishable"]));
     let no_outcomes = (200, json!({ "results": [], "warnings": [] }));
     let view = |user_id: &str, event_id: &str| json!([{ "user_id": user_id, "item_id": "sofa", "event_id": event_id }]);
@@ -137,7 +137,7 @@ fn a_publishable_key_reaches_no_known_user_and_learns_no_outcome() {
 
 #[test]
 fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
-    let shop = Shop::start();
+    let shop = BrowserTestCluster::start();
     let signing_key = shop.create_key(&["--signing"]);
     let token = sign_token(&signing_key, "ann", None);
     let browser = shop.browser(&token);
@@ -190,7 +190,7 @@ fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
 
 #[test]
 fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_limits() {
-    let shop = Shop::start();
+    let shop = BrowserTestCluster::start();
     must(shop.admin.put("/v1/scenarios/home", &json!({ "filter": "margin > 1 or misspelt > 1" })));
     must(shop.admin.put("/v1/scenarios/staff", &json!({ "n": 2 })));
     let browser = shop.browser(&shop.create_key(&["--publishable", "--scenario", "home", "--attribute", "price"]));
@@ -261,7 +261,7 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
 
 #[test]
 fn the_guide_makes_credentials_that_work_only_from_the_shops_pages() {
-    let shop = Shop::start();
+    let shop = BrowserTestCluster::start();
     let block = |name| docs::code_block("docs/browsers.md", name).unwrap();
     let dir = shop.cluster.dir();
     std::fs::write(dir.join("sign.py"), block("token")).unwrap();

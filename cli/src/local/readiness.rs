@@ -36,13 +36,13 @@ pub fn not_ready_reason(state: &v1::Cluster) -> String {
 }
 
 /// A node of a local cluster, with a client that presents a key only under `--secure`.
-struct LocalNode {
+struct NodeReadinessClient {
     addr: String,
     client: ClusterClient,
 }
 
 /// Fetches a local node's status. If the node sets `gateway.require_keys`, the bootstrap key is presented.
-async fn fetch_local_status(layout: &LocalClusterLayout, node: &LocalNode) -> Result<v1::Cluster> {
+async fn fetch_local_status(layout: &LocalClusterLayout, node: &NodeReadinessClient) -> Result<v1::Cluster> {
     match fetch_cluster_status(&node.client).await {
         Err(error) if error.kind == ErrorKind::Unauthenticated && layout.credentials.is_none() => {
             let key = ClusterSecret::read(&layout.secret_file())?.bootstrap_key().reveal();
@@ -66,7 +66,7 @@ pub async fn wait_until_ready(
     let deadline = Instant::now() + timeout;
     let mut nodes = Vec::new();
     for (number, addr) in (1..).zip(layout.query_addrs()) {
-        nodes.push(LocalNode { client: layout.client(number, STATUS_TIMEOUT)?, addr });
+        nodes.push(NodeReadinessClient { client: layout.client(number, STATUS_TIMEOUT)?, addr });
     }
     let mut progress = ProgressReporter::new("starting", 0);
     loop {

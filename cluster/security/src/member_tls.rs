@@ -38,7 +38,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use stream::ConnectionControl;
+use stream::ConnectionCloser;
 use tokio::sync::watch;
 
 /// The file in a member's data directory that holds the certificates of the trusted authorities, for clients.
@@ -52,20 +52,20 @@ const RENEWAL_DIVISOR: i64 = 3;
 pub struct MemberTls {
     clock: Arc<dyn Clock>,
     provider: Arc<CryptoProvider>,
-    state: Mutex<TlsState>,
+    state: Mutex<MemberTrustState>,
     /// Becomes true when a coordinator reports that this member was removed.
     is_removed: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct TlsState {
+struct MemberTrustState {
     /// One entry for each trusted authority, newest first.
     identities: Vec<Arc<CertifiedIdentity>>,
     received_ms: i64,
     removed_nodes: BTreeSet<NodeId>,
     newest_authority: Option<CaFingerprint>,
     retired_authorities: BTreeSet<CaFingerprint>,
-    connections: Vec<Weak<ConnectionControl>>,
+    connections: Vec<Weak<ConnectionCloser>>,
     trust_generation: u64,
     /// The monotonic time of the last warning about a certificate.
     last_warning: Option<Duration>,
@@ -219,7 +219,7 @@ impl MemberTls {
     }
 }
 
-impl TlsState {
+impl MemberTrustState {
     fn trusts(&self, authority: CaFingerprint) -> bool {
         self.identities.iter().any(|identity| identity.authority == authority)
     }

@@ -44,7 +44,7 @@ pub(crate) struct AuditRecord {
 
 /// A line of the log that describes one call.
 #[derive(Serialize)]
-struct CallLine<'a> {
+struct AuditLogLine<'a> {
     time: jiff::Timestamp,
     node: u64,
     key_id: Option<String>,
@@ -113,7 +113,7 @@ impl AuditLog {
 
         let mut lines = Vec::new();
         for (time_ms, record) in &records {
-            let line = CallLine {
+            let line = AuditLogLine {
                 time: to_timestamp(*time_ms),
                 node: self.node.0,
                 key_id: record.key.as_ref().map(|key| key.id.to_string()),

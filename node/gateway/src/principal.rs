@@ -183,7 +183,7 @@ impl Principal {
         self.audited_operation.get().copied()
     }
 
-    /// Names the key that the request creates or revokes in its audit record.
+    /// Records the id of the API key that this request creates or revokes, so that the audit log can name it.
     pub(crate) fn set_audited_target_key(&self, id: ApiKeyId) {
         self.audited_target_key.get_or_init(|| id);
     }

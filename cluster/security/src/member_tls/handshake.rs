@@ -7,7 +7,7 @@
 //! In TLS 1.3 a client finishes its handshake before the server has checked it. So the server then sends one byte that
 //! admits or refuses the member, and a client never sends a request on a connection that is about to be refused.
 
-use super::stream::{BufferedSocket, ConnectionControl, MemberStream, buffered};
+use super::stream::{BufferedSocket, ConnectionCloser, MemberStream, buffered};
 use super::verifier::{ExpectedPeer, MemberVerifier, PeerChain};
 use super::{CertifiedIdentity, MemberTls};
 use crate::certificate_authority::short_name;
@@ -75,7 +75,7 @@ pub enum IncomingConnection {
     Docent(ConnectionKind, MemberStream),
     /// HTTP over TLS, from a client without a certificate.
     Https(MemberStream),
-    /// A connection without TLS, from which nothing has been consumed.
+    /// A connection that did not begin with a TLS handshake. The reader still yields its first bytes.
     Plaintext(BufReader<Box<dyn Socket>>),
 }
 
@@ -222,7 +222,7 @@ impl MemberTls {
 
     /// Records a connection whose peer has been verified, so that it can be closed later. Returns `None` if the peer
     /// was removed. The check and the record share one lock, so no removal can fall between them.
-    fn register(&self, tls: &TlsStream<BufferedSocket>) -> io::Result<Option<Arc<ConnectionControl>>> {
+    fn register(&self, tls: &TlsStream<BufferedSocket>) -> io::Result<Option<Arc<ConnectionCloser>>> {
         let certificates = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let (leaf, issuers) = certificates.split_first().ok_or_else(|| refusal("it has shown no certificate"))?;
         let peer = PeerChain::parse(leaf, issuers).map_err(|_| refusal("its certificate is malformed"))?.identity;
@@ -234,7 +234,7 @@ impl MemberTls {
         if state.removed_nodes.contains(&peer.node) {
             return Ok(None);
         }
-        let control = Arc::new(ConnectionControl::new(peer));
+        let control = Arc::new(ConnectionCloser::new(peer));
         state.connections.retain(|connection| connection.strong_count() > 0);
         state.connections.push(Arc::downgrade(&control));
         Ok(Some(control))

@@ -23,15 +23,15 @@ pub(super) fn buffered(socket: Box<dyn Socket>) -> BufferedSocket {
 }
 
 /// The handle through which a connection to a member is closed from outside.
-pub(super) struct ConnectionControl {
+pub(super) struct ConnectionCloser {
     pub(super) peer: PeerIdentity,
     close_at: Mutex<Option<Instant>>,
     waker: AtomicWaker,
 }
 
-impl ConnectionControl {
-    pub(super) fn new(peer: PeerIdentity) -> ConnectionControl {
-        ConnectionControl { peer, close_at: Mutex::default(), waker: AtomicWaker::new() }
+impl ConnectionCloser {
+    pub(super) fn new(peer: PeerIdentity) -> ConnectionCloser {
+        ConnectionCloser { peer, close_at: Mutex::default(), waker: AtomicWaker::new() }
     }
 
     /// Makes reads and writes fail after `delay`, unless they are to fail earlier already.
@@ -49,12 +49,12 @@ impl ConnectionControl {
 pub struct MemberStream {
     tls: Box<TlsStream<BufferedSocket>>,
     /// `None` if the peer has shown no member certificate.
-    control: Option<Arc<ConnectionControl>>,
+    control: Option<Arc<ConnectionCloser>>,
     close_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl MemberStream {
-    pub(super) fn new(tls: TlsStream<BufferedSocket>, control: Option<Arc<ConnectionControl>>) -> MemberStream {
+    pub(super) fn new(tls: TlsStream<BufferedSocket>, control: Option<Arc<ConnectionCloser>>) -> MemberStream {
         MemberStream { tls: Box::new(tls), control, close_timer: None }
     }
 

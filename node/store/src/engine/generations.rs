@@ -129,7 +129,7 @@ fn remove_generation(dir: &Path, number: u64) -> io::Result<()> {
     }
 }
 
-/// Deletes all generations of the store in `dir` other than `kept`.
+/// Deletes the copies of the store in `dir` except the one numbered `kept`. Each purge writes a new copy.
 fn remove_generations_except(dir: &Path, kept: Option<u64>) -> io::Result<()> {
     for entry in fs::read_dir(parent_dir(dir))? {
         let path = entry?.path();

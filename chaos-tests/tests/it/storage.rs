@@ -8,6 +8,7 @@ use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -285,9 +286,14 @@ const CORRUPTION_CASES: [CorruptionCase; 5] = [
     },
 ];
 
+/// Leaves a few bytes of an unfinished write after the last record. Cutting that record short would be a different
+/// fault, because the node may have acknowledged it before it was killed.
 fn tear_journal_tail(dir: &Path) {
     let last = disk_faults::files_with_suffix(&dir.join("journal"), ".journal").unwrap().pop().unwrap();
-    disk_faults::truncate_file(&last, disk_faults::written_length(&last).unwrap() - 5).unwrap();
+    // The last record may end with zeros, which `written_length` does not count.
+    let offset = disk_faults::written_length(&last).unwrap() + 128;
+    let file = std::fs::File::options().write(true).open(&last).unwrap();
+    file.write_all_at(&[0x5a; 5], offset).unwrap();
 }
 
 /// Corrupts bytes shortly before the end of the journal, where no Raft snapshot covers them yet. It skips a nearly

@@ -51,6 +51,17 @@ pub trait ServingModel: Debug + Send + Sync {
     /// Builds the retrieval query for a history; returns `None` if the model can infer nothing from that history.
     fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>>;
 
+    /// Builds the query for the items that are bought in the same order as the liked items of `feedback`. Returns
+    /// `None` if the model knows none of them.
+    ///
+    /// # Errors
+    /// `Unsupported` for an algorithm that does not learn from orders.
+    fn bought_together_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        let _ = (feedback, rows);
+        let message = "this model version has not learned from orders; train one with plain `docent train`";
+        Err(Error::new(ErrorKind::Unsupported, message))
+    }
+
     /// Adds a request's context to a query, or builds a query from the context alone. Returns the keys that had no
     /// effect.
     fn apply_context(
@@ -156,6 +167,15 @@ pub trait Retriever: Debug + Send + Sync {
     /// Records an item's current metadata, whether or not it is visible.
     fn upsert_item(&self, item: &Item);
 
+    /// Returns true if the version ranks by [live counts](Self::update_live_counts).
+    fn uses_live_counts(&self) -> bool {
+        false
+    }
+
+    /// Replaces the live counts of some of the shard's items, and those of the whole catalog across all shards. An item
+    /// that has not been [upserted](Self::upsert_item) is ignored. Each list of buckets is in ascending order of time.
+    fn update_live_counts(&self, _items: &[(&str, Vec<LikeBucket>)], _catalog: &[LikeBucket]) {}
+
     /// Makes an item searchable, if the version has it.
     fn unhide_item(&self, id: &str);
 
@@ -164,6 +184,14 @@ pub trait Retriever: Debug + Send + Sync {
 
     /// Hides a deleted item, and drops all of its data except what was trained.
     fn delete_item(&self, id: &str);
+}
+
+/// The likes of one period. A user counts once for an item, at the time of their newest like.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LikeBucket {
+    /// The start of the period, in Unix milliseconds.
+    pub time_ms: i64,
+    pub likes: u64,
 }
 
 /// One search of a batch.

@@ -177,6 +177,15 @@ impl Schema {
         self.types.get(event_type).map_or(0.0, |declared| declared.signal(value))
     }
 
+    /// Returns true if events of this type are purchases: those that `recommendations.purchases` names, or without that
+    /// section those with one of the usual names, such as `purchase` and `order`.
+    pub fn is_purchase(&self, event_type: &str) -> bool {
+        match &self.recommendations {
+            Some(settings) => settings.purchases.iter().any(|name| name == event_type),
+            None => defaults::PURCHASE_TYPES.contains(&event_type),
+        }
+    }
+
     /// Returns true if an event counts towards its item's popularity.
     pub fn counts_as_popular(&self, event_type: &str, value: Option<f32>) -> bool {
         self.types.get(event_type).is_some_and(|declared| declared.makes_popular(value))

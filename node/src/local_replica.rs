@@ -335,6 +335,13 @@ impl LocalReplicas {
         self.all().into_iter().filter(|replica| replica.split.owns_slots()).collect()
     }
 
+    /// Returns the number of user shards that this node leads.
+    pub(crate) fn led_user_shard_count(&self) -> usize {
+        let replicas = self.owning_slots();
+        let user_replicas = replicas.iter().filter(|replica| matches!(replica.state, ReplicaState::Users(_)));
+        user_replicas.filter(|replica| replica.group.status().is_leader()).count()
+    }
+
     /// Registers a replica that has been opened.
     pub fn insert(&self, replica: Arc<LocalReplica>) {
         self.open_replicas.write().insert(replica.shard_id, replica);

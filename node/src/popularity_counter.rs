@@ -1,84 +1,247 @@
 //! Counts how many users like each item, on the user shards that this node leads, when an item shard requests it.
 //!
-//! The events are the only source of truth. Each count scans all of a shard's events, at about half a microsecond each,
-//! and replaces the previous count. Schema changes, erasures and deleted events therefore need no correction, and
-//! ingestion does no extra work. Counting is limited to a small share of one core, so on a large shard under constant
-//! writes the counts are less fresh.
+//! The events are the only source of truth. A leader first scans all of them, at about half a microsecond each. It then
+//! keeps the state of the store that it counted, the *baseline*, and notes which users change. The next count reads
+//! only those users, in the baseline and in the current state, and adds the difference. The result is exactly that of
+//! a full scan, so repeats, erasures and merges need no treatment of their own.
 
-use crate::local_replica::LocalReplica;
+mod chunks;
+mod count;
+
+use crate::local_replica::{LocalReplica, UserReplicaState};
+use crate::state_machine::applied_index;
+use chunks::EncodedCounts;
+use count::CountRules;
 use docent_placement::SlotHasher;
-use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_shard::StateView;
-use docent_shard::popularity_counts::{PopularityCounts, day_number, scan_user_item_signals};
-use docent_shard::record::encode;
+use docent_shard::popularity_counts::BucketLayout;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::schema::Schema;
-use docent_types::{Error, ErrorKind, Result, SlotRange, TenantId};
+use docent_types::{Error, ErrorKind, Result, SlotRange, UserId};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// While events keep arriving, recounting may use at most `1 / CPU_BUDGET_DIVISOR` of one core.
+/// While events keep arriving, counting at every request may use at most `1 / CPU_BUDGET_DIVISOR` of one core.
 const CPU_BUDGET_DIVISOR: u32 = 50;
 /// The CPU time that counting may use in a burst beyond that share, so that quick counts do not have to wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
+/// Counts of this age are overdue, and are renewed beyond that budget.
+const OVERDUE_AGE: Duration = Duration::from_secs(15);
+/// Overdue counts may use at most `1 / OVERDUE_CPU_DIVISOR` of one core, in equal shares for the shards of a node.
+const OVERDUE_CPU_DIVISOR: u32 = 8;
 /// Writes to a shard count as stopped once none has arrived for this many times the duration of its last count. Polls
 /// can be milliseconds apart, so two of them without a write in between do not show that an import has ended.
 const IDLE_COUNT_DURATIONS: u32 = 4;
-/// The approximate size of one response. The caller requests the remaining chunks separately.
-const TARGET_RESPONSE_BYTES: usize = 1 << 20;
+/// An update reads each changed user twice and has to seek, so it costs about this many times as much for each user as
+/// a full scan.
+const UPDATE_COST_FACTOR: u64 = 3;
+/// The number of changed users that are remembered. With more, the next count is a full scan.
+const MAX_CHANGED_USERS: usize = 100_000;
+/// A baseline keeps old files of the store alive, for which a purge has to wait. An unchanged shard therefore moves its
+/// baseline to the current state at this age.
+const BASELINE_RENEWAL_AGE: Duration = Duration::from_secs(1);
+/// A baseline of this age is dropped, because nobody seems to request counts.
+const MAX_BASELINE_AGE: Duration = Duration::from_secs(120);
 
-/// The latest popularity counts of a user shard.
+/// The latest popularity counts of a user shard, and what has changed since.
 #[derive(Debug, Default)]
-pub struct ShardPopularity(Mutex<LatestCounts>);
+pub struct ShardPopularity {
+    latest: Mutex<LatestCounts>,
+    changed_users: Mutex<ChangedUsers>,
+}
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct LatestCounts {
-    /// The log index and schema revision of the latest count; `None` before the first.
-    counted_at: Option<(u64, u64)>,
+    /// What the counts were computed from; `None` before the first count.
+    input: Option<CountInput>,
+    counts: Arc<EncodedCounts>,
+    baseline: Option<Baseline>,
+    /// The number of users with events at the latest full scan.
+    user_count: u64,
     /// How long the latest count took.
     count_duration: Duration,
+    /// The monotonic time from which the counts are overdue if the shard has changed.
+    overdue_at: Duration,
     /// The log index at the latest request, whether or not it led to a count.
     last_polled_index: u64,
     /// The monotonic time of the first request that saw `last_polled_index`.
     unchanged_since: Duration,
-    /// One chunk for each virtual worker whose items have events, sorted by virtual worker.
-    chunks: Arc<Vec<PopularityCountsChunk>>,
+}
+
+/// Everything that a shard's counts depend on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct CountInput {
+    /// The log index of the last change to a user. Other entries, such as stored recommendations, do not matter.
+    change_index: u64,
+    schema_revision: u64,
+    layout: BucketLayout,
+}
+
+/// A state of the store that may be kept for minutes.
+struct Baseline {
+    view: Box<dyn StateView>,
+    applied_index: u64,
+    /// The monotonic time at which the state was current.
+    taken_at: Duration,
+}
+
+impl fmt::Debug for Baseline {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Baseline").field("applied_index", &self.applied_index).finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug, Default)]
+struct ChangedUsers {
+    /// False on a replica that is not asked for counts, which saves it the work.
+    is_tracking: bool,
+    /// Changes up to this log index may be missing from `last_change`.
+    incomplete_through: u64,
+    /// The log index of each user's last change.
+    last_change: BTreeMap<UserId, u64>,
+}
+
+impl ChangedUsers {
+    fn forget(&mut self) {
+        for index in std::mem::take(&mut self.last_change).into_values() {
+            self.incomplete_through = self.incomplete_through.max(index);
+        }
+    }
+
+    /// Returns the users who changed after the log index `from`, or `None` if that is not known. Then forgets the changes
+    /// up to the log index `to`, which must have been recorded.
+    fn take(&mut self, from: Option<u64>, to: u64) -> Option<Vec<UserId>> {
+        let is_complete = from.is_some_and(|from| from >= self.incomplete_through);
+        let users = is_complete.then(|| self.last_change.keys().cloned().collect());
+        self.last_change.retain(|_, index| *index > to);
+        self.incomplete_through = self.incomplete_through.max(to);
+        users
+    }
+}
+
+/// Why a shard is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CountReason {
+    /// The shard has changed, and there is CPU budget, or writes have stopped, or it has never been counted.
+    Changed,
+    /// The shard has changed, and there has been no CPU budget for too long.
+    Overdue,
+    /// Only the baseline needs to be renewed.
+    OldBaseline,
 }
 
 impl ShardPopularity {
-    fn latest(&self) -> LatestCounts {
-        self.0.lock().clone()
+    /// Records that the entries up to `log_index`, which have been committed to the store, changed these users.
+    pub(crate) fn record_changes(&self, log_index: u64, users: &[UserId]) {
+        if users.is_empty() {
+            return;
+        }
+        let mut changed = self.changed_users.lock();
+        if !changed.is_tracking {
+            changed.incomplete_through = log_index;
+            return;
+        }
+        changed.last_change.extend(users.iter().map(|user| (user.clone(), log_index)));
+        if changed.last_change.len() > MAX_CHANGED_USERS {
+            changed.forget();
+        }
     }
 
-    /// Replaces the counts with those of the given log index and schema revision.
-    fn set(&self, counted_at: (u64, u64), chunks: Vec<PopularityCountsChunk>, count_duration: Duration) {
-        let mut latest = self.0.lock();
-        latest.counted_at = Some(counted_at);
-        latest.chunks = Arc::new(chunks);
-        latest.count_duration = count_duration;
+    /// Records that any user may have changed up to `log_index`, as when a snapshot is installed.
+    pub(crate) fn forget_changes(&self, log_index: u64) {
+        let mut changed = self.changed_users.lock();
+        changed.forget();
+        changed.incomplete_through = changed.incomplete_through.max(log_index);
     }
 
-    /// Records a request that saw `log_index` at the monotonic time `polled_at`, and returns true if the shard should
-    /// be counted again.
+    /// Drops the baseline if this replica is not the one that counts, or has not counted for long. `now` is monotonic.
+    pub(crate) fn release_unused_baseline(&self, is_counting: bool, now: Duration) {
+        let mut latest = self.latest.lock();
+        let is_old = latest.baseline.as_ref().is_some_and(|baseline| now > baseline.taken_at + MAX_BASELINE_AGE);
+        if is_counting && !is_old {
+            return;
+        }
+        latest.baseline = None;
+        let mut changed = self.changed_users.lock();
+        changed.is_tracking = false;
+        changed.forget();
+    }
+
+    /// Records a request that saw `input` at the monotonic time `polled_at`, and returns why the shard should be counted
+    /// again, if it should.
     ///
     /// The first count, and a count after writes have stopped, run regardless of the CPU budget, so that an idle
     /// shard always converges to exact counts.
-    fn is_due(&self, log_index: u64, polled_at: Duration, schema_revision: u64, has_budget: bool) -> bool {
-        let mut latest = self.0.lock();
-        let is_unchanged = latest.last_polled_index == log_index;
+    fn reason_to_count(&self, input: CountInput, polled_at: Duration, has_budget: bool) -> Option<CountReason> {
+        let mut latest = self.latest.lock();
+        let is_unchanged = latest.last_polled_index == input.change_index;
         if !is_unchanged {
-            latest.last_polled_index = log_index;
+            latest.last_polled_index = input.change_index;
             latest.unchanged_since = polled_at;
+        }
+        if latest.input == Some(input) {
+            let taken_at = latest.baseline.as_ref()?.taken_at;
+            return (polled_at >= taken_at + BASELINE_RENEWAL_AGE).then_some(CountReason::OldBaseline);
         }
         let idle_time = polled_at.saturating_sub(latest.unchanged_since);
         let is_idle = is_unchanged && idle_time >= latest.count_duration * IDLE_COUNT_DURATIONS;
-        let is_outdated = latest.counted_at != Some((log_index, schema_revision));
-        is_outdated && (latest.counted_at.is_none() || is_idle || has_budget)
+        if latest.input.is_none() || is_idle || has_budget {
+            return Some(CountReason::Changed);
+        }
+        (polled_at >= latest.overdue_at).then_some(CountReason::Overdue)
+    }
+
+    /// Brings the counts to the state `current`, which becomes the baseline. All changes up to that state must have been
+    /// recorded, and calls must not overlap. After an error the counts are as they were, but there is no baseline.
+    fn count(&self, current: Baseline, input: CountInput, rules: &CountRules<'_>, slots: SlotRange) -> Result<()> {
+        let mut latest = self.latest.lock();
+        let previous_input = latest.input;
+        let mut counts = EncodedCounts::clone(&latest.counts);
+        let mut user_count = latest.user_count;
+        let baseline = latest.baseline.take();
+        drop(latest);
+
+        let baseline_index = baseline.as_ref().map(|baseline| baseline.applied_index);
+        let changed_users = self.changed_users.lock().take(baseline_index, current.applied_index);
+        if let (Some(previous), Some(baseline), Some(users)) = (previous_input, baseline, changed_users)
+            && previous.schema_revision == input.schema_revision
+            && previous.layout <= input.layout
+            && users.len() as u64 * UPDATE_COST_FACTOR <= user_count
+        {
+            if previous.layout < input.layout {
+                counts.coarsen(input.layout)?;
+            }
+            if !users.is_empty() {
+                rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
+                metrics::counter!("docent_popularity_updates_total").increment(1);
+            }
+        } else {
+            (counts, user_count) = rules.count_all(&*current.view, slots)?;
+            metrics::counter!("docent_popularity_counts_total").increment(1);
+        }
+
+        let mut latest = self.latest.lock();
+        latest.input = Some(input);
+        latest.counts = Arc::new(counts);
+        latest.user_count = user_count;
+        latest.baseline = Some(current);
+        Ok(())
+    }
+
+    /// Records that a count ended at the monotonic time `now` after `duration`, on a node that leads `shard_count` user
+    /// shards.
+    fn record_count_duration(&self, now: Duration, duration: Duration, shard_count: u32) {
+        let mut latest = self.latest.lock();
+        // The first count is a full scan, whose duration says nothing about the updates that follow it.
+        let is_first = latest.overdue_at.is_zero();
+        let pause = if is_first { Duration::ZERO } else { duration * OVERDUE_CPU_DIVISOR * shard_count };
+        latest.overdue_at = now + pause.max(OVERDUE_AGE);
+        latest.count_duration = duration;
     }
 }
 
@@ -104,7 +267,8 @@ impl PopularityCounter {
         PopularityCounter { hasher, cluster_metadata, threads, clock, budget_used_until: Arc::default() }
     }
 
-    /// Recounts the shard if that is due, and returns the chunks that differ from the caller's.
+    /// Counts the shard if that is due, and returns the counts that the caller lacks. `led_shard_count` is the number of
+    /// user shards that this node leads.
     ///
     /// `known_digests` holds a virtual worker and the digest of the caller's chunk for it. A large result is truncated,
     /// so the caller repeats the request until it is empty.
@@ -115,35 +279,39 @@ impl PopularityCounter {
     pub async fn changed_counts(
         &self,
         replica: &LocalReplica,
-        popularity: &Arc<ShardPopularity>,
+        users: &UserReplicaState,
+        led_shard_count: usize,
         known_digests: &[(u16, u64)],
         deadline: Deadline,
     ) -> Result<Vec<PopularityCountsChunk>> {
-        // Use the index of the last change to a user, so that other entries, such as stored recommendations, do not
-        // trigger a count.
-        let ((log_index, view), _) = replica
-            .read_at_leader(deadline, |_| Ok((replica.state.changes().last_change_index(), replica.view()?)))
-            .await?;
+        let (change_index, _) = replica.read_at_leader(deadline, |_| Ok(users.changes.last_change_index())).await?;
         let polled_at = self.clock.monotonic();
         let lock = async { Ok(self.budget_used_until.clone().lock_owned().await) };
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
-        let started_at = self.clock.monotonic();
         let schema = self.cluster_metadata.borrow().schema.clone();
-        let has_budget = *budget_used_until < started_at + CPU_BURST_ALLOWANCE;
-        if popularity.is_due(log_index, polled_at, schema.revision, has_budget) {
+        let layout = BucketLayout::at(self.clock.now_ms());
+        let input = CountInput { change_index, schema_revision: schema.revision, layout };
+        let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
+        if let Some(reason) = users.popularity.reason_to_count(input, polled_at, has_budget) {
+            let current = self.pin_current_state(replica, &users.popularity, deadline).await?;
             let counter = self.clone();
-            let popularity = popularity.clone();
+            let popularity = users.popularity.clone();
             let slots = replica.slots;
             // The count finishes even if the caller times out, so that the next request finds its result.
             let count = async move {
                 let result = self
                     .threads
                     .run_blocking(move || {
-                        let chunks = counter.count_shard(&*view, slots, &schema, day_number(counter.clock.now_ms()))?;
-                        let elapsed = counter.clock.monotonic().saturating_sub(started_at);
-                        *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
-                        popularity.set((log_index, schema.revision), chunks, elapsed);
+                        let started_at = counter.clock.monotonic();
+                        let rules = CountRules { hasher: counter.hasher, schema: &schema, layout };
+                        popularity.count(current, input, &rules, slots)?;
+                        let now = counter.clock.monotonic();
+                        let elapsed = now.saturating_sub(started_at);
+                        if reason == CountReason::Changed {
+                            *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
+                        }
+                        popularity.record_count_duration(now, elapsed, led_shard_count as u32);
                         Ok(())
                     })
                     .await;
@@ -151,127 +319,29 @@ impl PopularityCounter {
             };
             deadline.run_with_timeout("counting popularity", count).await?;
         }
-        Ok(changed_chunks(&popularity.latest().chunks, known_digests))
+        let counts = users.popularity.latest.lock().counts.clone();
+        Ok(counts.changed_chunks(known_digests))
     }
 
-    /// Counts all events of a shard, and returns one chunk for each virtual worker, in order.
-    fn count_shard(
+    /// Pins the replica's state, and waits until the changes that led to it have been recorded.
+    async fn pin_current_state(
         &self,
-        view: &dyn StateView,
-        slots: SlotRange,
-        schema: &Schema,
-        today: i32,
-    ) -> Result<Vec<PopularityCountsChunk>> {
-        let tenant = TenantId::default();
-        let mut numbering = ItemNumbering::default();
-        let mut counts_by_number: Vec<PopularityCounts> = Vec::new();
-        scan_user_item_signals(
-            view,
-            &tenant,
-            slots,
-            schema,
-            &mut |id| Ok(numbering.number(id)),
-            &mut |number, signal| {
-                let index = number as usize;
-                if counts_by_number.len() <= index {
-                    counts_by_number.resize(index + 1, PopularityCounts::default());
-                }
-                counts_by_number[index].add(signal, today);
-                Ok(())
-            },
-        )?;
-        metrics::counter!("docent_popularity_counts_total").increment(1);
-
-        let mut items = Vec::with_capacity(counts_by_number.len());
-        for (id, counts) in numbering.ids.into_iter().zip(counts_by_number) {
-            let virtual_worker = self.hasher.slot(&tenant, &id).0 / SLOTS_PER_VIRTUAL_WORKER;
-            items.push(CountedItem { virtual_worker, id, counts });
-        }
-        items.sort_unstable_by(|a, b| (a.virtual_worker, &a.id).cmp(&(b.virtual_worker, &b.id)));
-        Ok(items.chunk_by(|a, b| a.virtual_worker == b.virtual_worker).map(encode_chunk).collect())
+        replica: &LocalReplica,
+        popularity: &ShardPopularity,
+        deadline: Deadline,
+    ) -> Result<Baseline> {
+        popularity.changed_users.lock().is_tracking = true;
+        let view = replica.store.view()?;
+        let applied_index = applied_index(view.applied()?)?;
+        let current = Baseline { view: Box::new(view.pin()), applied_index, taken_at: self.clock.monotonic() };
+        drop(view);
+        deadline
+            .run_with_timeout("waiting for the log to be applied", replica.wait_until_applied(applied_index))
+            .await?;
+        Ok(current)
     }
-}
-
-/// Numbers item ids in order of first appearance.
-#[derive(Default)]
-struct ItemNumbering {
-    numbers: HashMap<Arc<str>, u32>,
-    ids: Vec<Arc<str>>,
-}
-
-impl ItemNumbering {
-    fn number(&mut self, id: &str) -> u32 {
-        if let Some(number) = self.numbers.get(id) {
-            return *number;
-        }
-        let number = self.ids.len() as u32;
-        let id = Arc::<str>::from(id);
-        self.ids.push(id.clone());
-        self.numbers.insert(id, number);
-        number
-    }
-}
-
-struct CountedItem {
-    virtual_worker: u16,
-    id: Arc<str>,
-    counts: PopularityCounts,
-}
-
-/// Encodes the items of one virtual worker. `items` must not be empty.
-fn encode_chunk(items: &[CountedItem]) -> PopularityCountsChunk {
-    let entries: Vec<(&str, &PopularityCounts)> = items.iter().map(|item| (&*item.id, &item.counts)).collect();
-    let bytes = encode(&entries).to_vec();
-    PopularityCountsChunk { virtual_worker: items[0].virtual_worker, digest: chunk_digest(&bytes), items: bytes }
 }
 
 fn node_stopping_error() -> Error {
     Error::new(ErrorKind::Unavailable, "this node is stopping")
-}
-
-/// Returns a 64-bit hash by which a caller can tell whether its copy of a chunk is current.
-fn chunk_digest(bytes: &[u8]) -> u64 {
-    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |prefix| u64::from_le_bytes(*prefix))
-}
-
-/// Returns the chunks whose digests differ from `known_digests`, up to about [`TARGET_RESPONSE_BYTES`]. A virtual
-/// worker without events has an empty chunk with digest 0.
-fn changed_chunks(chunks: &[PopularityCountsChunk], known_digests: &[(u16, u64)]) -> Vec<PopularityCountsChunk> {
-    let mut changed = Vec::new();
-    let mut response_bytes = 0;
-    for &(virtual_worker, known_digest) in known_digests {
-        let chunk = match chunks.binary_search_by_key(&virtual_worker, |chunk| chunk.virtual_worker) {
-            Ok(index) => chunks[index].clone(),
-            Err(_) => PopularityCountsChunk { virtual_worker, digest: 0, items: Vec::new() },
-        };
-        if chunk.digest != known_digest {
-            response_bytes += chunk.items.len();
-            changed.push(chunk);
-        }
-        if response_bytes >= TARGET_RESPONSE_BYTES {
-            break;
-        }
-    }
-    changed
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn without_budget_a_shard_is_recounted_only_after_its_writes_have_stopped() {
-        let popularity = ShardPopularity::default();
-        let is_due = |log_index, now_ms| popularity.is_due(log_index, Duration::from_millis(now_ms), 1, false);
-        assert!(is_due(5, 0), "the first count needs no budget");
-        popularity.set((5, 1), Vec::new(), Duration::from_secs(1));
-
-        assert!(!is_due(6, 10_000));
-        assert!(!is_due(6, 10_005), "two polls between the same two writes should not look like an idle shard");
-        assert!(!is_due(7, 12_000));
-        assert!(!is_due(7, 14_000));
-        assert!(is_due(7, 16_000));
-        popularity.set((7, 1), Vec::new(), Duration::from_secs(1));
-        assert!(!is_due(7, 60_000), "the counts are current");
-    }
 }

@@ -4,6 +4,7 @@
 use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
 use docent_proto::internal::shard::PopularityCountsChunk;
+use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::command::ItemCommand;
 use docent_types::metadata::ClusterMetadata;
@@ -19,6 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of stubs that one round creates for each shard.
 const MAX_STUBS_PER_ROUND: usize = 10_000;
+/// Larger chunks are merged off the async threads, because merging them would delay requests.
+const MAX_INLINE_MERGE_BYTES: usize = 64 << 10;
 
 struct LocalItemReplica {
     replica: Arc<LocalReplica>,
@@ -56,6 +59,7 @@ impl PopularityRefresher {
     /// Refreshes the counts in rounds until the node stops.
     pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
         while !supervisor.is_cancelled() {
+            self.release_unused_baselines();
             self.refresh().await;
             tokio::select! {
                 () = tokio::time::sleep(self.interval) => {}
@@ -64,6 +68,16 @@ impl PopularityRefresher {
             }
         }
         Ok(())
+    }
+
+    /// Lets the user shards of this node drop the states of the store that they no longer need for counting.
+    fn release_unused_baselines(&self) {
+        for replica in self.replicas.all() {
+            if let ReplicaState::Users(users) = &replica.state {
+                let is_counting = replica.group.status().is_leader() && replica.split.owns_slots();
+                users.popularity.release_unused_baseline(is_counting, self.clock.monotonic());
+            }
+        }
     }
 
     async fn refresh(&self) {
@@ -90,7 +104,9 @@ impl PopularityRefresher {
         }
         let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
         for local in &item_replicas {
-            local.items.serving.record_count_fetch_round(is_complete);
+            let serving = &local.items.serving;
+            block_in_place_if(serving.has_many_unpublished_counts(), || serving.publish_changed_counts());
+            serving.record_count_fetch_round(is_complete);
         }
         join_all(item_replicas.iter().map(create_orphan_stubs)).await;
     }
@@ -124,18 +140,18 @@ impl PopularityRefresher {
             return Ok(());
         }
         let virtual_workers: BTreeSet<u16> =
-            item_replicas.iter().flat_map(|local| local.items.serving.virtual_workers()).collect();
+            item_replicas.iter().flat_map(|local| local.items.serving.counted_virtual_workers()).collect();
         let fetches = handover.successors.iter().map(|shard| self.fetch_all_counts(*shard, &virtual_workers));
         let successor_counts = try_join_all(fetches).await?;
 
         for local in item_replicas {
-            for virtual_worker in local.items.serving.virtual_workers() {
+            for virtual_worker in local.items.serving.counted_virtual_workers() {
                 let no_counts = PopularityCountsChunk { virtual_worker, ..PopularityCountsChunk::default() };
                 let mut chunks = Vec::new();
                 for (shard, counts) in handover.successors.iter().zip(&successor_counts) {
-                    chunks.push((*shard, counts.get(&virtual_worker).unwrap_or(&no_counts).clone()));
+                    chunks.push((*shard, counts.get(&virtual_worker).unwrap_or(&no_counts)));
                 }
-                chunks.extend(handover.retired.iter().map(|shard| (*shard, no_counts.clone())));
+                chunks.extend(handover.retired.iter().map(|shard| (*shard, &no_counts)));
                 local.items.serving.merge_counts(chunks)?;
             }
         }
@@ -165,11 +181,12 @@ impl PopularityRefresher {
     async fn fetch_counts(&self, user_shard: ShardId, item_replicas: &[LocalItemReplica]) -> Result<()> {
         let deadline = Deadline::after(REQUEST_TIMEOUT);
         loop {
-            let known_digests =
+            let known_digests: BTreeSet<(u16, u64)> =
                 item_replicas.iter().flat_map(|local| local.items.serving.received_count_digests(user_shard)).collect();
+            let known_digests = known_digests.into_iter().collect();
             let result = match self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await {
                 Ok(chunks) if chunks.is_empty() => return Ok(()),
-                Ok(chunks) => merge_chunks(user_shard, chunks, item_replicas),
+                Ok(chunks) => merge_chunks(user_shard, &chunks, item_replicas),
                 Err(error) => Err(error),
             };
             if let Err(error) = result {
@@ -180,19 +197,22 @@ impl PopularityRefresher {
     }
 }
 
-/// Gives each chunk of a user shard's popularity counts to the local item replicas that hold the chunk's items. While an
-/// item shard is being split, both the old shard and one of the new ones hold them.
+/// Offers each chunk of a user shard's popularity counts to all local item replicas. Several may need it: all need the
+/// counts of the whole catalog, and during a split both the old shard and one of the new ones hold an item.
 fn merge_chunks(
     user_shard: ShardId,
-    chunks: Vec<PopularityCountsChunk>,
+    chunks: &[PopularityCountsChunk],
     item_replicas: &[LocalItemReplica],
 ) -> Result<()> {
-    for chunk in chunks {
-        for owner in item_replicas.iter().filter(|local| local.items.serving.has_virtual_worker(chunk.virtual_worker)) {
-            owner.items.serving.merge_counts(vec![(user_shard, chunk.clone())])?;
+    let bytes: usize = chunks.iter().flat_map(|chunk| &chunk.segments).map(Vec::len).sum();
+    block_in_place_if(bytes > MAX_INLINE_MERGE_BYTES, || {
+        for chunk in chunks {
+            for local in item_replicas {
+                local.items.serving.merge_counts(vec![(user_shard, chunk)])?;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Creates stubs for items that have events but no record. The gateway that accepted an item's first event normally

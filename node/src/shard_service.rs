@@ -31,6 +31,7 @@ use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
+use docent_serving::window_score::WindowScore;
 use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::event_view::{AppendView, UserCommandView};
 use docent_shard::purge::read_receipt;
@@ -173,9 +174,10 @@ impl ShardService {
             }
             ShardRequest::GetPopularityCounts { shard, known_digests } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
+                let led_shard_count = self.replicas.led_user_shard_count();
                 let chunks = self
                     .popularity_counter
-                    .changed_counts(&replica, &users.popularity, &known_digests, deadline)
+                    .changed_counts(&replica, &users, led_shard_count, &known_digests, deadline)
                     .await?;
                 Ok(ShardResponse::PopularityCounts(chunks))
             }
@@ -496,7 +498,7 @@ impl ShardService {
         let popularity_filter = popularity::PopularityFilter {
             exclude: &exclusions.exclude,
             seen_fingerprints: exclusions.seen.as_slice(),
-            window_days: scope.window_days,
+            window: scope.window_days.map(|days| WindowScore::Popular { hours: 24 * days }),
             category: scope.category.as_deref(),
             ..Default::default()
         };

@@ -103,11 +103,12 @@ impl ModelStager {
             .collect()
     }
 
-    /// A user shard needs only the model's global part; an item shard needs its index.
+    /// A user shard needs only the model's global part. An item shard needs its index and any live counts; until it has
+    /// them, gateways prefer its other replicas.
     fn can_serve(&self, replica: &LocalReplica, version: u64) -> bool {
         match &replica.state {
             ReplicaState::Users(_) => self.models.contains(version),
-            ReplicaState::Items(items) => items.serving.has_index(version),
+            ReplicaState::Items(items) => items.serving.is_version_ready(version),
         }
     }
 

@@ -86,6 +86,7 @@ impl ShardStateMachine {
             ReplicaState::Users(users) => {
                 users.query_cache.clear();
                 users.history_cache.clear();
+                users.popularity.forget_changes(last_applied_index(applied));
             }
             ReplicaState::Items(items) => {
                 items.record_cache.clear();
@@ -143,6 +144,7 @@ fn apply_item_command(
 fn invalidate_user_caches(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
     let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
     users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
+    users.popularity.record_changes(log_index, &changed);
     users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
     users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
 }

@@ -1,19 +1,19 @@
 //! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
+//! The indexes that rank by live counts also follow the popularity counts.
 
 use crate::algorithm::{PartBytes, RetrievalRequest, ServingModel, ShardItems};
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
 use crate::index::ModelIndex;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
+use crate::received_counts::ReceivedCounts;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::PopularityCountsChunk;
+use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
 use docent_runtime::Deadline;
 use docent_shard::ApplyEffects;
 use docent_shard::item::{scan_deleted_items, scan_items};
-use docent_shard::popularity_counts::{PopularityCounts, day_number};
-use docent_shard::record::decode;
 use docent_shard::view::StateView;
 use docent_types::item::ItemState;
 use docent_types::query::ScoredItem;
@@ -21,7 +21,7 @@ use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantI
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -33,16 +33,31 @@ pub struct ItemTable {
     engine: SearchEngineKind,
     popularity: RwLock<PopularityIndex>,
     filter_evaluator: FilterEvaluator,
-    /// The latest popularity counts from each user shard, in one chunk for each virtual worker (range of item slots).
-    received_counts: Mutex<BTreeMap<(ShardId, u16), PopularityCountsChunk>>,
+    received_counts: Mutex<ReceivedCounts>,
+    /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
+    /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.
+    unpublished_counts: Mutex<UnpublishedCounts>,
     /// The number of rounds of fetching counts so far, or [`MAX_COUNT_FETCH_ROUNDS`] once all user shards have
     /// responded.
     count_fetch_rounds: AtomicU32,
     indexes: RwLock<BTreeMap<u64, Arc<ModelIndex>>>,
+    /// The new indexes that already follow all changes, but cannot be searched until they have all live counts.
+    loading_indexes: RwLock<BTreeMap<u64, Arc<ModelIndex>>>,
     /// The items' availability windows. This lock also serializes updates: it is held while effects are applied and
     /// while a new index catches up, so that the index misses none.
     availability: Mutex<AvailabilityTracker>,
 }
+
+#[derive(Debug, Default)]
+struct UnpublishedCounts {
+    /// The items whose counts have changed. An id may occur several times.
+    item_ids: Vec<ItemId>,
+    /// Whether anything has changed, if only the counts of the whole catalog.
+    has_changes: bool,
+}
+
+/// The number of items whose live counts an index receives in one call. Writes may have to wait for one such call.
+const LIVE_COUNTS_BATCH_ITEMS: usize = 2_048;
 
 /// After this many rounds in which some user shard did not respond, popularity is served without that shard's counts.
 const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
@@ -69,8 +84,10 @@ impl ItemTable {
             popularity: RwLock::default(),
             filter_evaluator: FilterEvaluator::default(),
             received_counts: Mutex::default(),
+            unpublished_counts: Mutex::default(),
             count_fetch_rounds: AtomicU32::new(0),
             indexes: RwLock::default(),
+            loading_indexes: RwLock::default(),
             availability: Mutex::new(AvailabilityTracker::new(now_ms)),
         };
         table.reload(view)?;
@@ -99,6 +116,7 @@ impl ItemTable {
         drop(popularity);
 
         self.indexes.write().clear();
+        self.loading_indexes.write().clear();
         Ok(())
     }
 
@@ -115,17 +133,21 @@ impl ItemTable {
         self.apply_adjusted_effects(&adjusted_effects);
     }
 
-    /// Advances the clock: shows and hides items according to their availability, and decays older likes.
+    /// Advances the clock: shows and hides items according to their availability, moves windows and decays older likes.
     pub fn advance_to(&self, now_ms: i64) {
         let mut availability = self.pause_effects();
         let effects = availability.advance_to(now_ms);
         self.apply_adjusted_effects(&[Cow::Owned(effects)]);
-        self.popularity.write().set_today(day_number(now_ms));
+        self.popularity.write().set_time(now_ms);
     }
 
-    /// Sets the number of users below which an item's likes and dislikes do not count towards its popularity.
+    /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as
+    /// live counts.
     pub fn set_anonymity_threshold(&self, users: u32) {
-        self.popularity.write().set_anonymity_threshold(users);
+        let has_changed = self.popularity.write().set_anonymity_threshold(users);
+        if has_changed {
+            self.publish_all_live_counts(&self.live_count_indexes());
+        }
     }
 
     fn apply_adjusted_effects(&self, effects: &[Cow<'_, ApplyEffects>]) {
@@ -151,10 +173,18 @@ impl ItemTable {
         }
         drop(popularity);
 
-        let indexes: Vec<Arc<ModelIndex>> = self.indexes.read().values().cloned().collect();
-        for index in &indexes {
+        for index in self.maintained_indexes() {
             for effect in effects {
                 index.apply_effects(effect);
+            }
+        }
+        // An index has ignored the counts of an item that it did not know.
+        let live_count_indexes = self.live_count_indexes();
+        if !live_count_indexes.is_empty() {
+            let upserted = effects.iter().flat_map(|effect| &effect.items_upserted);
+            let counted_ids = self.with_feedback(upserted.map(|state| &state.item.item_id));
+            for batch in counted_ids.chunks(LIVE_COUNTS_BATCH_ITEMS) {
+                self.publish_live_counts(&live_count_indexes, batch);
             }
         }
 
@@ -163,6 +193,79 @@ impl ItemTable {
             if self.popularity().status(id) == ItemStatus::Deleted {
                 self.filter_evaluator.facets_mut().remove(id);
             }
+        }
+    }
+
+    /// Returns the indexes that must follow changes, which include those that are still loading their live counts.
+    fn maintained_indexes(&self) -> Vec<Arc<ModelIndex>> {
+        // An index is installed before it leaves `loading_indexes`, so reading in this order cannot miss one.
+        let mut indexes: Vec<Arc<ModelIndex>> = self.loading_indexes.read().values().cloned().collect();
+        indexes.extend(self.indexes.read().values().cloned());
+        indexes
+    }
+
+    fn live_count_indexes(&self) -> Vec<Arc<ModelIndex>> {
+        let mut indexes = self.maintained_indexes();
+        indexes.retain(|index| index.retriever().uses_live_counts());
+        indexes
+    }
+
+    /// Returns those of `ids` that have likes or dislikes.
+    fn with_feedback<'a>(&self, ids: impl Iterator<Item = &'a ItemId>) -> Vec<ItemId> {
+        let popularity = self.popularity();
+        ids.filter(|id| popularity.has_feedback(id)).cloned().collect()
+    }
+
+    /// Gives the current counts of some items and of the whole catalog to `indexes`.
+    fn publish_live_counts(&self, indexes: &[Arc<ModelIndex>], ids: &[ItemId]) {
+        let publication_guard = self.unpublished_counts.lock();
+        let popularity = self.popularity();
+        let items: Vec<_> = ids.iter().map(|id| (id.as_str(), popularity.live_counts(id))).collect();
+        let catalog = popularity.catalog_live_counts();
+        drop(popularity);
+        for index in indexes {
+            index.retriever().update_live_counts(&items, &catalog);
+        }
+        // A write that waits for the lock goes before the next batch.
+        MutexGuard::unlock_fair(publication_guard);
+    }
+
+    /// Gives the current counts of all items and of the whole catalog to `indexes`.
+    fn publish_all_live_counts(&self, indexes: &[Arc<ModelIndex>]) {
+        if indexes.is_empty() {
+            return;
+        }
+        let mut last_id = None;
+        loop {
+            let mut ids = self.popularity().ids_after(last_id.as_ref(), LIVE_COUNTS_BATCH_ITEMS);
+            self.publish_live_counts(indexes, &self.with_feedback(ids.iter()));
+            if ids.len() < LIVE_COUNTS_BATCH_ITEMS {
+                return;
+            }
+            last_id = ids.pop();
+        }
+    }
+
+    /// Returns true if [`ItemTable::publish_changed_counts`] has more than one batch of items to pass on.
+    pub fn has_many_unpublished_counts(&self) -> bool {
+        self.unpublished_counts.lock().item_ids.len() > LIVE_COUNTS_BATCH_ITEMS
+    }
+
+    /// Gives the counts that were merged since the last call to the indexes that rank by live counts.
+    pub fn publish_changed_counts(&self) {
+        let UnpublishedCounts { mut item_ids, has_changes } = std::mem::take(&mut *self.unpublished_counts.lock());
+        // An index that is added after this line reads all counts anyway.
+        let indexes = self.live_count_indexes();
+        if !has_changes || indexes.is_empty() {
+            return;
+        }
+        if item_ids.is_empty() {
+            self.publish_live_counts(&indexes, &[]);
+        }
+        item_ids.sort_unstable();
+        item_ids.dedup();
+        for batch in item_ids.chunks(LIVE_COUNTS_BATCH_ITEMS) {
+            self.publish_live_counts(&indexes, batch);
         }
     }
 
@@ -184,10 +287,19 @@ impl ItemTable {
         self.indexes.read().contains_key(&version)
     }
 
+    /// Returns true if a version's index is loaded and, if it ranks by live counts, has received them. Before that it
+    /// can be searched too, but may rank differently from the other replicas.
+    pub fn is_version_ready(&self, version: u64) -> bool {
+        self.index(version).is_ok_and(|index| self.has_popularity_counts() || !index.retriever().uses_live_counts())
+    }
+
     /// Builds and installs the index of a version. `view` must return the replica's current state each time it is
     /// called.
     ///
-    /// The log keeps being applied during the build. Effects are paused only at the end, while the index catches up.
+    /// The log keeps being applied during the build. Effects are paused only near the end, while the index catches up.
+    ///
+    /// # Errors
+    /// Those of the build, and `Unavailable` if the table was reloaded meanwhile.
     pub fn stage_version(
         &self,
         version: u64,
@@ -214,7 +326,22 @@ impl ItemTable {
             index.upsert_item(&ItemState { is_taken_down: !is_visible, ..state });
         })?;
         index.retain_items(&existing_ids);
-        self.indexes.write().insert(version, Arc::new(index));
+        let index = Arc::new(index);
+        if !index.retriever().uses_live_counts() {
+            self.indexes.write().insert(version, index);
+            return Ok(());
+        }
+        self.loading_indexes.write().insert(version, index.clone());
+        drop(availability);
+
+        self.publish_all_live_counts(std::slice::from_ref(&index));
+        let _paused = self.pause_effects();
+        if !self.loading_indexes.read().contains_key(&version) {
+            let message = format!("the shard's state was replaced while model version {version} was being staged");
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        self.indexes.write().insert(version, index);
+        self.loading_indexes.write().remove(&version);
         Ok(())
     }
 
@@ -301,13 +428,11 @@ impl ItemTable {
             ));
         }
 
-        // A time window has no precomputed ranking. The lock is taken for each tier separately, so that applying writes
-        // is not delayed.
-        let depth = if filter.window_days.is_some() { usize::MAX } else { n };
+        // The lock is taken for each tier separately, so that applying writes is not delayed.
         let mut tier_lists = Vec::new();
         for subset in tier_subsets(evaluated) {
             check_deadline(deadline)?;
-            let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, depth));
+            let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, n));
             let tier_filter = match &sparse_ids {
                 Some(ids) => PopularityFilter { candidate_ids: Some(ids), ..*filter },
                 None => PopularityFilter { allowed_items: subset, ..*filter },
@@ -365,95 +490,61 @@ impl ItemTable {
         self.popularity().visible_count()
     }
 
-    /// Returns true if this shard contains the slots of this virtual worker.
-    pub fn has_virtual_worker(&self, virtual_worker: u16) -> bool {
-        self.virtual_workers().contains(&virtual_worker)
-    }
-
-    /// Returns the virtual workers (ranges of 64 slots) that this shard contains.
-    pub fn virtual_workers(&self) -> Range<u16> {
-        self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER
+    /// Returns the virtual workers (ranges of 64 slots) whose counts this shard needs: those that it contains, and
+    /// [`CATALOG_COUNTS_WORKER`].
+    pub fn counted_virtual_workers(&self) -> impl Iterator<Item = u16> + use<> {
+        let contained = self.slots.first / SLOTS_PER_VIRTUAL_WORKER..self.slots.end / SLOTS_PER_VIRTUAL_WORKER;
+        contained.chain([CATALOG_COUNTS_WORKER])
     }
 
     /// Returns the digest of the counts received from a user shard for each virtual worker, or 0 where there are none.
     pub fn received_count_digests(&self, user_shard: ShardId) -> Vec<(u16, u64)> {
         let received_counts = self.received_counts.lock();
-        self.virtual_workers()
-            .map(|virtual_worker| {
-                let chunk = received_counts.get(&(user_shard, virtual_worker));
-                (virtual_worker, chunk.map_or(0, |chunk| chunk.digest))
-            })
+        self.counted_virtual_workers()
+            .map(|virtual_worker| (virtual_worker, received_counts.digest(user_shard, virtual_worker)))
             .collect()
     }
 
     /// Returns the user shards from which this table has counts.
     pub fn counted_user_shards(&self) -> BTreeSet<ShardId> {
-        self.received_counts.lock().keys().map(|(user_shard, _)| *user_shard).collect()
+        self.received_counts.lock().user_shards()
     }
 
-    /// Replaces counts, each those of one user shard for one virtual worker's items. A query sees either all of the new
-    /// counts or none.
+    /// Merges chunks, each from one user shard for one virtual worker's items. A query for popular items sees either
+    /// all of the new counts or none. Models see them after [`ItemTable::publish_changed_counts`].
+    ///
+    /// Chunks for other shards' items, and chunks that extend counts that this table does not have, are ignored.
     ///
     /// # Errors
     /// `Corrupt` if the counts cannot be decoded, in which case nothing changes.
-    pub fn merge_counts(&self, chunks: Vec<(ShardId, PopularityCountsChunk)>) -> Result<()> {
+    pub fn merge_counts(&self, mut chunks: Vec<(ShardId, &PopularityCountsChunk)>) -> Result<()> {
         let mut received_counts = self.received_counts.lock();
-        let mut changes = Vec::new();
-        for (user_shard, chunk) in &chunks {
-            let old_counts = match received_counts.get(&(*user_shard, chunk.virtual_worker)) {
-                Some(old_chunk) => decode_counts(&old_chunk.items)?,
-                None => Vec::new(),
-            };
-            changes.push((old_counts, decode_counts(&chunk.items)?));
+        chunks.retain(|(user_shard, chunk)| {
+            let is_needed = self.counted_virtual_workers().any(|worker| worker == chunk.virtual_worker);
+            is_needed && received_counts.accepts(*user_shard, chunk)
+        });
+        if chunks.is_empty() {
+            return Ok(());
         }
+        let changes = received_counts.changes_by(&chunks)?;
         let mut popularity = self.popularity.write();
-        for (old_counts, new_counts) in changes {
-            apply_count_changes(&mut popularity, &old_counts, &new_counts)?;
+        for (id, change) in &changes.items {
+            popularity.add_counts(id, change);
         }
+        popularity.add_catalog_counts(&changes.catalog);
         drop(popularity);
-
         for (user_shard, chunk) in chunks {
-            let key = (user_shard, chunk.virtual_worker);
-            if chunk.items.is_empty() {
-                received_counts.remove(&key);
-            } else {
-                received_counts.insert(key, chunk);
-            }
+            received_counts.store(user_shard, chunk);
+        }
+
+        if !self.live_count_indexes().is_empty() {
+            let mut unpublished = self.unpublished_counts.lock();
+            unpublished.has_changes = true;
+            let changed = changes.items.into_iter().filter(|(_, change)| !change.buckets.is_empty());
+            unpublished.item_ids.extend(changed.map(|(id, _)| id));
         }
         Ok(())
     }
-}
-
-/// Updates the popularity of the items whose counts differ between two reports of the same user shard. Both reports
-/// are sorted by item id and rarely differ, so one merging pass finds the changes.
-fn apply_count_changes(
-    popularity: &mut PopularityIndex,
-    old_counts: &[(&str, PopularityCounts)],
-    new_counts: &[(&str, PopularityCounts)],
-) -> Result<()> {
-    let no_counts = PopularityCounts::default();
-    let mut old_entries = old_counts.iter().peekable();
-    for (id, new) in new_counts {
-        while let Some((removed_id, old)) = old_entries.next_if(|(old_id, _)| old_id < id) {
-            popularity.replace_counts(&ItemId::new(*removed_id)?, old, &no_counts);
-        }
-        let old = match old_entries.next_if(|(old_id, _)| old_id == id) {
-            Some((_, old)) => old,
-            None => &no_counts,
-        };
-        if old != new {
-            popularity.replace_counts(&ItemId::new(*id)?, old, new);
-        }
-    }
-    for (removed_id, old) in old_entries {
-        popularity.replace_counts(&ItemId::new(*removed_id)?, old, &no_counts);
-    }
-    Ok(())
-}
-
-/// Decodes the counts of a chunk, which are sorted by item id.
-fn decode_counts(items: &[u8]) -> Result<Vec<(&str, PopularityCounts)>> {
-    if items.is_empty() { Ok(Vec::new()) } else { decode("a user shard's popularity counts", items) }
 }
 
 /// Converts the hits of an index, whose ids are plain strings, to scored items.

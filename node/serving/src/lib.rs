@@ -7,6 +7,8 @@
 //! | [`item_table`] | an item shard's serving state: popularity, facets, and an index for each model version |
 //! | [`index`] | a shard's items under one model version |
 //! | [`popularity`] | a shard's items ranked by popularity |
+//! | [`window_score`] | the scores of popular and trending items within a window of time |
+//! | `received_counts` | the counts that an item shard has from each user shard |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`models`] | the model versions that this node has loaded |
@@ -24,6 +26,8 @@ pub mod index;
 pub mod item_table;
 pub mod models;
 pub mod popularity;
+mod received_counts;
 pub mod scan_pool;
 pub mod search_batcher;
 mod tag_index;
+pub mod window_score;

@@ -4,15 +4,22 @@
 //!
 //! The counts come from the user shards ([`docent_shard::popularity_counts`]). They are kept even for deleted items, so
 //! an item that is added again has its popularity back.
+//!
+//! The ranking for a window of time is built by the first query that needs it, and then follows the counts until the
+//! window moves on, which it does every five minutes.
 
+use crate::algorithm::LikeBucket;
+use crate::window_score::{WindowScore, at_least_threshold};
 use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
-use docent_shard::popularity_counts::{DailyCounts, PopularityCounts};
+use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_types::ItemId;
 use docent_types::query::ScoredItem;
+use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
 use std::hash::{Hash, Hasher};
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The score of one like from today. Scores are integers, so that sums do not depend on their order.
@@ -20,6 +27,11 @@ const SCORE_PER_LIKE: i64 = 1 << 20;
 /// The age in days at which a like counts half. It counts a quarter at three times this age. The weight never reaches
 /// 0, so an old dataset is still ranked by its likes.
 const HALF_WEIGHT_AGE_DAYS: i64 = 30;
+/// The number of windows whose rankings are kept. The one that was used least recently is dropped first.
+const MAX_WINDOW_RANKINGS: usize = 8;
+/// The number of items in the ranking for a window, which then takes about 4 MB. A query whose filters reject nearly
+/// all of them examines the rest of the shard.
+const MAX_WINDOW_RANKING_ITEMS: usize = if cfg!(test) { 8 } else { 50_000 };
 
 /// The items of one shard with their popularity counts.
 #[derive(Debug, Default)]
@@ -35,11 +47,43 @@ pub struct PopularityIndex {
     orphan_items: BTreeSet<PrefixedItemId>,
     /// A number for each category name, so that entries need not store the names.
     category_numbers: BTreeMap<Arc<str>, u32>,
+    /// The rankings for the windows that were asked for in the current period, least recently used first.
+    window_rankings: Mutex<Vec<WindowRanking>>,
+    /// The sum of the counts of all items, including those of other shards.
+    catalog_counts: PopularityCounts,
     visible_count: u64,
-    today: i32,
+    /// The current [`period_number`].
+    now: i32,
     /// See [`PopularityIndex::set_anonymity_threshold`].
     anonymity_threshold: u32,
     revision: u64,
+}
+
+/// An item's place in a ranking. The best item has the smallest key.
+type RankKey = (Reverse<i64>, PrefixedItemId);
+
+/// The best visible items by their score in one window.
+#[derive(Debug)]
+struct WindowRanking {
+    window: WindowScore,
+    /// All items that have a score and rank before `cutoff`.
+    ranked: BTreeSet<RankKey>,
+    /// The best key that had to be left out, or `None` if the ranking is complete.
+    cutoff: Option<RankKey>,
+}
+
+impl WindowRanking {
+    fn insert(&mut self, score: i64, id: &PrefixedItemId) {
+        if let Some((cutoff_score, cutoff_id)) = &self.cutoff
+            && (Reverse(score), id) >= (*cutoff_score, cutoff_id)
+        {
+            return;
+        }
+        self.ranked.insert((Reverse(score), id.clone()));
+        if self.ranked.len() > MAX_WINDOW_RANKING_ITEMS {
+            self.cutoff = self.ranked.pop_last();
+        }
+    }
 }
 
 /// An item id with an inline copy of its first bytes, ordered like the id. Most comparisons avoid a cache miss on the
@@ -129,6 +173,15 @@ impl PopularityEntry {
     fn ranking_score(&self) -> Option<i64> {
         (self.is_visible() && self.score != 0).then_some(self.score)
     }
+
+    /// Returns the entry's score in a window at the period `now`, or `None` if it is not in the window's ranking.
+    fn window_score(&self, window: WindowScore, now: i32, anonymity_threshold: u32) -> Option<i64> {
+        if !self.is_visible() {
+            return None;
+        }
+        let score = window.score(&self.counts.buckets, now, anonymity_threshold)?;
+        Some((score * SCORE_PER_LIKE as f32) as i64)
+    }
 }
 
 /// The filters of a popularity query.
@@ -138,8 +191,8 @@ pub struct PopularityFilter<'a> {
     pub exclude: &'a [ItemId],
     /// The fingerprints (id hashes) of further items to leave out, sorted.
     pub seen_fingerprints: &'a [u64],
-    /// Counts only the likes of this many most recent days, including today.
-    pub window_days: Option<u32>,
+    /// Ranks by the likes within a window of time.
+    pub window: Option<WindowScore>,
     /// Only items of this category.
     pub category: Option<&'a str>,
     /// Only items of this set.
@@ -163,32 +216,38 @@ impl PopularityFilter<'_> {
     }
 }
 
-/// Returns each day's number with its likes minus its dislikes. If all days together have fewer likes than
-/// `anonymity_threshold`, the likes are left out, and likewise the dislikes. A user counts on only one day.
-fn net_likes_by_day<'a>(
-    days: impl Iterator<Item = &'a DailyCounts> + Clone,
-    anonymity_threshold: u32,
-) -> impl Iterator<Item = (i32, i64)> {
-    let total_likes: u64 = days.clone().map(|counts| u64::from(counts.likes)).sum();
-    let total_dislikes: u64 = days.clone().map(|counts| u64::from(counts.dislikes)).sum();
-    days.map(move |counts| {
-        let likes = if total_likes >= u64::from(anonymity_threshold) { counts.likes } else { 0 };
-        let dislikes = if total_dislikes >= u64::from(anonymity_threshold) { counts.dislikes } else { 0 };
-        (counts.day, i64::from(likes) - i64::from(dislikes))
-    })
-}
-
-/// Sums daily likes minus dislikes, decayed by age. Future days, caused by clock skew, count as today.
-fn decayed_score(days: &[DailyCounts], today: i32, anonymity_threshold: u32) -> i64 {
+/// Sums likes minus dislikes, decayed by their age in days. Future days, caused by clock skew, count as today. If there
+/// are fewer likes than `anonymity_threshold`, they are left out, and likewise the dislikes.
+fn decayed_score(buckets: &[BucketCounts], now: i32, anonymity_threshold: u32) -> i64 {
+    let counts_likes = at_least_threshold(buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) > 0;
+    let counts_dislikes = at_least_threshold(buckets.iter().map(|bucket| bucket.dislikes), anonymity_threshold) > 0;
     let mut sum: i64 = 0;
-    for (day, net_likes) in net_likes_by_day(days.iter(), anonymity_threshold) {
-        let age_days = i64::from(today).saturating_sub(day.into()).max(0);
+    for bucket in buckets {
+        let likes = if counts_likes { bucket.likes } else { 0 };
+        let dislikes = if counts_dislikes { bucket.dislikes } else { 0 };
+        let age_days = i64::from(day_number(now) - day_number(bucket.start)).max(0);
         let decayed_score_per_like = SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days);
-        sum += net_likes * decayed_score_per_like;
+        sum += i64::from(likes - dislikes) * decayed_score_per_like;
     }
     // Round to `f32`, the precision of scores in a response, so that this shard orders its items in the same way as the
     // gateway does when it merges shards.
     sum as f32 as i64
+}
+
+/// Returns the number of the UTC day that contains a period.
+fn day_number(period: i32) -> i32 {
+    period.div_euclid(PERIODS_PER_DAY)
+}
+
+/// Returns the buckets that have likes, or none if there are fewer likes than `anonymity_threshold`.
+fn like_buckets(counts: &PopularityCounts, anonymity_threshold: u32) -> Vec<LikeBucket> {
+    if at_least_threshold(counts.buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) == 0 {
+        return Vec::new();
+    }
+    let liked = counts.buckets.iter().filter(|bucket| bucket.likes > 0);
+    liked
+        .map(|bucket| LikeBucket { time_ms: i64::from(bucket.start) * PERIOD_MS, likes: bucket.likes as u64 })
+        .collect()
 }
 
 impl PopularityIndex {
@@ -216,36 +275,73 @@ impl PopularityIndex {
         self.update_entry(id, |entry| entry.status = status);
     }
 
-    /// Replaces one user shard's contribution to an item's counts.
-    pub fn replace_counts(&mut self, id: &ItemId, old: &PopularityCounts, new: &PopularityCounts) {
-        let today = self.today;
+    /// Adds a change to an item's counts.
+    pub fn add_counts(&mut self, id: &ItemId, change: &PopularityCounts) {
+        let now = self.now;
         let anonymity_threshold = self.anonymity_threshold;
         self.update_entry(id, |entry| {
-            entry.counts.replace_shard_counts(old, new);
-            entry.score = decayed_score(&entry.counts.days, today, anonymity_threshold);
+            entry.counts.add(change);
+            // Spare capacity would add half as much again to the memory of a large catalog's counts.
+            entry.counts.buckets.shrink_to_fit();
+            entry.score = decayed_score(&entry.counts.buckets, now, anonymity_threshold);
         });
     }
 
-    /// Recomputes all scores if the day has changed.
-    pub fn set_today(&mut self, today: i32) {
-        if self.today != today {
-            self.today = today;
+    /// Adds a change to the counts of the whole catalog.
+    pub(crate) fn add_catalog_counts(&mut self, change: &PopularityCounts) {
+        self.catalog_counts.add(change);
+    }
+
+    /// Returns an item's likes for a model, or none if they are fewer than the anonymity threshold.
+    pub(crate) fn live_counts(&self, id: &ItemId) -> Vec<LikeBucket> {
+        match self.items.get(&id.into()) {
+            Some(entry) => like_buckets(&entry.counts, self.anonymity_threshold),
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns the likes of all items of all shards for a model.
+    pub(crate) fn catalog_live_counts(&self) -> Vec<LikeBucket> {
+        like_buckets(&self.catalog_counts, self.anonymity_threshold)
+    }
+
+    /// Returns true if an item has likes or dislikes.
+    pub(crate) fn has_feedback(&self, id: &ItemId) -> bool {
+        self.items.get(&id.into()).is_some_and(|entry| !entry.counts.buckets.is_empty())
+    }
+
+    /// Returns the first `n` ids after `after`, or from the start, in ascending order.
+    pub(crate) fn ids_after(&self, after: Option<&ItemId>, n: usize) -> Vec<ItemId> {
+        let start = after.map_or(Bound::Unbounded, |id| Bound::Excluded(PrefixedItemId::from(id)));
+        self.ids.range((start, Bound::Unbounded)).take(n).map(|key| key.id.clone()).collect()
+    }
+
+    /// Sets the time, in milliseconds since the Unix epoch, at which windows end and by which likes decay.
+    pub fn set_time(&mut self, now_ms: i64) {
+        let previous = std::mem::replace(&mut self.now, period_number(now_ms));
+        if previous != self.now {
+            self.window_rankings.get_mut().clear();
+        }
+        if day_number(previous) != day_number(self.now) {
             self.recompute_scores();
         }
     }
 
     /// Sets the number of users below which an item's likes, or its dislikes, count as none. It applies to a time window
-    /// separately.
-    pub fn set_anonymity_threshold(&mut self, users: u32) {
-        if self.anonymity_threshold != users {
-            self.anonymity_threshold = users;
-            self.recompute_scores();
+    /// separately. Returns true if the threshold has changed.
+    pub fn set_anonymity_threshold(&mut self, users: u32) -> bool {
+        if self.anonymity_threshold == users {
+            return false;
         }
+        self.anonymity_threshold = users;
+        self.window_rankings.get_mut().clear();
+        self.recompute_scores();
+        true
     }
 
     fn recompute_scores(&mut self) {
         for entry in self.items.values_mut() {
-            entry.score = decayed_score(&entry.counts.days, self.today, self.anonymity_threshold);
+            entry.score = decayed_score(&entry.counts.buckets, self.now, self.anonymity_threshold);
         }
         self.ranked =
             self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
@@ -260,12 +356,13 @@ impl PopularityIndex {
                 score: entry.score,
                 ..PopularityEntry::default()
             };
-            entry.counts != PopularityCounts::default()
+            !entry.counts.is_empty()
         });
         self.orphan_items =
             self.items.iter().filter(|(_, entry)| entry.counts.event_count > 0).map(|(id, _)| id.clone()).collect();
         self.ids = self.items.keys().cloned().collect();
         self.ranked.clear();
+        self.window_rankings.get_mut().clear();
         self.category_numbers.clear();
         self.visible_count = 0;
     }
@@ -283,12 +380,23 @@ impl PopularityIndex {
         let was_visible = occupied.get().is_visible();
         let was_orphan = occupied.get().is_orphan();
         let old_score = occupied.get().ranking_score();
+        let window_rankings = self.window_rankings.get_mut();
+        for ranking in window_rankings.iter_mut() {
+            if let Some(score) = occupied.get().window_score(ranking.window, self.now, self.anonymity_threshold) {
+                ranking.ranked.remove(&(Reverse(score), occupied.key().clone()));
+            }
+        }
 
         change(occupied.get_mut());
 
         let entry = occupied.get();
         // Cloning the stored key shares its text, so each id is allocated only once.
         let key = occupied.key();
+        for ranking in window_rankings {
+            if let Some(score) = entry.window_score(ranking.window, self.now, self.anonymity_threshold) {
+                ranking.insert(score, key);
+            }
+        }
         self.visible_count = self.visible_count - u64::from(was_visible) + u64::from(entry.is_visible());
 
         let new_score = entry.ranking_score();
@@ -312,7 +420,7 @@ impl PopularityIndex {
             self.orphan_items.remove(key);
         }
 
-        if entry.status == ItemStatus::Unknown && entry.counts == PopularityCounts::default() {
+        if entry.status == ItemStatus::Unknown && entry.counts.is_empty() {
             let (removed_key, _) = occupied.remove_entry();
             self.ids.remove(&removed_key);
         }
@@ -325,7 +433,7 @@ impl PopularityIndex {
 
     /// Returns the number of stored events for an item.
     pub fn event_count(&self, id: &ItemId) -> u64 {
-        self.items.get(&id.into()).map_or(0, |entry| entry.counts.event_count)
+        self.items.get(&id.into()).map_or(0, |entry| entry.counts.event_count.max(0) as u64)
     }
 
     /// Returns up to `n` items that have events but no record.
@@ -336,7 +444,7 @@ impl PopularityIndex {
     /// Returns the `n` most popular items that pass the filter.
     ///
     /// The score is the number of users who like the item minus those who dislike it, decayed by age. With a time
-    /// window there is no decay, and items without a positive score in the window are left out.
+    /// window it is the [`WindowScore`], and items that have none are left out.
     pub fn top_items(&self, n: usize, filter: &PopularityFilter<'_>) -> Vec<ScoredItem> {
         let category_number = match filter.category {
             Some(category) => match self.category_numbers.get(category) {
@@ -351,11 +459,14 @@ impl PopularityIndex {
                 .iter()
                 .filter_map(|id| self.items.get_key_value(&id.into()))
                 .filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
-            return self.top_by_sorting(n, filter.window_days, candidates);
+            return self.top_by_sorting(n, filter.window, candidates);
         }
-        if filter.window_days.is_some() {
+        if let Some(window) = filter.window {
+            if let Some(top_items) = self.top_from_window_ranking(n, window, filter, category_number) {
+                return top_items;
+            }
             let candidates = self.items.iter().filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
-            return self.top_by_sorting(n, filter.window_days, candidates);
+            return self.top_by_sorting(n, filter.window, candidates);
         }
 
         // Items with a positive score come first, then those that score 0, then those with a negative score. `ids` also
@@ -376,17 +487,57 @@ impl PopularityIndex {
             .collect()
     }
 
+    /// Returns the best `n` items in a window, or `None` if some of them rank after the cutoff of its ranking.
+    fn top_from_window_ranking(
+        &self,
+        n: usize,
+        window: WindowScore,
+        filter: &PopularityFilter<'_>,
+        category_number: Option<u32>,
+    ) -> Option<Vec<ScoredItem>> {
+        // The lock is held while a ranking is built, so that concurrent queries do not each build it.
+        let mut rankings = self.window_rankings.lock();
+        let ranking = match rankings.iter().position(|ranking| ranking.window == window) {
+            Some(index) => rankings.remove(index),
+            None => self.build_window_ranking(window),
+        };
+        let top_items: Vec<ScoredItem> = ranking
+            .ranked
+            .iter()
+            .filter(|(_, key)| self.items.get(key).is_some_and(|entry| filter.allows(&key.id, entry, category_number)))
+            .take(n)
+            .map(|(Reverse(score), key)| to_scored_item(&key.id, *score))
+            .collect();
+        let is_complete = top_items.len() == n || ranking.cutoff.is_none();
+
+        if rankings.len() == MAX_WINDOW_RANKINGS {
+            rankings.remove(0);
+        }
+        rankings.push(ranking);
+        is_complete.then_some(top_items)
+    }
+
+    fn build_window_ranking(&self, window: WindowScore) -> WindowRanking {
+        let mut ranking = WindowRanking { window, ranked: BTreeSet::new(), cutoff: None };
+        for (key, entry) in &self.items {
+            if let Some(score) = entry.window_score(window, self.now, self.anonymity_threshold) {
+                ranking.insert(score, key);
+            }
+        }
+        ranking
+    }
+
     /// Returns the best `n` of `items`, which may be in any order.
     fn top_by_sorting<'a>(
         &self,
         n: usize,
-        window_days: Option<u32>,
+        window: Option<WindowScore>,
         items: impl Iterator<Item = (&'a PrefixedItemId, &'a PopularityEntry)>,
     ) -> Vec<ScoredItem> {
         let mut ranking = Vec::new();
         for (key, entry) in items {
-            let score = match window_days {
-                Some(window_days) => self.score_in_window(entry, window_days),
+            let score = match window {
+                Some(window) => entry.window_score(window, self.now, self.anonymity_threshold),
                 None => Some(entry.score),
             };
             if let Some(score) = score {
@@ -395,14 +546,6 @@ impl PopularityIndex {
         }
         ranking.sort_unstable();
         ranking.into_iter().take(n).map(|(Reverse(score), key)| to_scored_item(&key.id, score)).collect()
-    }
-
-    /// Returns an item's score over the last `window_days` days without decay, or `None` if it is not positive.
-    fn score_in_window(&self, entry: &PopularityEntry, window_days: u32) -> Option<i64> {
-        let first_day = self.today.saturating_sub_unsigned(window_days.saturating_sub(1));
-        let days = entry.counts.days.iter().filter(|counts| counts.day >= first_day);
-        let likes: i64 = net_likes_by_day(days, self.anonymity_threshold).map(|(_, net_likes)| net_likes).sum();
-        (likes > 0).then_some(likes * SCORE_PER_LIKE)
     }
 
     /// Returns the visible items whose score is not 0, with their scores as in [`PopularityIndex::top_items`].
@@ -440,19 +583,30 @@ mod tests {
     }
 
     /// A day number with its counts of likes and dislikes.
-    type DayRow = (i32, u32, u32);
+    type DayRow = (i32, i32, i32);
 
     fn popularity_counts(days: &[DayRow]) -> PopularityCounts {
-        let days = days.iter().map(|&(day, likes, dislikes)| DailyCounts { day, likes, dislikes });
-        PopularityCounts { event_count: 1, days: days.collect() }
+        let mut buckets = Vec::new();
+        for &(day, likes, dislikes) in days {
+            buckets.push(BucketCounts { start: day * PERIODS_PER_DAY, likes, dislikes, first_likes: likes });
+        }
+        PopularityCounts { event_count: 1, buckets }
+    }
+
+    fn noon_ms(day: i32) -> i64 {
+        i64::from(day * PERIODS_PER_DAY + PERIODS_PER_DAY / 2) * PERIOD_MS
+    }
+
+    fn last_days(days: u32) -> PopularityFilter<'static> {
+        PopularityFilter { window: Some(WindowScore::Popular { hours: 24 * days }), ..PopularityFilter::default() }
     }
 
     fn popularity(items: &[(&str, &[DayRow])]) -> PopularityIndex {
         let mut popularity = PopularityIndex::default();
-        popularity.set_today(TODAY);
+        popularity.set_time(noon_ms(TODAY));
         for (name, days) in items {
             popularity.upsert_item(&id(name), true, &[format!("of {name}"), "all".to_owned()]);
-            popularity.replace_counts(&id(name), &PopularityCounts::default(), &popularity_counts(days));
+            popularity.add_counts(&id(name), &popularity_counts(days));
         }
         popularity
     }
@@ -488,7 +642,6 @@ mod tests {
     #[test]
     fn a_window_and_a_category_narrow_the_list() {
         let popularity = popularity(&[("old", &[(TODAY - 7, 9, 0)]), ("new", &[(TODAY - 6, 3, 1)]), ("none", &[])]);
-        let last_days = |days| PopularityFilter { window_days: Some(days), ..PopularityFilter::default() };
         assert_eq!(top(&popularity, 9, last_days(7)), ["new"]);
         assert_eq!(top(&popularity, 9, last_days(8)), ["old", "new"]);
         assert_eq!(popularity.top_items(1, &last_days(7))[0].score, 2.0);
@@ -510,7 +663,7 @@ mod tests {
             (popularity.top_items(1, &PopularityFilter::default())[0].score, popularity.event_count(&id("a"))),
             (8.0, 1)
         );
-        popularity.replace_counts(&id("stranger"), &PopularityCounts::default(), &popularity_counts(&[]));
+        popularity.add_counts(&id("stranger"), &popularity_counts(&[]));
         assert_eq!(popularity.orphan_items(5), [id("stranger")]);
         popularity.upsert_item(&id("stranger"), false, &[]);
         assert_eq!((popularity.orphan_items(5).len(), popularity.status(&id("stranger"))), (0, ItemStatus::Hidden));
@@ -519,7 +672,9 @@ mod tests {
             (popularity.orphan_items(5).len(), popularity.visible_count(), popularity.event_count(&id("a"))),
             (2, 0, 1)
         );
-        popularity.replace_counts(&id("a"), &popularity_counts(&[(TODAY, 8, 0)]), &PopularityCounts::default());
+        let mut removal = popularity_counts(&[(TODAY, 8, 0)]);
+        removal.negate();
+        popularity.add_counts(&id("a"), &removal);
         assert_eq!(popularity.orphan_items(5), [id("stranger")]);
     }
 
@@ -533,12 +688,31 @@ mod tests {
         popularity.set_anonymity_threshold(3);
         let scores = [("c", 2.0), ("a", 0.0), ("b", 0.0)].map(|(name, score)| ScoredItem { item_id: id(name), score });
         assert_eq!(popularity.top_items(9, &PopularityFilter::default()), scores);
-        assert!(
-            top(&popularity, 9, PopularityFilter { window_days: Some(7), ..PopularityFilter::default() }).is_empty()
-        );
+        assert!(top(&popularity, 9, last_days(7)).is_empty());
+        assert_eq!(popularity.live_counts(&id("b")), []);
 
-        popularity.replace_counts(&id("b"), &PopularityCounts::default(), &popularity_counts(&[(TODAY, 1, 0)]));
+        popularity.add_counts(&id("b"), &popularity_counts(&[(TODAY, 1, 0)]));
+        let time_ms = i64::from(TODAY * PERIODS_PER_DAY) * PERIOD_MS;
+        assert_eq!(popularity.live_counts(&id("b")), [LikeBucket { time_ms, likes: 3 }]);
         assert_eq!(top(&popularity, 1, PopularityFilter::default()), ["b"]);
+    }
+
+    #[test]
+    fn the_ranking_of_a_window_follows_counts_visibility_and_time() {
+        let mut popularity = popularity(&[]);
+        let ids: Vec<ItemId> = (0..3 * MAX_WINDOW_RANKING_ITEMS).map(|number| id(&format!("i{number}"))).collect();
+        for step in 0..400 {
+            let item = &ids[step * 7 % ids.len()];
+            popularity.upsert_item(item, step % 5 != 0, &[]);
+            let day = TODAY + step as i32 / 100;
+            popularity.set_time(noon_ms(day));
+            popularity.add_counts(item, &popularity_counts(&[(day, step as i32 % 11, step as i32 % 7)]));
+            for n in [3, ids.len()] {
+                let by_sorting =
+                    popularity.top_items(n, &PopularityFilter { candidate_ids: Some(&ids), ..last_days(2) });
+                assert_eq!(popularity.top_items(n, &last_days(2)), by_sorting, "at step {step}");
+            }
+        }
     }
 
     #[test]
@@ -564,7 +738,7 @@ mod tests {
     fn decay_reorders_items_as_days_pass() {
         let mut popularity = popularity(&[("burst", &[(TODAY, 10, 0)]), ("steady", &[(TODAY - 60, 25, 0)])]);
         assert_eq!(top(&popularity, 2, PopularityFilter::default()), ["burst", "steady"]);
-        popularity.set_today(TODAY + 300);
+        popularity.set_time(noon_ms(TODAY + 300));
         assert_eq!(top(&popularity, 2, PopularityFilter::default()), ["steady", "burst"]);
     }
 }

@@ -18,7 +18,7 @@
 //! | [`listing`] | reads of pages of items and users |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
 //! | [`possible_blocks`] | an upper bound on a user's blocks, for when the shard has no leader |
-//! | [`popularity_counts`] | daily counts of the users who like each item |
+//! | [`popularity_counts`] | counts of the users who like each item, in buckets of time |
 //! | [`training`] | reads of training input |
 //! | [`context_features`] | hashed features from contexts and user attributes |
 //! | `feedback` | aggregation of a user's events on an item into a like or dislike |

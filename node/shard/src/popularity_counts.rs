@@ -1,97 +1,222 @@
-//! Daily counts of the users who liked or disliked each item: the input to popularity.
+//! Counts of the users who liked or disliked each item, in buckets of time: the input to popularity and live counts.
 //!
-//! A user counts once for each item, on the day of their newest signal, so the sum over any window that ends today is a
-//! number of distinct users. The counts are recomputed from the events when needed; no stored counter can drift from
-//! them.
+//! A user counts once for each item, at the time of their newest signal, so the sum over any window that ends now is a
+//! number of distinct users. The counts are computed from the events and never stored. They are signed integers, so
+//! the same types describe a change of counts, and a sum depends neither on the order nor on the sharding.
 
+use crate::UserShard;
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, decode};
 use crate::view::StateView;
 use docent_types::error::Result;
 use docent_types::schema::Schema;
-use docent_types::{Keyspace, Slot, SlotRange, TenantId};
+use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
-const DAY_MS: i64 = 86_400_000;
-/// The number of recent days that are counted individually. Older days are grouped into buckets of four weeks.
-pub const EXACT_DAYS: i32 = 64;
-/// The number of days in each bucket of older counts. Without buckets, an item that has been popular for ten years
-/// would have 3,650 entries.
-const DAYS_PER_OLD_BUCKET: i32 = 28;
+/// The length of a *period*, which is the unit of time of the counts: five minutes.
+pub const PERIOD_MS: i64 = 300_000;
+pub const PERIODS_PER_HOUR: i32 = 12;
+pub const PERIODS_PER_DAY: i32 = 24 * PERIODS_PER_HOUR;
 
-/// The numbers of users whose newest signal for an item falls on one day.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DailyCounts {
-    /// Days since 1970-01-01, UTC.
-    pub day: i32,
-    /// Users whose newest signal is a like.
-    pub likes: u32,
-    /// Users whose newest signal is a dislike.
-    pub dislikes: u32,
+/// The sizes of buckets, coarsest first, each with the age from which it is used. Both are in periods, and each size
+/// divides the one before it. Without the coarsest, an item that has been popular for ten years would have 3,650
+/// buckets.
+const BUCKET_TIERS: [BucketTier; 3] = [
+    BucketTier { size: 28 * PERIODS_PER_DAY, min_age: 64 * PERIODS_PER_DAY },
+    BucketTier { size: PERIODS_PER_DAY, min_age: 15 * PERIODS_PER_DAY },
+    BucketTier { size: PERIODS_PER_HOUR, min_age: 25 * PERIODS_PER_HOUR },
+];
+
+struct BucketTier {
+    size: i32,
+    min_age: i32,
 }
 
-/// The counts of one item over all users.
+/// Converts milliseconds since the Unix epoch to periods since the epoch, saturating at the range of `i32`.
+pub fn period_number(timestamp_ms: i64) -> i32 {
+    timestamp_ms.div_euclid(PERIOD_MS).clamp(i32::MIN.into(), i32::MAX.into()) as i32
+}
+
+/// The division of time into buckets during one hour: five minutes for the last 25 hours, hours for the last 15 days,
+/// days for the last 64 days, and four weeks before that.
+///
+/// Each bucket lies within one bucket of every later layout, so counts can be carried over without the events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BucketLayout {
+    /// The first period of the hour.
+    hour_start: i32,
+}
+
+impl BucketLayout {
+    /// Returns the layout at a time in milliseconds since the Unix epoch.
+    pub fn at(now_ms: i64) -> BucketLayout {
+        BucketLayout { hour_start: round_down(period_number(now_ms), PERIODS_PER_HOUR) }
+    }
+
+    /// Returns the first period of the bucket that contains `period`.
+    fn bucket_start(self, period: i32) -> i32 {
+        for tier in &BUCKET_TIERS {
+            let tier_end = round_down(self.hour_start.saturating_sub(tier.min_age), tier.size);
+            if period < tier_end {
+                return round_down(period, tier.size);
+            }
+        }
+        period
+    }
+}
+
+fn round_down(period: i32, size: i32) -> i32 {
+    period.saturating_sub(period.rem_euclid(size))
+}
+
+/// The numbers of users whose signals for an item fall into one bucket of time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketCounts {
+    /// The [`period_number`] at which the bucket starts.
+    pub start: i32,
+    /// Users whose newest signal is a like in this bucket.
+    pub likes: i32,
+    /// Users whose newest signal is a dislike in this bucket.
+    pub dislikes: i32,
+    /// Users who still like the item, and whose oldest like is in this bucket. A repeated like does not move it, so
+    /// these counts can be compared between two spans of time.
+    pub first_likes: i32,
+}
+
+/// The counts of one item, or a change of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PopularityCounts {
     /// The number of stored events of any type.
-    pub event_count: u64,
-    /// The counts of each day, sorted by day.
-    pub days: Vec<DailyCounts>,
-}
-
-/// Converts milliseconds since the Unix epoch to days since the epoch, saturating at the range of `i32`.
-pub fn day_number(timestamp_ms: i64) -> i32 {
-    timestamp_ms.div_euclid(DAY_MS).clamp(i32::MIN.into(), i32::MAX.into()) as i32
+    pub event_count: i64,
+    /// The buckets that have a count other than 0, in ascending order of time.
+    pub buckets: Vec<BucketCounts>,
 }
 
 impl PopularityCounts {
-    /// Adds one user's signal. `today` is the current [`day_number`]; it decides which days are grouped into buckets.
-    pub fn add(&mut self, signal: UserItemSignal, today: i32) {
-        self.event_count += signal.event_count;
-        let Some((timestamp_ms, is_like)) = signal.newest_signal else { return };
-        let day = day_number(timestamp_ms);
-        let is_exact = day > today.saturating_sub(EXACT_DAYS);
-        let day = if is_exact { day } else { day.saturating_sub(day.rem_euclid(DAYS_PER_OLD_BUCKET)) };
-        self.merge_day(DailyCounts { day, likes: u32::from(is_like), dislikes: u32::from(!is_like) });
+    /// Returns true if all counts are 0.
+    pub fn is_empty(&self) -> bool {
+        self.event_count == 0 && self.buckets.is_empty()
     }
 
-    /// Updates a sum over shards by replacing one shard's `old` counts with its `new` ones.
-    pub fn replace_shard_counts(&mut self, old: &PopularityCounts, new: &PopularityCounts) {
-        self.event_count = self.event_count.saturating_sub(old.event_count).saturating_add(new.event_count);
-        for old_day in &old.days {
-            if let Ok(index) = self.days.binary_search_by_key(&old_day.day, |day| day.day) {
-                let day = &mut self.days[index];
-                day.likes = day.likes.saturating_sub(old_day.likes);
-                day.dislikes = day.dislikes.saturating_sub(old_day.dislikes);
+    /// Adds one user's signal.
+    pub fn add_signal(&mut self, signal: UserItemSignal, layout: BucketLayout) {
+        self.add_weighted_signal(signal, layout, 1);
+    }
+
+    /// Subtracts one user's signal.
+    pub fn subtract_signal(&mut self, signal: UserItemSignal, layout: BucketLayout) {
+        self.add_weighted_signal(signal, layout, -1);
+    }
+
+    fn add_weighted_signal(&mut self, signal: UserItemSignal, layout: BucketLayout, weight: i32) {
+        self.event_count += signal.event_count as i64 * i64::from(weight);
+        match signal.feedback {
+            Some(TimedFeedback::Like { first_ms, newest_ms }) => {
+                let start = layout.bucket_start(period_number(newest_ms));
+                let first_start = layout.bucket_start(period_number(first_ms));
+                if first_start == start {
+                    self.add_bucket(BucketCounts { start, likes: weight, dislikes: 0, first_likes: weight });
+                } else {
+                    self.add_bucket(BucketCounts { start, likes: weight, dislikes: 0, first_likes: 0 });
+                    self.add_bucket(BucketCounts { start: first_start, likes: 0, dislikes: 0, first_likes: weight });
+                }
             }
+            Some(TimedFeedback::Dislike { newest_ms }) => {
+                let start = layout.bucket_start(period_number(newest_ms));
+                self.add_bucket(BucketCounts { start, likes: 0, dislikes: weight, first_likes: 0 });
+            }
+            None => {}
         }
-        for new_day in &new.days {
-            self.merge_day(*new_day);
-        }
-        self.days.retain(|day| (day.likes, day.dislikes) != (0, 0));
     }
 
-    fn merge_day(&mut self, other: DailyCounts) {
-        match self.days.binary_search_by_key(&other.day, |day| day.day) {
+    /// Adds other counts, or a change.
+    pub fn add(&mut self, other: &PopularityCounts) {
+        self.event_count += other.event_count;
+        for bucket in &other.buckets {
+            self.add_bucket(*bucket);
+        }
+    }
+
+    /// Reverses the sign of every count.
+    pub fn negate(&mut self) {
+        self.event_count = -self.event_count;
+        for bucket in &mut self.buckets {
+            bucket.likes = -bucket.likes;
+            bucket.dislikes = -bucket.dislikes;
+            bucket.first_likes = -bucket.first_likes;
+        }
+    }
+
+    /// Merges the buckets into those of `layout`, which must not be earlier than the one that they were counted in.
+    pub fn coarsen(&mut self, layout: BucketLayout) {
+        for bucket in std::mem::take(&mut self.buckets) {
+            self.add_bucket(BucketCounts { start: layout.bucket_start(bucket.start), ..bucket });
+        }
+    }
+
+    fn add_bucket(&mut self, other: BucketCounts) {
+        match self.buckets.binary_search_by_key(&other.start, |bucket| bucket.start) {
             Ok(index) => {
-                let day = &mut self.days[index];
-                day.likes = day.likes.saturating_add(other.likes);
-                day.dislikes = day.dislikes.saturating_add(other.dislikes);
+                let bucket = &mut self.buckets[index];
+                bucket.likes += other.likes;
+                bucket.dislikes += other.dislikes;
+                bucket.first_likes += other.first_likes;
+                if bucket.likes == 0 && bucket.dislikes == 0 && bucket.first_likes == 0 {
+                    self.buckets.remove(index);
+                }
             }
-            Err(index) => self.days.insert(index, other),
+            Err(index) => self.buckets.insert(index, other),
         }
     }
 }
 
-/// One user's event count and newest signal for one item.
+/// Item ids with their counts, or with changes of them. A *segment* is such a list, sorted by id and encoded by
+/// [`crate::record::encode`].
+pub type ItemCounts<'a> = Vec<(&'a str, PopularityCounts)>;
+
+/// Returns the entries of several segments, one after the other.
+///
+/// # Errors
+/// `Corrupt` if a segment cannot be decoded.
+pub fn decode_segments<'a>(segments: impl IntoIterator<Item = &'a [u8]>) -> Result<ItemCounts<'a>> {
+    let mut entries = Vec::new();
+    for segment in segments {
+        entries.extend(decode::<ItemCounts<'a>>("a user shard's popularity counts", segment)?);
+    }
+    Ok(entries)
+}
+
+/// Adds up the entries of each item. The result is sorted by id, and leaves out items whose counts cancel.
+pub fn sum_by_item(mut entries: ItemCounts<'_>) -> ItemCounts<'_> {
+    // The stable sort merges the sorted runs of segments in linear time.
+    entries.sort_by_key(|(id, _)| *id);
+    let mut sums: ItemCounts<'_> = Vec::new();
+    for (id, counts) in entries {
+        match sums.last_mut() {
+            Some((last_id, sum)) if *last_id == id => sum.add(&counts),
+            _ => sums.push((id, counts)),
+        }
+    }
+    sums.retain(|(_, sum)| !sum.is_empty());
+    sums
+}
+
+/// One user's event count and feedback for one item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UserItemSignal {
     /// The number of stored events of any type.
     pub event_count: u64,
-    /// The time of the newest like or dislike in milliseconds since the Unix epoch, and whether it is a like. A dislike
-    /// wins a tie. `None` if all events are neutral.
-    pub newest_signal: Option<(i64, bool)>,
+    /// `None` if all events are neutral.
+    pub feedback: Option<TimedFeedback>,
+}
+
+/// Whether a user's newest signal for an item is a like or a dislike, which wins a tie. Times are in milliseconds since
+/// the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimedFeedback {
+    Like { first_ms: i64, newest_ms: i64 },
+    Dislike { newest_ms: i64 },
 }
 
 /// The fields of an event that popularity depends on.
@@ -103,8 +228,53 @@ struct PopularityEvent {
     is_like: Option<bool>,
 }
 
-/// Visits each pair of a user in `slots` and an item on which that user has events. Items are identified by the number
-/// that `item_number` assigns to their id.
+impl PopularityEvent {
+    fn decode(
+        value: &[u8],
+        schema: &Schema,
+        item_number: &mut dyn FnMut(&str) -> Result<u32>,
+    ) -> Result<PopularityEvent> {
+        let event: EventRecord<'_> = decode("event", value)?;
+        let is_like = if schema.signal(event.event_type, event.value) < 0.0 {
+            Some(false)
+        } else if schema.counts_as_popular(event.event_type, event.value) {
+            Some(true)
+        } else {
+            None
+        };
+        Ok(PopularityEvent { item: item_number(event.item_id)?, timestamp_ms: event.timestamp_ms, is_like })
+    }
+}
+
+impl UserShard {
+    /// Returns one user's signals, in ascending order of the number that `item_number` assigns to each item's id.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or with the first error from `item_number`.
+    pub fn item_signals(
+        &self,
+        view: &dyn StateView,
+        tenant: &TenantId,
+        user_id: &UserId,
+        schema: &Schema,
+        item_number: &mut dyn FnMut(&str) -> Result<u32>,
+    ) -> Result<Vec<(u32, UserItemSignal)>> {
+        let mut events = Vec::new();
+        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+            events.push(PopularityEvent::decode(value, schema, item_number)?);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let mut signals = Vec::new();
+        flush_user_signals(&mut events, &mut |item, signal| {
+            signals.push((item, signal));
+            Ok(())
+        })?;
+        Ok(signals)
+    }
+}
+
+/// Visits each pair of a user in `slots` and an item on which that user has events, and returns the number of those
+/// users. Items are identified by the number that `item_number` assigns to their id.
 ///
 /// # Errors
 /// Fails if the store cannot be read, or with the first error from `item_number` or `visit`.
@@ -115,7 +285,8 @@ pub fn scan_user_item_signals(
     schema: &Schema,
     item_number: &mut dyn FnMut(&str) -> Result<u32>,
     visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
-) -> Result<()> {
+) -> Result<u64> {
+    let mut user_count = 0;
     let mut current_slot = Slot(slots.first);
     let mut current_user_key: Vec<u8> = Vec::new();
     let mut user_events: Vec<PopularityEvent> = Vec::new();
@@ -132,25 +303,18 @@ pub fn scan_user_item_signals(
             parsed.slot == current_slot && !current_user_key.is_empty() && parsed.suffix.starts_with(&current_user_key);
         if !is_same_user {
             flush_user_signals(&mut user_events, visit)?;
+            user_count += 1;
             let (_, event_id) = key::split_id(parsed.suffix)?;
             current_slot = parsed.slot;
             current_user_key.clear();
             current_user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
         }
 
-        let event: EventRecord<'_> = decode("event", value)?;
-        let item = item_number(event.item_id)?;
-        let is_like = if schema.signal(event.event_type, event.value) < 0.0 {
-            Some(false)
-        } else if schema.counts_as_popular(event.event_type, event.value) {
-            Some(true)
-        } else {
-            None
-        };
-        user_events.push(PopularityEvent { item, timestamp_ms: event.timestamp_ms, is_like });
+        user_events.push(PopularityEvent::decode(value, schema, item_number)?);
         Ok(ControlFlow::Continue(()))
     })?;
-    flush_user_signals(&mut user_events, visit)
+    flush_user_signals(&mut user_events, visit)?;
+    Ok(user_count)
 }
 
 /// Aggregates one user's events by item, visits each aggregate, and empties `user_events`.
@@ -160,83 +324,111 @@ fn flush_user_signals(
 ) -> Result<()> {
     user_events.sort_unstable_by_key(|event| event.item);
     for item_events in user_events.chunk_by(|a, b| a.item == b.item) {
-        let like_ms = newest_timestamp_ms(item_events, true);
-        let dislike_ms = newest_timestamp_ms(item_events, false);
-        let newest_signal = like_ms.max(dislike_ms).map(|timestamp_ms| (timestamp_ms, like_ms > dislike_ms));
-        visit(item_events[0].item, UserItemSignal { event_count: item_events.len() as u64, newest_signal })?;
+        let signal = UserItemSignal { event_count: item_events.len() as u64, feedback: timed_feedback(item_events) };
+        visit(item_events[0].item, signal)?;
     }
     user_events.clear();
     Ok(())
 }
 
-/// Returns the time of the newest like, or of the newest dislike.
-fn newest_timestamp_ms(events: &[PopularityEvent], is_like: bool) -> Option<i64> {
-    events.iter().filter(|event| event.is_like == Some(is_like)).map(|event| event.timestamp_ms).max()
+/// Returns the feedback in one user's events on one item.
+fn timed_feedback(events: &[PopularityEvent]) -> Option<TimedFeedback> {
+    let newest_like_ms = timestamps_ms(events, true).max();
+    let newest_dislike_ms = timestamps_ms(events, false).max();
+    if newest_like_ms > newest_dislike_ms {
+        Some(TimedFeedback::Like { first_ms: timestamps_ms(events, true).min()?, newest_ms: newest_like_ms? })
+    } else {
+        Some(TimedFeedback::Dislike { newest_ms: newest_dislike_ms? })
+    }
+}
+
+/// Returns the times of the likes, or of the dislikes.
+fn timestamps_ms(events: &[PopularityEvent], is_like: bool) -> impl Iterator<Item = i64> {
+    events.iter().filter(move |event| event.is_like == Some(is_like)).map(|event| event.timestamp_ms)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_user_counts_once_per_item_on_the_day_of_the_newest_signal() {
-        let today = 20_000;
-        let day_ms = |day: i32| i64::from(day) * DAY_MS + 5;
-        let event = |day, is_like| PopularityEvent { item: 7, timestamp_ms: day_ms(day), is_like };
-        let count = |events: &[PopularityEvent]| {
-            let mut events = events.to_vec();
-            let mut counts = PopularityCounts::default();
-            let mut visit = |item, signal| {
-                assert_eq!(item, 7);
-                counts.add(signal, today);
-                Ok(())
-            };
-            flush_user_signals(&mut events, &mut visit).unwrap();
-            (counts.event_count, counts.days.iter().map(|day| (day.day, day.likes, day.dislikes)).collect::<Vec<_>>())
-        };
-        assert_eq!(
-            count(&[event(today, Some(true)); 5_000]),
-            (5_000, vec![(today, 1, 0)]),
-            "repeated events of one user should count once"
-        );
-        assert_eq!(count(&[event(today - 3, Some(true)), event(today - 1, Some(false))]), (2, vec![(today - 1, 0, 1)]));
-        assert_eq!(count(&[event(today - 1, Some(true)), event(today - 3, Some(false))]), (2, vec![(today - 1, 1, 0)]));
-        assert_eq!(count(&[event(today, Some(true)), event(today, Some(false))]), (2, vec![(today, 0, 1)]));
-        assert_eq!(
-            count(&[event(today, None)]),
-            (1, vec![]),
-            "an impression should count as neither a like nor a dislike"
-        );
+    const NOW: i32 = 20_000 * PERIODS_PER_DAY + 100;
+
+    fn time_ms(period: i32) -> i64 {
+        i64::from(period) * PERIOD_MS + 5
     }
 
-    #[test]
-    fn old_days_are_bucketed_and_extreme_times_saturate() {
-        let today = 20_000;
-        let mut counts = PopularityCounts::default();
-        for day in (today - 200..=today).chain([i32::MIN, i32::MAX]) {
-            counts.add(
-                UserItemSignal { event_count: 1, newest_signal: Some((i64::from(day).saturating_mul(DAY_MS), true)) },
-                today,
-            );
+    fn like_at(period: i32) -> UserItemSignal {
+        let feedback = TimedFeedback::Like { first_ms: time_ms(period), newest_ms: time_ms(period) };
+        UserItemSignal { event_count: 1, feedback: Some(feedback) }
+    }
+
+    /// Counts one user's events, each a period and whether it is a like. Returns the start, likes, dislikes and first
+    /// likes of each bucket.
+    fn count(events: &[(i32, Option<bool>)]) -> Vec<[i32; 4]> {
+        let mut user_events = Vec::new();
+        for &(period, is_like) in events {
+            user_events.push(PopularityEvent { item: 7, timestamp_ms: time_ms(period), is_like });
         }
-        assert!(counts.days.len() < 75, "{} entries", counts.days.len());
-        assert_eq!(counts.days.iter().map(|day| day.likes).sum::<u32>(), 203);
-        assert_eq!([i64::MIN, -1, 0, i64::MAX].map(day_number), [i32::MIN, -1, 0, i32::MAX]);
+        let mut counts = PopularityCounts::default();
+        let mut visit = |_, signal| {
+            counts.add_signal(signal, BucketLayout::at(time_ms(NOW)));
+            Ok(())
+        };
+        flush_user_signals(&mut user_events, &mut visit).unwrap();
+        assert_eq!(counts.event_count, events.len() as i64);
+        counts.buckets.iter().map(|bucket| [bucket.start, bucket.likes, bucket.dislikes, bucket.first_likes]).collect()
     }
 
     #[test]
-    fn a_shards_share_of_a_sum_can_be_replaced() {
-        let counts = |days: &[(i32, u32, u32)]| PopularityCounts {
-            event_count: days.len() as u64,
-            days: days.iter().map(|&(day, likes, dislikes)| DailyCounts { day, likes, dislikes }).collect(),
-        };
-        let mut sum = PopularityCounts::default();
-        let first = counts(&[(3, 2, 0), (5, 1, 1)]);
-        let second = counts(&[(5, 4, 0)]);
-        sum.replace_shard_counts(&PopularityCounts::default(), &first);
-        sum.replace_shard_counts(&PopularityCounts::default(), &second);
-        assert_eq!((sum.event_count, &sum.days), (3, &counts(&[(3, 2, 0), (5, 5, 1)]).days));
-        sum.replace_shard_counts(&first, &counts(&[(4, 1, 0)]));
-        assert_eq!((sum.event_count, &sum.days), (2, &counts(&[(4, 1, 0), (5, 4, 0)]).days));
+    fn a_user_counts_once_per_item_at_the_time_of_the_newest_signal() {
+        assert_eq!(count(&[(NOW, Some(true)); 5_000]), [[NOW, 1, 0, 1]]);
+        assert_eq!(count(&[(NOW - 3, Some(true)), (NOW, Some(true))]), [[NOW - 3, 0, 0, 1], [NOW, 1, 0, 0]]);
+        assert_eq!(count(&[(NOW - 3, Some(true)), (NOW - 1, Some(false))]), [[NOW - 1, 0, 1, 0]]);
+        assert_eq!(count(&[(NOW - 1, Some(true)), (NOW - 3, Some(false))]), [[NOW - 1, 1, 0, 1]]);
+        assert_eq!(count(&[(NOW, Some(true)), (NOW, Some(false))]), [[NOW, 0, 1, 0]]);
+        assert!(count(&[(NOW, None)]).is_empty(), "an impression should count as neither a like nor a dislike");
+    }
+
+    /// Counts one like in every period of the 200 days up to [`NOW`].
+    fn count_every_period(layout: BucketLayout) -> PopularityCounts {
+        let mut counts = PopularityCounts::default();
+        for period in NOW - 200 * PERIODS_PER_DAY..=NOW {
+            counts.add_signal(like_at(period), layout);
+        }
+        counts
+    }
+
+    #[test]
+    fn older_buckets_are_coarser_and_extreme_times_saturate() {
+        let layout = BucketLayout::at(time_ms(NOW));
+        let mut counts = count_every_period(layout);
+        for (age_hours, size) in [(0, 1), (24, 1), (27, 12), (14 * 24, 12), (17 * 24, 288), (100 * 24, 28 * 288)] {
+            let bucket = counts.buckets.iter().rfind(|bucket| bucket.start <= NOW - age_hours * PERIODS_PER_HOUR);
+            assert_eq!(bucket.unwrap().likes, size, "at an age of {age_hours} hours");
+        }
+        counts.add_signal(like_at(i32::MIN), layout);
+        counts.add_signal(like_at(i32::MAX), layout);
+        assert!(counts.buckets.len() < 800, "{} buckets", counts.buckets.len());
+        assert_eq!([i64::MIN, -1, 0, i64::MAX].map(period_number), [i32::MIN, -1, 0, i32::MAX]);
+    }
+
+    #[test]
+    fn coarsened_counts_equal_those_of_a_later_count() {
+        let mut counts = count_every_period(BucketLayout::at(time_ms(NOW)));
+        for hours_later in [1, 30, 20 * 24, 90 * 24] {
+            let layout = BucketLayout::at(time_ms(NOW + hours_later * PERIODS_PER_HOUR));
+            counts.coarsen(layout);
+            assert_eq!(counts, count_every_period(layout), "{hours_later} hours later");
+        }
+    }
+
+    #[test]
+    fn a_sum_leaves_out_the_items_whose_counts_cancel() {
+        let mut one = PopularityCounts::default();
+        one.add_signal(like_at(NOW), BucketLayout::at(time_ms(NOW)));
+        let mut minus_one = one.clone();
+        minus_one.negate();
+        let entries = vec![("b", one.clone()), ("a", one.clone()), ("b", minus_one)];
+        assert_eq!(sum_by_item(entries), [("a", one)]);
     }
 }

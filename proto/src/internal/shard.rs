@@ -350,16 +350,20 @@ pub enum ShardResponse {
     Time(i64),
 }
 
+/// The pseudo virtual worker whose chunk has one entry, with an empty id: the sum of the counts of all items.
+pub const CATALOG_COUNTS_WORKER: u16 = u16::MAX;
+
 /// Like counts from one user shard for the items of one virtual worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PopularityCountsChunk {
-    /// The virtual worker of the items.
+    /// The virtual worker of the items, or [`CATALOG_COUNTS_WORKER`].
     pub virtual_worker: u16,
-    /// The digest of `items`, or 0 if there are none.
+    /// The digest of the counts that the caller has once it has merged this chunk, or 0 if there are none.
     pub digest: u64,
-    /// Item ids with their `docent_shard::popularity_counts::PopularityCounts`, sorted by id and encoded by
-    /// `docent_shard::record`. Empty if there are none.
-    pub items: Vec<u8>,
+    /// The digest of the counts to which `segments` must be added. If it is `None`, they replace the caller's counts.
+    pub extends: Option<u64>,
+    /// Counts or changes of counts, to be added up; see `docent_shard::popularity_counts::ItemCounts`.
+    pub segments: Vec<Vec<u8>>,
 }
 
 /// A digest of a shard's state. `docent_shard::digest` defines what it covers.

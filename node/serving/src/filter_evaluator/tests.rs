@@ -3,7 +3,7 @@
 
 use super::*;
 use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
-use docent_shard::popularity_counts::{DailyCounts, PopularityCounts};
+use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_steering::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_types::ItemId;
 use docent_types::item::Item;
@@ -117,13 +117,9 @@ fn shard() -> (ItemIndex, RwLock<PopularityIndex>) {
     }
     let mut popularity = PopularityIndex::default();
     for number in 0..ITEMS {
-        let days = [DailyCounts { day: 0, likes: likes(number).into(), dislikes: 0 }].into_iter().collect();
+        let buckets = vec![BucketCounts { likes: likes(number).into(), ..BucketCounts::default() }];
         popularity.upsert_item(&id(number), true, &[]);
-        popularity.replace_counts(
-            &id(number),
-            &PopularityCounts::default(),
-            &PopularityCounts { event_count: 1, days },
-        );
+        popularity.add_counts(&id(number), &PopularityCounts { event_count: 1, buckets });
     }
     (index, RwLock::new(popularity))
 }

@@ -1,0 +1,120 @@
+//! The encoded popularity counts of a user shard, as the item shards fetch them.
+//!
+//! The counts of each virtual worker's items are a list of segments that add up: a full count, and then the changes
+//! since. A caller that has the start of the list receives only the rest. The list is merged into one segment once the
+//! changes are half as large as the full count, so the work for each change is constant on average.
+
+use bytes::Bytes;
+use docent_placement::SlotHasher;
+use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
+use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
+use docent_shard::popularity_counts::{BucketLayout, ItemCounts, PopularityCounts, decode_segments, sum_by_item};
+use docent_shard::record::encode;
+use docent_types::{Result, TenantId};
+use std::collections::BTreeMap;
+
+/// The approximate size of one response. The caller requests the remaining chunks separately.
+const TARGET_RESPONSE_BYTES: usize = 1 << 20;
+/// The memory of a segment apart from its contents.
+const SEGMENT_OVERHEAD_BYTES: usize = 64;
+
+/// The segments of each virtual worker whose items have events, and of [`CATALOG_COUNTS_WORKER`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct EncodedCounts(BTreeMap<u16, Vec<Segment>>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Segment {
+    /// A hash of this segment and all before it, by which a caller says what it has.
+    digest: u64,
+    bytes: Bytes,
+}
+
+impl EncodedCounts {
+    /// Adds counts, or changes of counts, that are in the buckets of `layout`.
+    pub(super) fn add(&mut self, items: ItemCounts<'_>, hasher: SlotHasher, layout: BucketLayout) -> Result<()> {
+        let tenant = TenantId::default();
+        let mut catalog = PopularityCounts::default();
+        let mut by_virtual_worker: BTreeMap<u16, ItemCounts<'_>> = BTreeMap::new();
+        for (id, counts) in items {
+            catalog.add(&counts);
+            let virtual_worker = hasher.slot(&tenant, id).0 / SLOTS_PER_VIRTUAL_WORKER;
+            by_virtual_worker.entry(virtual_worker).or_default().push((id, counts));
+        }
+        by_virtual_worker.insert(CATALOG_COUNTS_WORKER, vec![("", catalog)]);
+
+        for (virtual_worker, entries) in by_virtual_worker {
+            let segments = self.0.entry(virtual_worker).or_default();
+            push_segment(segments, entries);
+            if let [full_count, changes @ ..] = segments.as_slice() {
+                let change_bytes: usize =
+                    changes.iter().map(|change| SEGMENT_OVERHEAD_BYTES + change.bytes.len()).sum();
+                if 2 * change_bytes > full_count.bytes.len() {
+                    *segments = merge_segments(segments, layout)?;
+                }
+            }
+        }
+        self.0.retain(|_, segments| !segments.is_empty());
+        Ok(())
+    }
+
+    /// Merges all segments, and their buckets into those of a `layout` that is not earlier than theirs.
+    pub(super) fn coarsen(&mut self, layout: BucketLayout) -> Result<()> {
+        for segments in self.0.values_mut() {
+            *segments = merge_segments(segments, layout)?;
+        }
+        self.0.retain(|_, segments| !segments.is_empty());
+        Ok(())
+    }
+
+    /// Returns what a caller with `known_digests` lacks, up to about [`TARGET_RESPONSE_BYTES`]. A virtual worker without
+    /// events has an empty chunk with digest 0.
+    pub(super) fn changed_chunks(&self, known_digests: &[(u16, u64)]) -> Vec<PopularityCountsChunk> {
+        let mut changed = Vec::new();
+        let mut response_bytes = 0;
+        for &(virtual_worker, known_digest) in known_digests {
+            let segments = self.0.get(&virtual_worker).map_or(&[][..], Vec::as_slice);
+            let digest = segments.last().map_or(0, |segment| segment.digest);
+            if digest == known_digest {
+                continue;
+            }
+            let last_known = segments.iter().position(|segment| segment.digest == known_digest);
+            let missing = &segments[last_known.map_or(0, |index| index + 1)..];
+            response_bytes += missing.iter().map(|segment| segment.bytes.len()).sum::<usize>();
+            changed.push(PopularityCountsChunk {
+                virtual_worker,
+                digest,
+                extends: last_known.map(|_| known_digest),
+                segments: missing.iter().map(|segment| segment.bytes.to_vec()).collect(),
+            });
+            if response_bytes >= TARGET_RESPONSE_BYTES {
+                break;
+            }
+        }
+        changed
+    }
+}
+
+/// Appends the sum of `entries` as a segment, unless it is 0.
+fn push_segment(segments: &mut Vec<Segment>, entries: ItemCounts<'_>) {
+    let entries = sum_by_item(entries);
+    if entries.is_empty() {
+        return;
+    }
+    // The copy has no spare capacity.
+    let bytes = Bytes::copy_from_slice(&encode(&entries));
+    let previous_digest = segments.last().map_or(0, |segment| segment.digest);
+    let hash = blake3::Hasher::new().update(&previous_digest.to_le_bytes()).update(&bytes).finalize();
+    let digest = hash.as_bytes().first_chunk().map_or(0, |prefix| u64::from_le_bytes(*prefix));
+    segments.push(Segment { digest, bytes });
+}
+
+/// Returns the sum of `segments` in the buckets of `layout`, as one segment or none.
+fn merge_segments(segments: &[Segment], layout: BucketLayout) -> Result<Vec<Segment>> {
+    let mut entries = decode_segments(segments.iter().map(|segment| &segment.bytes[..]))?;
+    for (_, counts) in &mut entries {
+        counts.coarsen(layout);
+    }
+    let mut merged = Vec::new();
+    push_segment(&mut merged, entries);
+    Ok(merged)
+}

@@ -1,0 +1,118 @@
+//! Computes a user shard's popularity counts from its events: either all of them, or the change between two states.
+
+use super::chunks::EncodedCounts;
+use docent_placement::SlotHasher;
+use docent_shard::popularity_counts::{
+    BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
+};
+use docent_shard::{StateView, UserShard};
+use docent_types::schema::Schema;
+use docent_types::{Result, SlotRange, TenantId, UserId};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// How events are turned into counts.
+pub(super) struct CountRules<'a> {
+    pub(super) hasher: SlotHasher,
+    pub(super) schema: &'a Schema,
+    pub(super) layout: BucketLayout,
+}
+
+impl CountRules<'_> {
+    /// Counts all events in `slots`. Returns the counts and the number of users who have events.
+    pub(super) fn count_all(&self, view: &dyn StateView, slots: SlotRange) -> Result<(EncodedCounts, u64)> {
+        let mut numbering = ItemNumbering::default();
+        let mut counts = CountsByNumber::default();
+        let user_count = scan_user_item_signals(
+            view,
+            &TenantId::default(),
+            slots,
+            self.schema,
+            &mut |id| Ok(numbering.number(id)),
+            &mut |number, signal| {
+                counts.of_item(number).add_signal(signal, self.layout);
+                Ok(())
+            },
+        )?;
+        let mut encoded = EncodedCounts::default();
+        encoded.add(counts.with_ids(&numbering), self.hasher, self.layout)?;
+        Ok((encoded, user_count))
+    }
+
+    /// Turns the counts of the state `before` into those of the state `after`. `users` must include everyone whose
+    /// events differ between the two, each once.
+    pub(super) fn update(
+        &self,
+        encoded: &mut EncodedCounts,
+        before: &dyn StateView,
+        after: &dyn StateView,
+        users: &[UserId],
+    ) -> Result<()> {
+        let machine = UserShard::new(self.hasher);
+        let tenant = TenantId::default();
+        let mut numbering = ItemNumbering::default();
+        let mut changes = CountsByNumber::default();
+        for user_id in users {
+            let old =
+                machine.item_signals(before, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number(id)))?;
+            let new = machine.item_signals(after, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number(id)))?;
+            for (number, signal) in signals_not_in(&old, &new) {
+                changes.of_item(number).subtract_signal(signal, self.layout);
+            }
+            for (number, signal) in signals_not_in(&new, &old) {
+                changes.of_item(number).add_signal(signal, self.layout);
+            }
+        }
+        encoded.add(changes.with_ids(&numbering), self.hasher, self.layout)
+    }
+}
+
+/// Returns those of `signals` that `others` lacks. `others` must be sorted by item number.
+fn signals_not_in(
+    signals: &[(u32, UserItemSignal)],
+    others: &[(u32, UserItemSignal)],
+) -> impl Iterator<Item = (u32, UserItemSignal)> {
+    signals.iter().copied().filter(|(number, signal)| match others.binary_search_by_key(number, |(other, _)| *other) {
+        Ok(index) => others[index].1 != *signal,
+        Err(_) => true,
+    })
+}
+
+/// Numbers item ids in order of first appearance.
+#[derive(Default)]
+struct ItemNumbering {
+    numbers: HashMap<Arc<str>, u32>,
+    ids: Vec<Arc<str>>,
+}
+
+impl ItemNumbering {
+    fn number(&mut self, id: &str) -> u32 {
+        if let Some(number) = self.numbers.get(id) {
+            return *number;
+        }
+        let number = self.ids.len() as u32;
+        let id = Arc::<str>::from(id);
+        self.ids.push(id.clone());
+        self.numbers.insert(id, number);
+        number
+    }
+}
+
+/// The counts of items, indexed by their numbers in an [`ItemNumbering`].
+#[derive(Default)]
+struct CountsByNumber(Vec<PopularityCounts>);
+
+impl CountsByNumber {
+    fn of_item(&mut self, number: u32) -> &mut PopularityCounts {
+        let index = number as usize;
+        if self.0.len() <= index {
+            self.0.resize(index + 1, PopularityCounts::default());
+        }
+        &mut self.0[index]
+    }
+
+    fn with_ids(self, numbering: &ItemNumbering) -> ItemCounts<'_> {
+        let ids = numbering.ids.iter().map(|id| &**id);
+        ids.zip(self.0).filter(|(_, counts)| !counts.is_empty()).collect()
+    }
+}

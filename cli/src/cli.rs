@@ -1,9 +1,9 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    backup, completions, data_dir, data_key, demo, evaluate, export, features, generate, import, imports, items, jobs,
-    keys, member, models, placement, profile, purge, recommend, recover, report, scenario, schedule, schema, secret,
-    status, train, tune, up, users, verify,
+    audience, backup, completions, data_dir, data_key, demo, evaluate, export, features, generate, import, imports,
+    items, jobs, keys, member, models, placement, profile, purge, recommend, recover, report, scenario, schedule,
+    schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -91,6 +91,8 @@ enum CliCommand {
     Onboarding(recommend::OnboardingArgs),
     /// Explain why an item is or is not recommended to a user
     Explain(recommend::ExplainArgs),
+    /// List the users who should hear of an item, best first
+    Audience(audience::AudienceArgs),
     /// Inspect the inputs of the ranker
     #[command(subcommand)]
     Features(features::FeaturesCommand),
@@ -207,6 +209,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Backup(command) => backup::run(flags, &command).await,
         CliCommand::Recommend(args) => recommend::run_recommend(flags, &args).await,
         CliCommand::Explain(args) => recommend::run_explain(flags, &args).await,
+        CliCommand::Audience(args) => audience::run(flags, &args).await,
         CliCommand::Features(command) => features::run(flags, &command).await,
         CliCommand::Scenario(command) => scenario::run(flags, &command).await,
         CliCommand::Similar(args) => recommend::run_similar(flags, &args).await,

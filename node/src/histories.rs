@@ -254,7 +254,8 @@ impl HistoryReader {
         deadline.run_with_timeout("reading a long history", read).await
     }
 
-    fn summarize(&self, tenant: &TenantId, history: UserHistoryView) -> Result<HistorySummary> {
+    /// Reduces a history to the part that queries use.
+    pub fn summarize(&self, tenant: &TenantId, history: UserHistoryView) -> Result<HistorySummary> {
         let hidden = self.rows.fingerprints(tenant, &history.hidden)?;
         let hidden_until_ms = history.hidden_until_ms;
         let restrictions = UserRestrictions::from_history(&history);

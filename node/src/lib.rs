@@ -22,6 +22,7 @@
 //! | [`histories`] | reads and caches users' histories |
 //! | [`item_rows`] | fetches a model's item rows from local or remote replicas |
 //! | `listing` | reads pages of items and users on the leader |
+//! | `audience` | reads the users of an item's audience on the leader |
 //! | [`export`] | exports of a shard |
 //! | [`backup`] | streams a shard's state for a backup, and reports the status of a restore |
 //! | [`user_snapshots`] | pins a user shard's state for backups and exports |
@@ -44,14 +45,15 @@
 //! | `outcomes` | counts a shard's clicks and purchases on request |
 //! | [`training`] | training snapshots, the worker's input and transport, and the job runner |
 
+mod audience;
 pub mod backup;
 mod certificates;
 pub mod data_dir_search;
 mod data_key;
 pub mod digest;
 mod disk_monitor;
-mod event_expiry;
 mod erasure_list;
+mod event_expiry;
 pub mod export;
 pub mod histories;
 pub mod identity;

@@ -45,7 +45,7 @@ pub(crate) async fn list_users(
 }
 
 /// Rejects a position in another shard. Serving it would silently skip that shard's records.
-fn check_owns_position(replica: &LocalReplica, request: &ListRequest) -> Result<()> {
+pub(crate) fn check_owns_position(replica: &LocalReplica, request: &ListRequest) -> Result<()> {
     let slot = request.from.slot;
     if replica.slots.contains(slot) {
         return Ok(());
@@ -53,6 +53,6 @@ fn check_owns_position(replica: &LocalReplica, request: &ListRequest) -> Result<
     Err(Error::new(ErrorKind::WrongShard, format!("shard {} does not own slot {}", request.shard, slot.0)))
 }
 
-fn list_scope(request: &ListRequest, end_slot: u16) -> ListScope<'_> {
+pub(crate) fn list_scope(request: &ListRequest, end_slot: u16) -> ListScope<'_> {
     ListScope { tenant: &request.tenant, from: &request.from, end_slot, budget: request.budget }
 }

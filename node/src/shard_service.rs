@@ -1,6 +1,7 @@
 //! Handles the requests that gateways send to the shards on this node. They are defined in
 //! `docent_proto::internal::shard`.
 
+use crate::audience::AudienceReader;
 use crate::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::digest::Digester;
 use crate::internal_error;
@@ -221,6 +222,16 @@ impl ShardService {
             ShardRequest::ListItems(list) => listing::list_items(&self.replicas, list, self.threads, deadline).await,
             ShardRequest::ListUsers(list) => listing::list_users(&self.replicas, list, self.threads, deadline).await,
 
+            // Audiences.
+            ShardRequest::ScanAudience(scan) => {
+                Ok(ShardResponse::AudiencePage(self.audience_reader().scan(scan, deadline).await?))
+            }
+            ShardRequest::CheckAudience { shard, tenant, item_id, user_ids } => {
+                let eligible_ids =
+                    self.audience_reader().eligible_users(shard, tenant, item_id, user_ids, deadline).await?;
+                Ok(ShardResponse::EligibleUsers(eligible_ids))
+            }
+
             // Reads of item shards.
             ShardRequest::Search(search) => {
                 for exclusions in &search.shards {
@@ -283,6 +294,10 @@ impl ShardService {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
             }
         }
+    }
+
+    fn audience_reader(&self) -> AudienceReader<'_> {
+        AudienceReader { replicas: &self.replicas, user_queries: &self.user_queries, threads: self.threads }
     }
 
     /// Waits briefly if the shard is the child of a split and a gateway has learned of its parent's retirement first.

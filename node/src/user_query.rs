@@ -4,6 +4,7 @@ use crate::histories::{HistoryReader, UserRestrictions};
 use crate::item_rows::ItemRowFetcher;
 use crate::local_replica::{LocalReplica, UserReplicaState};
 use crate::recommendation_store::fatigued_items;
+use docent_proto::internal::audience::AudienceCandidate;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_runtime::Deadline;
@@ -261,6 +262,33 @@ impl UserQueryService {
             }
         }
         Ok(vectors)
+    }
+
+    /// Builds a user's query for an audience. It has no context, because nobody knows when and where the user will hear
+    /// of the item. Returns `None` if the model can infer nothing, or if the user has no likes: scores that rest on
+    /// attributes alone are not on the same scale.
+    pub async fn audience_candidate(
+        &self,
+        user_id: UserId,
+        history: UserHistoryView,
+        tenant: &TenantId,
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Option<AudienceCandidate>> {
+        if history.positives.is_empty() {
+            return Ok(None);
+        }
+        let summary = self.histories.summarize(tenant, history)?;
+        let loaded = self.models.get(version)?;
+        let rows = self.fetch_history_rows(&summary.feedback, tenant, &loaded, deadline).await?;
+        let now_ms = self.event_interpretation(&self.schema()).now_ms;
+        let query = loaded.model.build_offline_query(&summary.feedback, &rows, now_ms)?;
+        Ok(query.map(|query| AudienceCandidate { user_id, query, hidden: summary.hidden }))
+    }
+
+    /// Returns a version's [default score](docent_serving::algorithm::ServingModel::default_score).
+    pub fn default_score(&self, version: u64) -> Result<Option<f32>> {
+        Ok(self.models.get(version)?.model.default_score())
     }
 
     /// Returns the newest schema that this node knows.

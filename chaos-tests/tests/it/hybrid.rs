@@ -20,6 +20,7 @@ fn the_recommending_guide_works_as_written() {
             ("match", &["1 ┆ gyokuro"], &["┆ popular"]),
             ("person", &["1 ┆ coffee-", "┆ model"], &["┆ tea-"]),
             ("onboarding", &["┆ tea-", "┆ coffee-"], &[]),
+            ("audience", &["3 ┆ u", "\"user_id\":\"u"], &["warning:", "next_cursor"]),
             ("order", &["1 ┆ tea-8", "1 ┆ tea-21"], &[]),
             ("context", &["1 ┆ cocoa-", "context.mood had no effect"], &["context.weather"]),
             ("place", &["1 ┆ tea-12"], &[]),

@@ -9,6 +9,7 @@
 
 mod anonymity;
 mod api_keys;
+mod audience;
 mod backup;
 mod blend;
 mod blocks_in_failover;

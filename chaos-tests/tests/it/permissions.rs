@@ -86,6 +86,11 @@ const MATRIX: &str = "
     Popular                                        | query publishable token
     Explain                                        | personal-data
 
+    GET /v1/items/{id}/users                       | personal-data
+    POST /v1/items/{id}/users:check                | personal-data
+    GetAudience                                    | personal-data
+    CheckAudience                                  | personal-data
+
     GET /v1/scenarios                              | catalog operate personal-data
     GET /v1/scenarios/{name}                       | catalog
     PUT /v1/scenarios/{name}                       | catalog operate

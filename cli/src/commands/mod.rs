@@ -1,5 +1,6 @@
 //! The commands. Each file holds a command's flags, its calls to the cluster and its output.
 
+pub mod audience;
 pub mod backup;
 pub mod completions;
 pub mod data_dir;

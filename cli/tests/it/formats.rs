@@ -130,6 +130,7 @@ fn layouts_change_with_the_number() {
         layout::<coordinator::CoordinatorResponse>(),
         layout::<shard::ShardRequest>(),
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
+        layout::<docent_proto::internal::audience::AudienceScanPage>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

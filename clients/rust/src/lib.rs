@@ -46,6 +46,7 @@
 //! ```
 
 mod address;
+mod audience;
 mod cluster_client;
 mod error;
 mod options;

@@ -11,6 +11,7 @@
 //! | [`user_export`] | everything about one person |
 //! | [`attributes`] | the JSON form of attribute values |
 //! | [`recommendations`] | recommendation requests and responses |
+//! | [`audience`] | the users who should hear of an item |
 //! | [`rules`] | business rules and scenarios |
 //! | [`schema`] | event types and attribute types |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
@@ -29,6 +30,7 @@
 //! | `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
 pub mod attributes;
+pub mod audience;
 pub mod cluster;
 mod document;
 mod empty;

@@ -4,6 +4,7 @@
 //! training settings are not listed here, because their schemas are built by hand and include their limits.
 
 use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
+use docent_types::audience::{MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE};
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_CATEGORIES,
@@ -80,6 +81,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("User", "blocks", Entries(0, MAX_BLOCKS)),
     ("UserChange", "block", Entries(0, MAX_BLOCKS)),
     ("UserChange", "unblock", Entries(0, MAX_BLOCKS)),
+    ("AudienceUserIds", "user_ids", Entries(0, MAX_AUDIENCE_PAGE_USERS)),
     ("BlockList", "item_ids", Entries(0, MAX_BLOCKS)),
     ("RecommendBatchRequest", "queries", Entries(0, MAX_BATCH_QUERIES)),
     ("RecommendRequest", "item_ids", Entries(0, MAX_BASKET_SIZE)),
@@ -125,6 +127,8 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
 pub(crate) fn for_query_parameter(route_id: &str, name: &str) -> Option<Limit> {
     match (route_id, name) {
         ("get_user_events", "n") => Some(Integer(1, MAX_BATCH_SIZE as u32)),
+        ("get_audience", "n") => Some(Integer(1, MAX_AUDIENCE_SIZE)),
+        ("get_audience", "scan_ms") => Some(Integer(1, MAX_AUDIENCE_SCAN_MS)),
         ("get_recommendation_history", "n") => Some(Integer(1, MAX_STORED_RECOMMENDATIONS)),
         (_, "exclude_ids") => Some(Entries(0, MAX_EXCLUDED_ITEMS)),
         (_, "user_id" | "item_id") => Some(Text(1, MAX_ID_BYTES)),

@@ -17,6 +17,7 @@
 //! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
 //! | [`outcomes`] | click and purchase rates with confidence intervals |
+//! | [`audience`] | the limits of an item's audience |
 //! | [`listing`] | pages of items, users and jobs |
 //! | [`shard`] | keyspaces, slots, shards and log positions |
 //! | [`command`] | the commands of the shards' logs, and their outcomes |
@@ -41,6 +42,7 @@
 pub mod admission;
 pub mod anonymity;
 pub mod api_key;
+pub mod audience;
 pub mod backup;
 pub mod codec;
 pub mod command;

@@ -299,8 +299,8 @@ impl Gateway {
         deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await
     }
 
-    /// Admits an operation that returns a stream, like [`Gateway::admit`]. The caller must keep the returned permit
-    /// for as long as the stream lives.
+    /// Admits an operation that returns a stream or scans a keyspace, like [`Gateway::admit`]. The caller must keep the
+    /// returned permit for as long as the stream lives.
     pub(crate) async fn admit_export<T>(
         &self,
         operation: Operation,

@@ -3,11 +3,13 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `audience` | the users who should hear of an item |
 //! | `backend` | the gateway's implementation of the pipeline's interface to the cluster |
 //! | `hydrate` | reads of item metadata within the memory budget |
 //! | `model_search` | searches of a model version for the node's own use |
 //! | `quorum_blocks` | reads of a user's blocks while the shard has no leader |
 
+mod audience;
 mod backend;
 pub(crate) mod hydrate;
 mod model_search;

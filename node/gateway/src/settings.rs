@@ -30,7 +30,7 @@ pub struct GatewaySettings {
     /// Maximum number of concurrent writes, counted separately from queries. Further writes are rejected with a retry
     /// hint.
     pub writes_in_flight_max: usize,
-    /// Maximum number of concurrent exports.
+    /// Maximum number of concurrent exports and scans for audiences.
     pub exports_max: usize,
     /// The delay that a rejected client is asked to wait before retrying.
     pub retry_after_ms: u32,
@@ -54,6 +54,9 @@ pub struct GatewaySettings {
     pub reasons_per_item: u32,
     /// Number of users whose recommendations an export computes concurrently.
     pub export_concurrency: usize,
+    /// Number of users that the scan for an item's audience scores concurrently, from 1 to 128. More make the scan
+    /// faster, and leave less capacity for queries.
+    pub audience_concurrency: usize,
     /// Maximum number of client connections, reduced if the limit on open files is low. When it is exceeded, the
     /// connection that has been idle longest is closed.
     pub connections_max: usize,
@@ -106,6 +109,7 @@ impl Default for GatewaySettings {
             known_items_max: 4_000_000,
             reasons_per_item: 3,
             export_concurrency: 16,
+            audience_concurrency: 4,
             connections_max: 4_096,
             memory_bytes_max: 256 << 20,
             first_request_timeout_ms: 10_000,

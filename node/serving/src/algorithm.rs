@@ -111,6 +111,12 @@ pub trait ServingModel: Debug + Send + Sync {
         Err(no_vectors_error())
     }
 
+    /// Returns the score of the items that searches leave out because nothing in the history points to them, or `None`
+    /// if the model scores every item.
+    fn default_score(&self) -> Option<f32> {
+        None
+    }
+
     /// Builds a shard's retriever from the parts that overlap it.
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>>;
 }

@@ -16,6 +16,7 @@
 //! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
 //! | [`listing`] | reads of pages of items and users |
+//! | [`audience`] | the users who are eligible for an item's audience |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
 //! | [`possible_blocks`] | an upper bound on a user's blocks, for when the shard has no leader |
 //! | [`popularity_counts`] | counts of the users who like each item, in buckets of time |
@@ -38,6 +39,7 @@
 //! | [`recommendation_store`] | stored recommendations, their expiry, and fatigue |
 //! | `outcomes` | clicks and purchases, counted from stored recommendations and events |
 
+pub mod audience;
 mod conditional_write;
 pub mod conformance;
 pub mod context_features;

@@ -72,7 +72,7 @@ pub fn list_users(shard: &UserShard, view: &dyn StateView, scope: ListScope<'_>)
     Ok(shard_page(users, stopped_at, scope.end_slot))
 }
 
-fn shard_page<T>(entries: Vec<T>, stopped_at: Option<ListPosition>, end_slot: u16) -> ShardPage<T> {
+pub(crate) fn shard_page<T>(entries: Vec<T>, stopped_at: Option<ListPosition>, end_slot: u16) -> ShardPage<T> {
     match stopped_at {
         Some(next) => ShardPage { entries, next, is_full: true },
         None => ShardPage { entries, next: ListPosition::start_of_slot(end_slot), is_full: false },
@@ -84,7 +84,7 @@ type RecordVisitor<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<ControlFlow<()
 
 /// Visits the records of one kind in `scope`. Returns the position of the record at which `visit` stopped the scan, or
 /// `None` if it reached the end of the shard.
-fn scan_records(
+pub(crate) fn scan_records(
     view: &dyn StateView,
     scope: ListScope<'_>,
     kind: RecordKind,

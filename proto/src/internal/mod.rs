@@ -3,11 +3,13 @@
 //! | module | contents |
 //! |---|---|
 //! | [`shard`] | requests from gateways to shard replicas |
+//! | [`audience`] | the scan of users for an item's audience |
 //! | [`coordinator`] | requests from members to the coordinator |
 //! | [`parts`] | the transfer of model parts |
 //! | [`fingerprints`] | compact sets of items |
 //! | [`query`] | opaque model queries |
 
+pub mod audience;
 pub mod coordinator;
 pub mod fingerprints;
 pub mod parts;

@@ -1,6 +1,7 @@
 //! Requests from gateways to shards. Requests to a leader are fenced by the shard id; item requests cover all shards
 //! that one node serves.
 
+use super::audience::{AudienceScanPage, AudienceScanRequest};
 use super::fingerprints::Fingerprints;
 use super::query::EncodedQuery;
 use bytes::Bytes;
@@ -140,6 +141,10 @@ pub enum ShardRequest {
     ListItems(ListRequest),
     /// Reads a user shard's part of a page of users; leader only, linearizable.
     ListUsers(ListRequest),
+    /// Builds the queries of a page of users for an item's audience; leader only, linearizable.
+    ScanAudience(AudienceScanRequest),
+    /// Finds those of a shard's users who are eligible for an item's audience; leader only, linearizable.
+    CheckAudience { shard: ShardId, tenant: TenantId, item_id: ItemId, user_ids: Vec<UserId> },
     /// Asks a replica of a split's child whether it could serve, including these model versions; any replica.
     IsReadyToServe { shard: ShardId, versions: Vec<u64> },
     /// Reads the receipt of an erasure; leader only, linearizable.
@@ -341,6 +346,10 @@ pub enum ShardResponse {
     ItemPage(ShardPage<ItemState>),
     /// Reply to `ListUsers`.
     UserPage(ShardPage<User>),
+    /// Reply to `ScanAudience`.
+    AudiencePage(AudienceScanPage),
+    /// Reply to `CheckAudience`.
+    EligibleUsers(Vec<UserId>),
     IsReadyToServe(bool),
     /// Reply to `GetReceipt`.
     Receipt(Option<ReceiptRecord>),

@@ -10,6 +10,7 @@
 //! the schema. An entry without a method or a route is a part of another operation that needs a permission of its own.
 
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
+use crate::audience::{Audience, AudienceUserIds};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
 use crate::document::OpenApi;
 use crate::empty::Empty;
@@ -42,6 +43,7 @@ use docent_types::request_options::OptionScope;
 
 const NO_SUCH_USER: &str = "There is no such user";
 const NO_SUCH_ITEM: &str = "There is no such item";
+const ITEM_IS_HIDDEN: &str = "The item is taken down, not available yet, or expired";
 const NO_SUCH_EVENT: &str = "The user has no such event";
 const NO_SUCH_JOB: &str = "There is no such job";
 const NO_SUCH_SCENARIO: &str = "There is no such scenario";
@@ -450,6 +452,45 @@ operations! {
                 )
                 .query::<String>("category", "Category of the items. Default: any")
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS),
+        }
+    }
+
+    group "audiences", "The users who should hear of an item" {
+        /// Scans the users for those who should hear of an item.
+        Audience {
+            name: "audience",
+            permission: read(&[PersonalData]).audit_personal(),
+            rpcs: ["GetAudience"],
+            GetAudience: get("/v1/items/{id}/users", "get_audience")
+                .summary("List the users who should hear of an item, best first")
+                .description(
+                    "Users who have liked, disliked or blocked the item, or who refuse recommendations, are left out. \
+                     A response without `next_cursor` to a request without `cursor` is the whole result. Otherwise \
+                     repeat the request with each `next_cursor`, merge the lists by score, and pass the best users to \
+                     `POST /v1/items/{id}/users:check`. A failed request can be repeated on any node.",
+                )
+                .query::<u32>(
+                    "n",
+                    "Size of the audience, 1 to 1,000,000. One response has no more than 10,000 users. Default: 100",
+                )
+                .query::<u32>("scan_ms", "Milliseconds after which the request stops scanning, 1 to 20,000. Default: 10,000")
+                .query::<String>("cursor", "`next_cursor` from the previous response, on any node")
+                .query::<bool>("pseudonymous", "Whether the response has pseudonyms instead of user ids. Default: false")
+                .returns::<Audience>("The best of the users that this request has read")
+                .error(NotFound, "There is no such item, or no model is live")
+                .error(Conflict, "The item cannot be recommended now, or the scan's model version has been unloaded"),
+        }
+        /// Checks which users are still eligible for an item's audience.
+        CheckAudience {
+            name: "check_audience",
+            permission: read(&[PersonalData]).audit_personal(),
+            rpcs: ["CheckAudience"],
+            CheckAudience: post("/v1/items/{id}/users:check", "check_audience")
+                .summary("Remove the users who are no longer eligible from an item's audience")
+                .body::<AudienceUserIds>()
+                .returns::<AudienceUserIds>("The eligible users, in the order and the form of the request")
+                .error(NotFound, NO_SUCH_ITEM)
+                .error(Conflict, ITEM_IS_HIDDEN),
         }
     }
 

@@ -201,7 +201,7 @@ impl Gateway {
         Ok(is_personalized.then_some((user_id, ids)))
     }
 
-    fn live_version(&self) -> Result<u64> {
+    pub(crate) fn live_version(&self) -> Result<u64> {
         match self.metadata_view()?.model_version() {
             0 => Err(Error::new(ErrorKind::NotFound, "no model is live; train one first")),
             version => Ok(version),

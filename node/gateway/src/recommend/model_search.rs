@@ -2,12 +2,26 @@
 
 use crate::gateway::Gateway;
 use crate::routing::router::scatter::ScatterRequest;
+use crate::routing::splits::retry_after_splits;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardExclusions, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
+use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{Error, ErrorKind, Keyspace, Result, SlotRange};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SlotRange};
+
+/// A search of one model version.
+#[derive(Clone, Copy)]
+pub(super) struct ModelSearch<'a> {
+    pub(super) version: u64,
+    pub(super) query: &'a EncodedQuery,
+    /// For ranges of slots, the items to leave out.
+    pub(super) excluded: &'a [(SlotRange, Fingerprints)],
+    pub(super) limit: u32,
+    /// If set, only this item is scored, and only its shard is called.
+    pub(super) single_item: Option<&'a ItemId>,
+}
 
 impl Gateway {
     /// Returns the best `limit` items of all item shards for a query that model `version` built, best first. `excluded`
@@ -25,9 +39,29 @@ impl Gateway {
         limit: u32,
         deadline: Deadline,
     ) -> Result<Vec<ScoredItem>> {
+        let search = ModelSearch { version, query, excluded, limit, single_item: None };
+        retry_after_splits(|| self.run_model_search(search, deadline)).await
+    }
+
+    /// Runs a search like [`Gateway::search_model_version`]. Fails with [`Error::shard_retired`] if it meets a split.
+    pub(super) async fn run_model_search(
+        &self,
+        search: ModelSearch<'_>,
+        deadline: Deadline,
+    ) -> Result<Vec<ScoredItem>> {
+        let ModelSearch { version, query, excluded, limit, single_item } = search;
         let view = self.metadata_view()?;
+        let shards = match single_item {
+            Some(item_id) => vec![view.item_shard(&self.tenant(), item_id)?],
+            None => view.shards(Keyspace::Items),
+        };
+        // A follower may not have applied the creation of an item that has just been acknowledged.
+        let preferred_leader = single_item.and_then(|_| self.inner.router.leaders.get(shards[0]));
+        let scan_filter = single_item.map(|item_id| {
+            EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids([item_id])))
+        });
         let request = ScatterRequest {
-            shards: view.cluster_metadata.shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
+            shards,
             build_request: &|shards| {
                 let shards = shards.iter().map(|&shard| ShardExclusions {
                     shard,
@@ -39,17 +73,22 @@ impl Gateway {
                     source: RetrievalSource::Model { version, query: query.clone() },
                     n: limit,
                     shards: shards.collect(),
-                    scan_filter: None,
+                    scan_filter: scan_filter.clone(),
                 })
             },
             extract_results: |response| match response {
                 ShardResponse::Hits(results) => Some(results),
                 _ => None,
             },
-            is_preferred: &|shard, node| view.has_staged(version, shard, node),
+            is_preferred: &|shard, node| {
+                view.has_staged(version, shard, node) && preferred_leader.is_none_or(|leader| leader == node)
+            },
         };
         let salt = self.inner.id_generator.next_u64();
         let results = self.inner.router.scatter_gather(&view, &request, salt, deadline).await;
+        if let Some(error) = results.retired_error() {
+            return Err(error.clone());
+        }
         if let Some((shard, error)) = results.missing.first_key_value() {
             let message = format!("no replica of shard {shard} searched model version {version}: {}", error.message);
             return Err(Error::new(ErrorKind::Unavailable, message));

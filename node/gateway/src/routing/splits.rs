@@ -9,6 +9,7 @@ use crate::routing::batch;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::{RetryPolicy, ShardRouter, unexpected_shard_response};
 use docent_proto::internal::ServiceId;
+use docent_proto::internal::audience::AudienceScanRequest;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -102,7 +103,9 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         | ShardRequest::Explain { shard, tenant, user_id, .. }
         | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
         | ShardRequest::MergeState { shard, tenant, user_id } => (shard, view.user_shard(tenant, user_id).ok()?),
-        ShardRequest::ListItems(list) | ShardRequest::ListUsers(list) => {
+        ShardRequest::ListItems(list)
+        | ShardRequest::ListUsers(list)
+        | ShardRequest::ScanAudience(AudienceScanRequest { page: list, .. }) => {
             let owner = view.shard_for_slot(list.shard.keyspace, list.from.slot).ok()?;
             (&mut list.shard, owner)
         }

@@ -1,5 +1,6 @@
 //! The gRPC service `docent.v1.Docent`. Each method decodes its request, calls the gateway and encodes the result.
 
+mod audience;
 mod backup;
 mod convert;
 mod error_kind_header;
@@ -577,6 +578,17 @@ impl Docent for GrpcService {
         let page_size = page_size_or_default(request.n).map_err(to_status)?;
         let result = self.gateway.with_pseudonyms(request.pseudonymous).export_recommendations(page_size).await;
         to_grpc_stream(result, convert::encode_recommendation_page)
+    }
+
+    async fn get_audience(&self, request: Request<v1::GetAudienceRequest>) -> GrpcResult<v1::Audience> {
+        audience::get(&self.gateway, request.into_inner()).await
+    }
+
+    async fn check_audience(
+        &self,
+        request: Request<v1::CheckAudienceRequest>,
+    ) -> GrpcResult<v1::CheckAudienceResponse> {
+        audience::check(&self.gateway, request.into_inner()).await
     }
 
     type VerifyShardsStream = GrpcStream<v1::ShardVerification>;

@@ -11,9 +11,10 @@
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `recommend` | handlers for recommendations |
 //! | `admin` | handlers for the cluster, models, jobs, imports and health |
-//! | `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
+//! | `audience`, `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
 
 mod admin;
+mod audience;
 pub(crate) mod body;
 mod data;
 pub(crate) mod error;
@@ -138,6 +139,9 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetSimilarItems => on(method, recommend::similar),
         Route::GetOnboardingItems => on(method, recommend::onboarding),
         Route::GetPopularItems => on(method, recommend::popular),
+
+        Route::GetAudience => on(method, audience::get),
+        Route::CheckAudience => on(method, audience::check),
 
         Route::ListScenarios => on(method, scenario::list),
         Route::GetScenario => on(method, scenario::get),

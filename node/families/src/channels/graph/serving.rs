@@ -99,6 +99,10 @@ pub(crate) fn graph_contributions(
 }
 
 impl ServingModel for GraphModel {
+    fn default_score(&self) -> Option<f32> {
+        Some(0.0)
+    }
+
     fn required_rows(&self, _: &UserFeedback) -> Vec<ItemId> {
         Vec::new()
     }

@@ -63,6 +63,10 @@ impl NeighbourQuery for TransitionsQuery {
 }
 
 impl ServingModel for TransitionsModel {
+    fn default_score(&self) -> Option<f32> {
+        Some(0.0)
+    }
+
     fn required_rows(&self, _: &UserFeedback) -> Vec<ItemId> {
         Vec::new()
     }

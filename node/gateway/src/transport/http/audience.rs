@@ -1,0 +1,25 @@
+//! Handlers for the audience of an item.
+
+use super::body::StrictJson;
+use super::query::StrictQuery;
+use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use axum::extract::State;
+use docent_api::audience::{Audience, AudienceParams, AudienceUserIds};
+use docent_types::ItemId;
+
+pub(super) async fn get(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    StrictQuery(params): StrictQuery<AudienceParams>,
+) -> JsonResult<Audience> {
+    Ok(axum::Json(app.gateway.audience(ItemId::new(decode_segment(path)?)?, params).await?))
+}
+
+pub(super) async fn check(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    StrictJson(body): StrictJson<AudienceUserIds>,
+) -> JsonResult<AudienceUserIds> {
+    let user_ids = app.gateway.check_audience(ItemId::new(decode_segment(path)?)?, body.user_ids).await?;
+    Ok(axum::Json(AudienceUserIds { user_ids }))
+}

@@ -2,7 +2,7 @@
 
 use crate::commands::{
     audience, backup, completions, data_dir, data_key, demo, evaluate, export, features, generate, import, imports,
-    items, jobs, keys, member, models, placement, profile, purge, recommend, recover, report, scenario, schedule,
+    items, jobs, keys, member, models, placement, profile, purge, recommend, recover, report, rows, scenario, schedule,
     schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
@@ -83,6 +83,12 @@ enum CliCommand {
     Backup(backup::BackupCommand),
     /// Recommend items to a user
     Recommend(recommend::RecommendArgs),
+    /// List the items that are bought in the same order as some items
+    BoughtTogether(recommend::BoughtTogetherArgs),
+    /// List the items that a user has bought and may want again
+    BuyAgain(recommend::BuyAgainArgs),
+    /// Fill the rows of a page without repeating an item
+    Rows(rows::RowsArgs),
     /// List items similar to an item
     Similar(recommend::SimilarArgs),
     /// List the most popular items
@@ -212,6 +218,9 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Audience(args) => audience::run(flags, &args).await,
         CliCommand::Features(command) => features::run(flags, &command).await,
         CliCommand::Scenario(command) => scenario::run(flags, &command).await,
+        CliCommand::BoughtTogether(args) => recommend::run_bought_together(flags, &args).await,
+        CliCommand::BuyAgain(args) => recommend::run_buy_again(flags, &args).await,
+        CliCommand::Rows(args) => rows::run(flags, &args).await,
         CliCommand::Similar(args) => recommend::run_similar(flags, &args).await,
         CliCommand::Popular(args) => recommend::run_popular(flags, &args).await,
         CliCommand::Onboarding(args) => recommend::run_onboarding(flags, &args).await,

@@ -9,7 +9,22 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Run a cluster", &["demo", "up", "coordinator", "node", "secret", "data-key", "token"]),
     ("Manage data", &["import", "imports", "export", "schema", "users", "items", "generate"]),
     ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule"]),
-    ("Recommend", &["recommend", "similar", "popular", "onboarding", "audience", "explain", "features", "scenario"]),
+    (
+        "Recommend",
+        &[
+            "recommend",
+            "bought-together",
+            "buy-again",
+            "similar",
+            "popular",
+            "rows",
+            "onboarding",
+            "audience",
+            "explain",
+            "features",
+            "scenario",
+        ],
+    ),
     ("Operate a cluster", &["status", "keys", "nodes", "shards", "verify", "purge", "data-dir", "backup", "recover"]),
     ("Set up your shell", &["profile", "completions"]),
 ];

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 /// The number of events that may be read on the serving thread. Reading them takes less than half a millisecond.
-const MAX_INLINE_EVENTS: usize = 1_000;
+pub(crate) const MAX_INLINE_EVENTS: usize = 1_000;
 /// Only this many of the newest dislikes are used, because each costs as much in fold-in as a like.
 const MAX_DISLIKES: usize = 100;
 /// Maximum time a query waits for this node to catch up with its gateway's schema.

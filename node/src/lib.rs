@@ -18,6 +18,7 @@
 //! | [`shard_service`] | handles gateways' requests to shards |
 //! | `stubs` | filters out requests to create items that already exist |
 //! | [`user_query`] | the user shard's part of a recommendation request |
+//! | `purchases` | reads a user's purchases for a list of items to buy again |
 //! | `replica_blocks` | reads a user's blocks while the shard has no leader |
 //! | [`histories`] | reads and caches users' histories |
 //! | [`item_rows`] | fetches a model's item rows from local or remote replicas |
@@ -67,6 +68,7 @@ mod outcomes;
 pub mod part_store;
 pub mod popularity_counter;
 mod popularity_refresher;
+mod purchases;
 mod purge;
 mod query_tls;
 mod readiness;

@@ -41,7 +41,7 @@ use docent_shard::split::SplitPhase;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
-use docent_types::query::PopularityScope;
+use docent_types::query::{PopularityScope, ScoredItem};
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, TenantId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -159,6 +159,7 @@ impl ShardService {
                 version,
                 schema_revision,
                 context,
+                at_ms,
             } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 let requested = CacheVersion { schema_revision, model_version: version };
@@ -166,7 +167,7 @@ impl ShardService {
                     .user_queries
                     .user_state(&replica, &users, &tenant, &user_id, max_history_sample, requested, deadline)
                     .await?;
-                Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context)))
+                Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
             }
             ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
@@ -244,6 +245,12 @@ impl ShardService {
                     self.wait_for_activation(*shard, deadline).await;
                 }
                 block_in_place_if(is_long_read(&read), || self.read_items(read))
+            }
+            ShardRequest::ListPurchases(request) => {
+                let (replica, users) = self.readable_user_replica(request.shard)?;
+                let read =
+                    crate::purchases::read(&replica, users, &self.user_queries, &self.scan_pool, request, deadline);
+                read.await.map(ShardResponse::Purchases)
             }
             ShardRequest::FoldIn { shard, basket } => {
                 let result = self.user_queries.fold_in(basket, deadline).await;
@@ -425,6 +432,9 @@ impl ShardService {
             RetrievalSource::Popular(scope) => {
                 self.scan_pool.run(priority, move || service.search_popular(&scope, &search, deadline)).await
             }
+            RetrievalSource::Scored(scored) => {
+                self.scan_pool.run(priority, move || service.search_scored(&scored, &search, deadline)).await
+            }
             // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
             // sooner than a batch would form.
             RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
@@ -455,6 +465,7 @@ impl ShardService {
             RetrievalSource::Popular(PopularityScope { window_days: None, .. }) => ScanPriority::Normal,
             // Popularity within a window of days is not precomputed, so all items must be examined.
             RetrievalSource::Popular(_) => ScanPriority::Low,
+            RetrievalSource::Scored(_) => ScanPriority::Normal,
             RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
             RetrievalSource::Model { version, query } => {
                 let indexes =
@@ -521,6 +532,33 @@ impl ShardService {
         let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
         let (hits, template) = self.search_shard(exclusions.shard, |items| {
             items.serving.popular_items(limit, &popularity_filter, filter.as_deref(), deadline)
+        })?;
+        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
+    }
+
+    fn search_scored(&self, scored: &[ScoredItem], search: &SearchRequest, deadline: Deadline) -> PerShard<ShardHits> {
+        search
+            .shards
+            .iter()
+            .map(|exclusions| (exclusions.shard, self.search_scored_in_shard(scored, search, exclusions, deadline)))
+            .collect()
+    }
+
+    fn search_scored_in_shard(
+        &self,
+        scored: &[ScoredItem],
+        search: &SearchRequest,
+        exclusions: &ShardExclusions,
+        deadline: Deadline,
+    ) -> Result<ShardHits> {
+        let not_excluded = popularity::PopularityFilter {
+            exclude: &exclusions.exclude,
+            seen_fingerprints: exclusions.seen.as_slice(),
+            ..Default::default()
+        };
+        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
+        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+            Ok(items.serving.top_scored_items(search.n as usize, scored, &not_excluded, filter.as_deref()))
         })?;
         Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
     }

@@ -113,26 +113,38 @@ impl UserQueryService {
         }
     }
 
-    /// Applies a request's context to the query in `state`, unless the user opted out of recommendations.
-    pub fn with_context(&self, mut state: UserState, version: u64, context: &RequestContext) -> UserState {
+    /// Applies a request's context and time to the query in `state`, unless the user opted out of recommendations.
+    pub fn with_context(
+        &self,
+        mut state: UserState,
+        version: u64,
+        context: &RequestContext,
+        at_ms: Option<i64>,
+    ) -> UserState {
         if version != 0 && state.consent.recommend && !state.has_fold_in_failed {
             // If the version is not loaded here yet, ignore the context rather than fail the request.
-            let ignored_keys = self.apply_context(&mut state.query, version, context);
+            let ignored_keys = self.apply_context(&mut state.query, version, context, at_ms);
             state.ignored_context_keys = ignored_keys.unwrap_or_else(|_| context.keys().cloned().collect());
         }
         state
     }
 
-    /// Applies `context` to `query`, and returns the context keys that the model does not use.
+    /// Returns true if a version is loaded here and knows which of their own items users want again.
+    pub fn ranks_repeats(&self, version: u64) -> bool {
+        self.models.get(version).is_ok_and(|loaded| loaded.model.ranks_repeats())
+    }
+
+    /// Applies `context` to `query` at `at_ms` or else now, and returns the context keys that the model does not use.
     fn apply_context(
         &self,
         query: &mut Option<EncodedQuery>,
         version: u64,
         context: &RequestContext,
+        at_ms: Option<i64>,
     ) -> Result<Vec<String>> {
         let loaded = self.models.get(version)?;
         let now_ms = self.event_interpretation(&self.schema()).now_ms;
-        loaded.model.apply_context(query, context, now_ms)
+        loaded.model.apply_context(query, context, at_ms.unwrap_or(now_ms))
     }
 
     /// Builds a version's retrieval query from a history.
@@ -201,16 +213,36 @@ impl UserQueryService {
     /// Builds the retrieval query for a basket by treating it as a user's history, and explains the request's
     /// candidates if it has any.
     pub async fn fold_in(&self, basket: FoldInRequest, deadline: Deadline) -> Result<FoldInResponse> {
-        let FoldInRequest { tenant, version, signals, context, candidates, reasons: options } = basket;
+        let FoldInRequest {
+            tenant,
+            version,
+            signals,
+            context,
+            candidates,
+            reasons: options,
+            is_bought_together,
+            at_ms,
+        } = basket;
         let history = UserHistoryView::from_signals(&signals)?;
         let feedback = self.histories.build_feedback(history.positives, history.negatives);
+        if is_bought_together {
+            let loaded = self.models.get(version)?;
+            let rows = self.fetch_history_rows(&feedback, &tenant, &loaded, deadline).await?;
+            let query = loaded.model.bought_together_query(&feedback, &rows)?;
+            let mut response = FoldInResponse { query, ..FoldInResponse::default() };
+            // Without a query, the model would build one from the context alone, which knows nothing of orders.
+            if response.query.is_some() {
+                response.ignored_context_keys = self.apply_context(&mut response.query, version, &context, at_ms)?;
+            }
+            return Ok(response);
+        }
         let reasons = if candidates.is_empty() {
             Vec::new()
         } else {
             self.compute_reasons(&feedback, &tenant, version, &candidates, options, deadline).await?
         };
         let mut query = self.build_query(&feedback, &tenant, version, deadline).await?;
-        let ignored_context_keys = self.apply_context(&mut query, version, &context)?;
+        let ignored_context_keys = self.apply_context(&mut query, version, &context, at_ms)?;
         Ok(FoldInResponse { query, ignored_context_keys, reasons })
     }
 

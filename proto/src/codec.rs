@@ -66,12 +66,13 @@ impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
 /// Returns the path of protobuf field numbers from a request of type `U` to its nested `RankingOptions`. The limit on
 /// the length of lists applies to that message as well.
 fn nested_list_path<U: 'static>() -> &'static [u32] {
-    let paths: [(TypeId, &[u32]); 7] = [
+    let paths: [(TypeId, &[u32]); 8] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
         (TypeId::of::<v1::SimilarRequest>(), &[8]),
         (TypeId::of::<v1::PopularRequest>(), &[9]),
         (TypeId::of::<v1::OnboardingRequest>(), &[8]),
         (TypeId::of::<v1::RecommendBatchRequest>(), &[1, 14]),
+        (TypeId::of::<v1::RecommendRowsRequest>(), &[1, 14]),
         (TypeId::of::<v1::ExplainRequest>(), &[1, 14]),
         (TypeId::of::<v1::ChangeScenariosRequest>(), &[1, 2, 4]),
     ];

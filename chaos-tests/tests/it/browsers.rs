@@ -150,6 +150,8 @@ fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
         ("/v1/recommend", json!({ "user_id": "planted" })),
         ("/v1/recommend", json!({ "user_id": "planted", "item_ids": ["desk"] })),
         ("/v1/recommend:batch", json!({ "queries": [{ "user_id": "ann" }, { "user_id": "planted" }] })),
+        ("/v1/recommend", json!({ "list": "buy_again", "user_id": "planted" })),
+        ("/v1/recommend:rows", json!({ "user_id": "planted", "rows": [{ "list": "popular" }] })),
     ] {
         assert_eq!(browser.post(path, &body).unwrap().0, 403, "{body}");
     }

@@ -50,6 +50,7 @@ mod popular;
 mod proof;
 mod pseudonyms;
 mod purge;
+mod questions;
 mod quorum;
 mod readme;
 mod recovery;

@@ -75,12 +75,18 @@ const MATRIX: &str = "
     POST /v1/recommend                             | query publishable token
     POST /v1/recommend:batch                       | query publishable token
     GET /v1/users/{id}/recommendations             | query publishable token
+    POST /v1/recommend:rows                        | query publishable token
+    GET /v1/users/{id}/buy-again                   | query publishable token
+    GET /v1/items/{id}/bought-together             | query publishable token
     GET /v1/items/{id}/similar                     | query publishable token
     GET /v1/onboarding                             | query publishable token
     GET /v1/popular                                | query publishable token
     GET /v1/explain/{user}/{item}                  | personal-data
     Recommend                                      | query publishable token
     RecommendBatch                                 | query publishable token
+    RecommendRows                                  | query publishable token
+    BoughtTogether                                 | query publishable token
+    BuyAgain                                       | query publishable token
     Similar                                        | query publishable token
     Onboarding                                     | query publishable token
     Popular                                        | query publishable token

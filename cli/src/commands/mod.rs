@@ -27,6 +27,7 @@ mod query_flags;
 pub mod recommend;
 pub mod recover;
 pub mod report;
+pub mod rows;
 pub mod scenario;
 pub mod schedule;
 pub mod schema;

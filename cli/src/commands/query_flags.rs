@@ -1,4 +1,4 @@
-//! The query flags that `docent recommend`, `similar`, `popular`, `onboarding` and `explain` share.
+//! The flags that the commands for lists of items share, such as `docent recommend`, `similar` and `explain`.
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -36,10 +36,20 @@ pub(super) struct QueryFlags {
 #[derive(Debug, clap::Args)]
 pub(super) struct UserQueryFlags {
     #[command(flatten)]
-    list: QueryFlags,
+    list: PersonalQueryFlags,
     /// Recommend what goes with these items, in place of the user's history
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     basket: Vec<String>,
+}
+
+/// Flags of every list that can have a user.
+#[derive(Debug, clap::Args)]
+pub(super) struct PersonalQueryFlags {
+    #[command(flatten)]
+    list: QueryFlags,
+    /// Rank for this time instead of now: RFC 3339, or milliseconds since 1970
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<i64>,
     /// Context of the request, as in device=phone or place=52.5,13.4; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     context: Vec<(String, String)>,
@@ -105,6 +115,10 @@ fn option_flag(option: &RequestOption) -> Arg {
     }
 }
 
+fn parse_time(text: &str) -> Result<i64, String> {
+    docent_proto::convert::query::parse_request_time(text).map_err(|error| error.message)
+}
+
 fn parse_key_value(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("it must be KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
@@ -146,9 +160,16 @@ impl QueryFlags {
 impl UserQueryFlags {
     /// Builds a request from the flags. `user_id` is empty to recommend for the basket alone.
     pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
+        v1::RecommendRequest { item_ids: self.basket.clone(), ..self.list.to_request(user_id) }
+    }
+}
+
+impl PersonalQueryFlags {
+    /// Builds a request from the flags. `user_id` is empty for a list without a user.
+    pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
         let mut request = self.list.to_request_with_options(self.options.0.with_defaults(&self.list.options.0));
         request.context.extend(self.context.clone());
-        v1::RecommendRequest { user_id, item_ids: self.basket.clone(), candidates: self.candidates.clone(), ..request }
+        v1::RecommendRequest { user_id, at_ms: self.at, candidates: self.candidates.clone(), ..request }
     }
 }
 

@@ -1,6 +1,6 @@
-//! `docent recommend`, `similar`, `popular`, `onboarding`, `explain`.
+//! `docent recommend`, `bought-together`, `buy-again`, `similar`, `popular`, `onboarding`, `explain`.
 
-use super::query_flags::{QueryFlags, UserQueryFlags};
+use super::query_flags::{PersonalQueryFlags, QueryFlags, UserQueryFlags};
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -31,8 +31,37 @@ pub struct SimilarArgs {
     /// The item's id
     #[arg(allow_negative_numbers = true)]
     item: String,
+    /// Re-order the items by this user's taste, and exclude what the user has blocked or seen
+    #[arg(long, allow_negative_numbers = true)]
+    user: Option<String>,
     #[command(flatten)]
-    list: QueryFlags,
+    list: PersonalQueryFlags,
+}
+
+/// Flags of `docent bought-together`.
+#[derive(Debug, clap::Args)]
+pub struct BoughtTogetherArgs {
+    /// The id of an item, or the ids of the items in a cart
+    #[arg(value_name = "ITEM", required = true, allow_negative_numbers = true)]
+    items: Vec<String>,
+    /// Exclude what this user has blocked or seen
+    #[arg(long, allow_negative_numbers = true)]
+    user: Option<String>,
+    #[command(flatten)]
+    list: PersonalQueryFlags,
+}
+
+/// Flags of `docent buy-again`.
+#[derive(Debug, clap::Args)]
+pub struct BuyAgainArgs {
+    /// The user's id
+    #[arg(allow_negative_numbers = true)]
+    user: String,
+    /// Count events of these types instead of purchases, as in play,download
+    #[arg(long, value_name = "TYPES", value_delimiter = ',')]
+    event_types: Vec<String>,
+    #[command(flatten)]
+    list: PersonalQueryFlags,
 }
 
 /// Flags of `docent popular`.
@@ -122,15 +151,31 @@ pub async fn request_recommendations(
     Ok(cluster.call_idempotent(GrpcClient::recommend, request).await?)
 }
 
+/// Shows the items that are bought together with some items.
+pub async fn run_bought_together(flags: &GlobalFlags, args: &BoughtTogetherArgs) -> Result<()> {
+    let options = args.list.to_request(args.user.clone().unwrap_or_default());
+    let request = v1::RecommendRequest { item_ids: args.items.clone(), ..options };
+    let cluster = flags.cluster_client()?;
+    let response = cluster.call_idempotent(GrpcClient::bought_together, request).await?;
+    print_response(flags, &cluster, &response, "no items: nothing eligible is known to be bought with these").await
+}
+
+/// Shows the items that a user may buy again.
+pub async fn run_buy_again(flags: &GlobalFlags, args: &BuyAgainArgs) -> Result<()> {
+    let request =
+        v1::RecommendRequest { event_types: args.event_types.clone(), ..args.list.to_request(args.user.clone()) };
+    let cluster = flags.cluster_client()?;
+    let response = cluster.call_idempotent(GrpcClient::buy_again, request).await?;
+    let empty_message = "no items: the user has bought nothing that is eligible, or has opted out";
+    print_response(flags, &cluster, &response, empty_message).await
+}
+
 /// Shows the items that are similar to an item.
 pub async fn run_similar(flags: &GlobalFlags, args: &SimilarArgs) -> Result<()> {
-    let v1::RecommendRequest { n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms, .. } =
-        args.list.to_request();
-    let item_id = args.item.clone();
-    let request =
-        v1::SimilarRequest { item_id, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
+    let options = args.list.to_request(args.user.clone().unwrap_or_default());
+    let request = v1::RecommendRequest { list: "similar".to_owned(), item_ids: vec![args.item.clone()], ..options };
     let cluster = flags.cluster_client()?;
-    let response = cluster.call_idempotent(GrpcClient::similar, request).await?;
+    let response = request_recommendations(&cluster, request).await?;
     print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
 }
 
@@ -171,7 +216,7 @@ pub async fn run_onboarding(flags: &GlobalFlags, args: &OnboardingArgs) -> Resul
 }
 
 /// The message shown for a response without items.
-const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
+pub(super) const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
 
 /// Prints a response, with `empty_message` in place of the table if it has no items.
 async fn print_response(
@@ -185,6 +230,12 @@ async fn print_response(
         output::print_json(&http_types::recommend_response(response, &types)?);
         return Ok(());
     }
+    print_response_table(response, empty_message);
+    Ok(())
+}
+
+/// Prints a response as text, with `empty_message` in place of the table if it has no items.
+pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_message: &str) {
     if response.items.is_empty() {
         output::print_line(empty_message);
     } else {
@@ -195,7 +246,6 @@ async fn print_response(
         let rows = response.profile.iter().map(|time| vec![time.stage.clone(), format!("{:.3}", time.ms)]);
         output::print_table(&["stage", "ms"], &["ms"], rows);
     }
-    Ok(())
 }
 
 /// Builds the table of a response's items. The columns for probabilities and reasons appear only if they have content.

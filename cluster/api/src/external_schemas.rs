@@ -5,7 +5,7 @@
 
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
-use docent_types::{health, metadata, placement, query, schema, shard, split};
+use docent_types::{health, list_kind, metadata, placement, query, schema, shard, split};
 use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -32,7 +32,11 @@ macro_rules! enumerations {
 }
 
 enumerations! {
-    /// Origin of an item: the live model, popularity, similarity to another item, or a pin.
+    /// Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs
+    /// `user_id`, which is optional for those two and for `popular`.
+    ListKind: list_kind::ListKind;
+    /// Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own
+    /// purchases, or a pin.
     ItemSource: query::ItemSource;
     /// Why an item is or is not in a list. The first reason that applies is given.
     ExplainVerdict: query::ExplainVerdict;

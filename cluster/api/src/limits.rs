@@ -7,9 +7,9 @@ use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
 use docent_types::audience::{MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE};
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
-    MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_CATEGORIES,
-    MAX_DESCRIPTION_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_SPLIT_PERCENT,
-    MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
+    MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
+    MAX_CATEGORIES, MAX_DESCRIPTION_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS,
+    MAX_ROWS, MAX_SPLIT_PERCENT, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
 };
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
@@ -84,6 +84,9 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("AudienceUserIds", "user_ids", Entries(0, MAX_AUDIENCE_PAGE_USERS)),
     ("BlockList", "item_ids", Entries(0, MAX_BLOCKS)),
     ("RecommendBatchRequest", "queries", Entries(0, MAX_BATCH_QUERIES)),
+    ("RecommendRowsRequest", "rows", Entries(1, MAX_ROWS)),
+    ("RecommendRowsRequest", "context", Entries(0, MAX_ATTRIBUTES)),
+    ("RecommendRequest", "event_types", Entries(1, MAX_BUY_AGAIN_TYPES)),
     ("RecommendRequest", "item_ids", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "events", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "candidates", Entries(0, MAX_RESPONSE_ITEMS as usize)),

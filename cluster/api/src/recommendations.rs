@@ -10,6 +10,7 @@ use crate::request_options::struct_with_rule_fields;
 use crate::rules::{Boost, Cap, Pin};
 use crate::time::Timestamp;
 use docent_types::ItemId;
+use docent_types::list_kind::ListKind;
 use docent_types::query::{self, ExplainVerdict, ItemSource};
 use docent_types::schema::AttributeTypes;
 use docent_types::with_request_options;
@@ -28,6 +29,10 @@ with_request_options! {
         json!({"item_ids": ["i7", "i9"], "caps": [{"by": "category", "max": 2}]})
     ))]
     pub struct RecommendRequest {
+        /// Kind of list. Default: `recommendations`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<external_schemas::ListKind>)]
+        pub list: Option<ListKind>,
         /// Id of the user. A user without usable history gets popular items. Optional with `item_ids` or `events`.
         #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<ids::Id>)]
@@ -39,6 +44,18 @@ with_request_options! {
         /// A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub events: Option<Vec<BasketEvent>>,
+        /// For `buy_again`: the event types that count instead of purchases, such as `play`.
+        #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
+        pub event_types: Option<Vec<String>>,
+        /// For `popular`: a time window in days or weeks, such as `7d` or `2w`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub window: Option<String>,
+        /// For `popular`: the category of the items.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub category: Option<String>,
+        /// Time for which the model ranks, at most 366 days ahead. Default: the cursor's, or else now.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub at: Option<Timestamp>,
         /// Ids of the only items to rank, at most 1,000. `n` then defaults to their number.
         #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<Vec<ids::Id>>)]
@@ -226,7 +243,7 @@ pub struct BasketEvent {
     /// A number that qualifies the event, such as a rating, a price or the seconds watched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<f32>,
-    /// Time of the event. Default: just now, in the order given.
+    /// Time of the event. Default: just before the request's time, in the order given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<Timestamp>,
 }
@@ -248,7 +265,34 @@ pub struct RecommendBatchRequest {
     pub queries: Vec<RecommendRequest>,
 }
 
-/// The results of a batch, all computed from one state of the cluster metadata.
+/// Body of `POST /v1/recommend:rows`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"user_id": "ann", "rows": [{"list": "buy_again", "n": 4}, {"n": 8}, {"list": "popular"}]})))]
+pub struct RecommendRowsRequest {
+    /// Id of the user who sees the page, and so the user of every row.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
+    pub user_id: Option<String>,
+    /// The rows from top to bottom. An earlier row has priority for an item.
+    #[serde(deserialize_with = "list::bounded")]
+    pub rows: Vec<RecommendRequest>,
+    /// Time for which the model ranks each row that has none of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
+    /// Context of each row that has none of its own.
+    #[serde(default, deserialize_with = "attributes::texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, AttributeValue>)]
+    pub context: BTreeMap<String, String>,
+    /// The `session` of an earlier response. The rows are then at least as fresh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
+    /// Time limit of the whole page in milliseconds, with the same maximum and default as that of a single list.
+    #[serde(default)]
+    pub deadline_ms: u32,
+}
+
+/// The results of a batch or of the rows of a page, all computed from one state of the cluster metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecommendBatchResponse {
     /// Results in the order of the requests.

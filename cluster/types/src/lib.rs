@@ -13,6 +13,7 @@
 //! | [`user_export`] | the export of everything about one person |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
@@ -54,6 +55,7 @@ pub mod id;
 pub mod import;
 pub mod item;
 pub mod limits;
+pub mod list_kind;
 pub mod listing;
 pub mod merge;
 pub mod metadata;

@@ -55,3 +55,9 @@ pub const MAX_BASKET_SIZE: usize = 200;
 pub const MAX_SPLIT_PERCENT: u32 = 99;
 /// The maximum number of queries in one batch.
 pub const MAX_BATCH_QUERIES: usize = 100;
+/// The most rows in a request for a page.
+pub const MAX_ROWS: usize = 10;
+/// The most event types that a request for items to buy again may name.
+pub const MAX_BUY_AGAIN_TYPES: usize = 16;
+/// How far a request's `at` may be in the future: 366 days.
+pub const MAX_REQUEST_TIME_AHEAD_MS: i64 = 366 * 86_400_000;

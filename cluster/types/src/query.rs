@@ -13,6 +13,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendRequest {
     pub subject: QuerySubject,
+    /// The user who sees a list whose subject is items or popularity. Their blocks, seen items and consent apply.
+    pub viewer: Option<UserId>,
+    /// The time for which the model ranks, in milliseconds since 1970. By default it is the cursor's, or else now.
+    /// Availability, filters, hidden items and stored recommendations always follow the clock.
+    pub at_ms: Option<i64>,
     /// The name of the scenario whose settings `rules` overrides.
     pub scenario: Option<String>,
     pub rules: BusinessRules,
@@ -39,6 +44,8 @@ impl RecommendRequest {
     pub fn new(subject: QuerySubject) -> RecommendRequest {
         RecommendRequest {
             subject,
+            viewer: None,
+            at_ms: None,
             scenario: None,
             rules: BusinessRules::default(),
             context: RequestContext::new(),
@@ -58,9 +65,41 @@ impl RecommendRequest {
         self.rules.n = Some(n);
         self
     }
+
+    /// Returns the user whom the list is for, if there is one.
+    pub fn user_id(&self) -> Option<&UserId> {
+        match &self.subject {
+            QuerySubject::User(user_id) | QuerySubject::BuyAgain(user_id, _) => Some(user_id),
+            QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_ref(),
+            _ => self.viewer.as_ref(),
+        }
+    }
+
+    /// Returns the same id as [`Self::user_id`], so that it can be replaced.
+    pub fn user_id_mut(&mut self) -> Option<&mut UserId> {
+        match &mut self.subject {
+            QuerySubject::User(user_id) | QuerySubject::BuyAgain(user_id, _) => Some(user_id),
+            QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_mut(),
+            _ => self.viewer.as_mut(),
+        }
+    }
 }
 
-/// What a request asks for recommendations for: a user, a basket, an item, or onboarding.
+/// A request for the rows of one page. `at_ms`, `context` and `session` apply to each row that does not set them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RowsRequest {
+    /// The user who sees the page. It must be the [user](RecommendRequest::user_id) of every row.
+    pub user_id: Option<UserId>,
+    /// The rows from top to bottom, 1 to 10. A row that the transport could not decode is its error.
+    pub rows: Vec<Result<RecommendRequest>>,
+    pub at_ms: Option<i64>,
+    pub context: RequestContext,
+    pub session: Option<String>,
+    /// Milliseconds until the caller gives up on the whole page; 0 for the default.
+    pub deadline_ms: u32,
+}
+
+/// What a list is about.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QuerySubject {
     /// A user's history. Unknown users get popular items.
@@ -68,7 +107,11 @@ pub enum QuerySubject {
     /// A history that is sent with the query, oldest first, and not stored. If a user is given, their blocks, seen
     /// items and consent apply.
     Basket(Vec<BasketEvent>, Option<UserId>),
-    /// Similarity to an item.
+    /// The items that are bought in the same order as these.
+    BoughtTogether(Vec<ItemId>),
+    /// The items that a user has bought. If event types are given, they count as purchases instead of the schema's.
+    BuyAgain(UserId, Option<Vec<String>>),
+    /// Similarity to an item. The taste of the request's viewer re-orders the most similar items.
     Similar(ItemId),
     Popular(PopularityScope),
     /// Items to ask a new user about, except those on which the user has given feedback.
@@ -85,7 +128,6 @@ impl QuerySubject {
         item_ids: Option<Vec<ItemId>>,
         events: Option<Vec<BasketEvent>>,
     ) -> Result<QuerySubject> {
-        let liked = |item_id| BasketEvent { item_id, event_type: None, value: None, timestamp_ms: None };
         let (field, basket) = match (item_ids, events) {
             (None, None) => {
                 return user_id.map(QuerySubject::User).ok_or_else(|| {
@@ -93,7 +135,7 @@ impl QuerySubject {
                 });
             }
             (Some(_), Some(_)) => return Err(Error::invalid("events", "send either item_ids or events, not both")),
-            (Some(ids), None) => ("item_ids", ids.into_iter().map(liked).collect()),
+            (Some(ids), None) => ("item_ids", ids.into_iter().map(BasketEvent::like).collect()),
             (None, Some(events)) => ("events", events),
         };
         validate_list(field, Some(&basket), limits::MAX_BASKET_SIZE, |event, _| event.validate())?;
@@ -108,11 +150,16 @@ pub struct BasketEvent {
     /// The type, which the schema interprets. `None` is a like of weight 1 that hides the item.
     pub event_type: Option<String>,
     pub value: Option<f32>,
-    /// Milliseconds since 1970. By default the events have just happened, in the given order.
+    /// Milliseconds since 1970. By default the events end at the request's time, in the given order.
     pub timestamp_ms: Option<i64>,
 }
 
 impl BasketEvent {
+    /// Creates the event for an item that is given only by its id.
+    pub fn like(item_id: ItemId) -> BasketEvent {
+        BasketEvent { item_id, event_type: None, value: None, timestamp_ms: None }
+    }
+
     fn validate(&self) -> Result<()> {
         if self.value.is_some_and(|value| !value.is_finite()) {
             return Err(Error::invalid("value", "value must be a finite number"));
@@ -148,6 +195,10 @@ pub enum ItemSource {
     Popular,
     /// The item is similar to the item that the request names.
     Similar,
+    /// The item is bought in the same orders as the items that the request names.
+    BoughtTogether,
+    /// The user has bought the item, and it is ranked by the number and recency of those purchases.
+    History,
     /// A pin placed the item in its position.
     Pinned,
 }

@@ -34,6 +34,8 @@ impl Gateway {
         // This names every field, so that a new one does not compile until someone decides whether browsers may set it.
         let RecommendRequest {
             subject,
+            viewer: _,
+            at_ms: _,
             scenario,
             rules,
             context: _,
@@ -46,16 +48,15 @@ impl Gateway {
             session: _,
         } = request;
 
-        if let QuerySubject::User(user_id)
-        | QuerySubject::Basket(_, Some(user_id))
-        | QuerySubject::Onboarding(Some(user_id)) = subject
-        {
+        if let Some(user_id) = request.user_id() {
             self.principal.authorize_user(user_id.as_str())?;
         }
         check_scenario(&self.principal, scenario.as_deref())?;
         if let Some(rule) = first_business_rule(rules) {
             return Err(permission_denied(rule, format!("a browser may not set {rule}; put it into a scenario")));
         }
+        // A choice of types would let a browser list any part of the user's history.
+        refuse_server_field("event_types", matches!(subject, QuerySubject::BuyAgain(_, Some(_))))?;
         refuse_server_field("explain", *explain)?;
         refuse_server_field("profile", *profile)?;
         refuse_server_field("deadline_ms", *deadline_ms != 0)?;

@@ -13,7 +13,7 @@ use docent_security::pseudonym::{IdCipher, IdKind};
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
 use docent_types::pseudonym::{DataKeyFingerprint, format_exported, parse_exported, parse_stored};
-use docent_types::query::{QuerySubject, RecommendRequest, RecommendedItem};
+use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::user::User;
@@ -75,12 +75,7 @@ impl IdTranslator {
 
     /// Identifies the user of a recommendation request, if it has one.
     pub(crate) fn identify_subject(&mut self, mut request: RecommendRequest) -> Result<RecommendRequest> {
-        let user_id = match &mut request.subject {
-            QuerySubject::User(user_id) => Some(user_id),
-            QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_mut(),
-            QuerySubject::Similar(_) | QuerySubject::Popular(_) => None,
-        };
-        if let Some(user_id) = user_id {
+        if let Some(user_id) = request.user_id_mut() {
             *user_id = self.identify_user(user_id.as_str())?;
         }
         Ok(request)

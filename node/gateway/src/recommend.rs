@@ -8,12 +8,14 @@
 //! | `hydrate` | reads of item metadata within the memory budget |
 //! | `model_search` | searches of a model version for the node's own use |
 //! | `quorum_blocks` | reads of a user's blocks while the shard has no leader |
+//! | `rows` | the rows of one page, without an item twice |
 
 mod audience;
 mod backend;
 pub(crate) mod hydrate;
 mod model_search;
 mod quorum_blocks;
+mod rows;
 
 use crate::gateway::Gateway;
 use backend::GatewayBackend;
@@ -38,8 +40,7 @@ const MAX_SCENARIO_WAIT: Duration = Duration::from_millis(200);
 const BATCH_CONCURRENCY: usize = 8;
 
 impl Gateway {
-    /// Returns the best items for a user or a basket, the items most similar to an item, the most popular items, or
-    /// onboarding questions.
+    /// Returns the list for a request's [subject](QuerySubject).
     ///
     /// # Errors
     /// `Invalid`, naming the field; `NotFound` for an unknown scenario or item; `Unavailable` if no item shard
@@ -47,6 +48,8 @@ impl Gateway {
     pub async fn recommend(&self, request: RecommendRequest) -> Result<RecommendResponse> {
         let operation = match request.subject {
             QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
+            QuerySubject::BoughtTogether(_) => Operation::BoughtTogether,
+            QuerySubject::BuyAgain(..) => Operation::BuyAgain,
             QuerySubject::Similar(_) => Operation::Similar,
             QuerySubject::Popular(_) => Operation::Popular,
             QuerySubject::Onboarding(_) => Operation::Onboarding,
@@ -147,7 +150,7 @@ impl Gateway {
 
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.
     fn authorize_reasons(&self, request: &RecommendRequest) -> Result<()> {
-        if request.explain && matches!(request.subject, QuerySubject::User(_)) {
+        if request.explain && matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..)) {
             self.principal.authorize(Operation::GetReasons)?;
         }
         Ok(())

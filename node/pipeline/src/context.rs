@@ -10,13 +10,16 @@ use docent_steering::cursor::PageCursor;
 use docent_steering::filter::ItemFilter;
 use docent_steering::grammar::ParseContext;
 use docent_steering::rules::CompiledRules;
-use docent_types::limits::MAX_RESPONSE_ITEMS;
+use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
 use docent_types::{Error, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// A smaller `at` is before 1974, and was probably meant in seconds.
+const MIN_PLAUSIBLE_TIME_MS: i64 = 100_000_000_000;
 
 /// The amount of data that a response includes for each item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +77,13 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             rules.warnings.push("the scenario has changed since the previous page".to_owned());
         }
         cursor.scenario_revision = scenario_revision;
+        cursor.at_ms = request.at_ms.or(cursor.at_ms);
+        if let Some(at_ms) = cursor.at_ms {
+            validate_request_time(at_ms, now_ms)?;
+            if at_ms < MIN_PLAUSIBLE_TIME_MS {
+                rules.warnings.push("at is before 1974; is it in seconds instead of milliseconds?".to_owned());
+            }
+        }
 
         let session = SessionToken::parse(request.session.as_deref())?;
         if session.is_foreign(metadata) {
@@ -104,6 +114,17 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     /// Returns the number of items that the page should have.
     pub fn page_size(&self) -> u32 {
         self.page_size
+    }
+
+    /// Returns the time that the request or its cursor states, in milliseconds since 1970. Only the model and the
+    /// events of a basket may depend on it, because a client could otherwise see items that are not available.
+    pub(crate) fn at_ms(&self) -> Option<i64> {
+        self.cursor.at_ms
+    }
+
+    /// Returns the time at which the events of a basket end, unless they have their own.
+    pub(crate) fn basket_end_ms(&self) -> i64 {
+        self.at_ms().unwrap_or(self.now_ms)
     }
 
     /// Returns a deadline for one step that allows it `percent` of the remaining time. The rest is kept for later
@@ -150,6 +171,16 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     pub(crate) fn is_randomized(&self) -> bool {
         self.rerank_requirements.is_some_and(|requirements| requirements.is_randomized)
     }
+}
+
+fn validate_request_time(at_ms: i64, now_ms: i64) -> Result<()> {
+    if at_ms < 0 {
+        return Err(Error::invalid("at", "at is before 1970"));
+    }
+    if at_ms > now_ms + MAX_REQUEST_TIME_AHEAD_MS {
+        return Err(Error::invalid("at", "at is more than 366 days in the future; is it in milliseconds?"));
+    }
+    Ok(())
 }
 
 /// Merges the request's business rules with its scenario's, and turns a list of `candidates` into a filter.

@@ -127,6 +127,8 @@ fn find_exclusion(
         Finding::new(ExplainVerdict::Excluded, "it is in exclude_ids")
     } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {
         Finding::new(ExplainVerdict::Excluded, "it is not a candidate")
+    } else if !query.subject_filter.allows(item, popularity) {
+        Finding::new(ExplainVerdict::Excluded, "the user has not bought it, or has rejected it since")
     } else if context.cursor.delivered().any(|delivered| delivered == item_fingerprint) {
         Finding::new(ExplainVerdict::Excluded, "it was on an earlier page")
     } else if query.excluded.contains(item_id) {
@@ -184,7 +186,8 @@ fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, posi
     let cause = match scored.source {
         ItemSource::Pinned => "by a pin",
         ItemSource::Popular => "by its popularity",
-        ItemSource::Model | ItemSource::Similar => "by the model's score",
+        ItemSource::History => "by the user's earlier purchases",
+        ItemSource::Model | ItemSource::Similar | ItemSource::BoughtTogether => "by the model's score",
     };
     let mut message = format!("it is in position {position}, {cause}");
     if scored.source != ItemSource::Pinned

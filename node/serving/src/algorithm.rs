@@ -62,6 +62,12 @@ pub trait ServingModel: Debug + Send + Sync {
         Err(Error::new(ErrorKind::Unsupported, message))
     }
 
+    /// Returns true if the scores of a user's own items tell which of them the user will want again. Otherwise the
+    /// items to buy again are ranked by the number and recency of their purchases.
+    fn ranks_repeats(&self) -> bool {
+        false
+    }
+
     /// Adds a request's context to a query, or builds a query from the context alone. Returns the keys that had no
     /// effect.
     fn apply_context(

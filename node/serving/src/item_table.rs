@@ -445,6 +445,28 @@ impl ItemTable {
         Ok((items, self.popularity().visible_count()))
     }
 
+    /// Returns the best `n` of the `scored` items that are in this shard and pass the filters, and the number of visible
+    /// items.
+    pub fn top_scored_items(
+        &self,
+        n: usize,
+        scored: &[ScoredItem],
+        filter: &PopularityFilter<'_>,
+        evaluated: Option<&EvaluatedFilter>,
+    ) -> (Vec<ScoredItem>, u64) {
+        let popularity = self.popularity();
+        let mut tier_lists = Vec::new();
+        for subset in tier_subsets(evaluated) {
+            let tier_filter = PopularityFilter { allowed_items: subset, ..*filter };
+            let eligible = scored.iter().filter(|item| popularity.is_eligible(&item.item_id, &tier_filter));
+            let mut tier_list: Vec<ScoredItem> = eligible.cloned().collect();
+            tier_list.sort_by(docent_types::query::compare_by_rank);
+            tier_list.truncate(n);
+            tier_lists.push(tier_list);
+        }
+        (merge_tier_results(evaluated, tier_lists, n), popularity.visible_count())
+    }
+
     /// Returns the ids in `subset` if it is so sparse that looking them up is cheaper than walking down the popularity
     /// ranking until `n` of them are found.
     fn ids_if_sparse(&self, subset: &ItemSubset, n: usize) -> Option<Vec<ItemId>> {

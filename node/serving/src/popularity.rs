@@ -527,6 +527,11 @@ impl PopularityIndex {
         ranking
     }
 
+    /// Returns true if an item is visible and passes `filter`, whose window and category are ignored.
+    pub(crate) fn is_eligible(&self, id: &ItemId, filter: &PopularityFilter<'_>) -> bool {
+        self.items.get(&id.into()).is_some_and(|entry| filter.allows(id, entry, None))
+    }
+
     /// Returns the best `n` of `items`, which may be in any order.
     fn top_by_sorting<'a>(
         &self,

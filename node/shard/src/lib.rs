@@ -15,6 +15,7 @@
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
 //! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
+//! | `purchases` | reads of the items that a user has bought |
 //! | [`listing`] | reads of pages of items and users |
 //! | [`audience`] | the users who are eligible for an item's audience |
 //! | [`ingest_count`] | the number of events that a user shard has ever accepted |
@@ -62,6 +63,7 @@ pub mod merge;
 mod outcomes;
 pub mod popularity_counts;
 pub mod possible_blocks;
+mod purchases;
 pub mod purge;
 pub mod recommendation_store;
 pub mod record;

@@ -24,6 +24,8 @@ pub struct PageCursor {
     pub(crate) cap_counts: BTreeMap<FingerprintBytes, u16>,
     /// The scenario's revision when the previous page was served, or 0 without a scenario.
     pub scenario_revision: u64,
+    /// The time that the request for the previous page stated, in milliseconds since 1970.
+    pub at_ms: Option<i64>,
 }
 
 impl PageCursor {

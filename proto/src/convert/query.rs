@@ -3,10 +3,13 @@
 use super::rules::{non_empty, rules_from_proto};
 use super::{absent_if_empty, parse_item_ids};
 use crate::v1;
+use docent_types::list_kind::{ListKind, SubjectFields};
 use docent_types::query::{
     BasketEvent, Coverage, Degradation, ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef,
     PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RecommendationReason, RecommendedItem,
+    RowsRequest,
 };
+use docent_types::schema::attribute::parse_time_ms;
 use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 
 /// The number of items in a response if neither the request nor its scenario sets `n`.
@@ -56,6 +59,13 @@ pub fn validate_category(category: String) -> Result<String> {
     Ok(category)
 }
 
+/// Parses the `at` of a query string or a command line into milliseconds since 1970.
+pub fn parse_request_time(text: &str) -> Result<i64> {
+    parse_time_ms(text).ok_or_else(|| {
+        Error::invalid("at", "at must be an RFC 3339 time, such as 2026-01-31T18:00:00Z, or milliseconds since 1970")
+    })
+}
+
 /// Checks the excluded ids of a query.
 pub fn parse_exclude_ids(ids: Vec<String>) -> Result<Vec<ItemId>> {
     if ids.len() > limits::MAX_EXCLUDED_ITEMS {
@@ -75,6 +85,17 @@ pub fn reserved_field_error(field: &str) -> Error {
     }
 }
 
+/// Sets the `list` of a request that was sent to the gRPC method for that list.
+///
+/// # Errors
+/// `Invalid` if the request names another list.
+pub fn with_list(request: v1::RecommendRequest, list: &str) -> Result<v1::RecommendRequest> {
+    if !request.list.is_empty() && request.list != list {
+        return Err(Error::invalid("list", format!("this method returns the list {list}; leave the field empty")));
+    }
+    Ok(v1::RecommendRequest { list: list.to_owned(), ..request })
+}
+
 /// Parses a list of item ids, where an empty list means that the field is not set.
 fn parse_optional_item_ids(field: &str, ids: Vec<String>) -> Result<Option<Vec<ItemId>>> {
     non_empty(ids).map(|ids| parse_item_ids(field, ids)).transpose()
@@ -83,6 +104,13 @@ fn parse_optional_item_ids(field: &str, ids: Vec<String>) -> Result<Option<Vec<I
 /// Parses a user id, where the empty string means that the field is not set.
 fn parse_optional_user_id(user_id: String) -> Result<Option<UserId>> {
     absent_if_empty(user_id).map(UserId::new).transpose()
+}
+
+/// Checks the window and the category of popular items, where 0 and the empty string mean that a field is not set.
+fn popularity_scope(window_days: u32, category: String) -> Result<PopularityScope> {
+    let window_days = if window_days > 0 { Some(validate_window_days(window_days)?) } else { None };
+    let category = absent_if_empty(category).map(validate_category).transpose()?;
+    Ok(PopularityScope { window_days, category })
 }
 
 /// Converts the events of a basket. An error names the index of the event.
@@ -105,11 +133,19 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             return Err(reserved_field_error("min_coverage"));
         }
 
-        let events = non_empty(basket_events_from_proto(request.events)?);
-        let user_id = parse_optional_user_id(request.user_id)?;
-        let item_ids = parse_optional_item_ids("item_ids", request.item_ids)?;
+        let subject_fields = SubjectFields {
+            list: if request.list.is_empty() { ListKind::default() } else { request.list.parse()? },
+            events: non_empty(basket_events_from_proto(request.events)?),
+            user_id: parse_optional_user_id(request.user_id)?,
+            item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
+            event_types: non_empty(request.event_types),
+            popularity_scope: popularity_scope(request.window_days, request.category)?,
+        };
+        let RecommendRequest { subject, viewer, .. } = subject_fields.into_request()?;
         Ok(RecommendRequest {
-            subject: QuerySubject::from_request_fields(user_id, item_ids, events)?,
+            subject,
+            viewer,
+            at_ms: request.at_ms,
             scenario: absent_if_empty(request.scenario),
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             context: request.context.into_iter().collect(),
@@ -124,6 +160,30 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
     }
 }
 
+impl TryFrom<v1::RecommendRowsRequest> for RowsRequest {
+    type Error = Error;
+
+    /// Fails only for an invalid `user_id`. An invalid row becomes that row's error.
+    fn try_from(request: v1::RecommendRowsRequest) -> Result<RowsRequest> {
+        let user_id = parse_optional_user_id(request.user_id.clone())?;
+        let mut rows = Vec::with_capacity(request.rows.len());
+        for mut row in request.rows {
+            if row.user_id.is_empty() {
+                row.user_id.clone_from(&request.user_id);
+            }
+            rows.push(RecommendRequest::try_from(row));
+        }
+        Ok(RowsRequest {
+            user_id,
+            rows,
+            at_ms: request.at_ms,
+            context: request.context.into_iter().collect(),
+            session: absent_if_empty(request.session),
+            deadline_ms: request.deadline_ms,
+        })
+    }
+}
+
 impl TryFrom<v1::SimilarRequest> for RecommendRequest {
     type Error = Error;
 
@@ -134,6 +194,7 @@ impl TryFrom<v1::SimilarRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            viewer: parse_optional_user_id(request.user_id)?,
             ..RecommendRequest::new(QuerySubject::Similar(ItemId::new(request.item_id)?))
         })
     }
@@ -143,9 +204,7 @@ impl TryFrom<v1::PopularRequest> for RecommendRequest {
     type Error = Error;
 
     fn try_from(request: v1::PopularRequest) -> Result<RecommendRequest> {
-        let window_days = if request.window_days > 0 { Some(validate_window_days(request.window_days)?) } else { None };
-        let category = absent_if_empty(request.category).map(validate_category).transpose()?;
-        let scope = PopularityScope { window_days, category };
+        let scope = popularity_scope(request.window_days, request.category)?;
         Ok(RecommendRequest {
             scenario: absent_if_empty(request.scenario),
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
@@ -178,6 +237,8 @@ fn source_name(source: ItemSource) -> &'static str {
         ItemSource::Model => "model",
         ItemSource::Popular => "popular",
         ItemSource::Similar => "similar",
+        ItemSource::BoughtTogether => "bought_together",
+        ItemSource::History => "history",
         ItemSource::Pinned => "pinned",
     }
 }

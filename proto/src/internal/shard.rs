@@ -58,6 +58,8 @@ pub enum ShardRequest {
         /// The newest schema revision that the caller has seen.
         schema_revision: u64,
         context: RequestContext,
+        /// The time for which to build the query, in milliseconds since 1970; `None` for now.
+        at_ms: Option<i64>,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
     ReplicaBlocks { shard: ShardId, tenant: TenantId, user_id: UserId },
@@ -133,6 +135,8 @@ pub enum ShardRequest {
     ListPinnedShards { job: u64 },
     /// Builds a model query from a basket; any replica of the item shard that has the version.
     FoldIn { shard: ShardId, basket: FoldInRequest },
+    /// Reads the items that a user has bought; leader only, linearizable.
+    ListPurchases(PurchasesRequest),
     /// Reads what is needed to continue the merge or the erasure of an id; leader only.
     MergeState { shard: ShardId, tenant: TenantId, user_id: UserId },
     /// One step of taking or ending a snapshot of a user shard; leader only. Nothing is written to the log.
@@ -185,6 +189,27 @@ pub struct ListRequest {
     pub budget: PageBudget,
 }
 
+/// A request for the items that a user has bought.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurchasesRequest {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+    pub user_id: UserId,
+    /// The event types that count as purchases; `None` for the schema's.
+    pub event_types: Option<Vec<String>>,
+    /// The model version that serves the user, or 0 for none.
+    pub version: u64,
+}
+
+/// The response to a [`PurchasesRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PurchasesResponse {
+    /// Up to 1,000 items, scored by the number and recency of their purchases. Empty if the user has opted out.
+    pub items: Vec<ScoredItem>,
+    /// True if the version can tell which of a user's own items they will want again.
+    pub does_model_rank_repeats: bool,
+}
+
 /// A search of some shards' items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SearchRequest {
@@ -208,6 +233,9 @@ pub enum RetrievalSource {
         /// The query, which the same model version must have built.
         query: EncodedQuery,
     },
+    /// Only these items, at most 1,000, with scores that the gateway supplies and that are not negative. A shard checks
+    /// that its own are eligible, and applies the boosts.
+    Scored(Vec<ScoredItem>),
     /// The most popular items.
     Popular(PopularityScope),
 }
@@ -339,6 +367,8 @@ pub enum ShardResponse {
     Outcomes(OutcomesByGroup),
     /// Reply to `FoldIn`.
     FoldIn(PerShard<FoldInResponse>),
+    /// Reply to `ListPurchases`.
+    Purchases(PurchasesResponse),
     MergeState(MergeState),
     /// Reply to [`ShardRequest::Snapshot`].
     MergeActivity(MergeActivity),
@@ -568,6 +598,10 @@ pub struct FoldInRequest {
     /// The items whose scores are to be explained.
     pub candidates: Vec<ItemId>,
     pub reasons: ReasonOptions,
+    /// If true, the query is for the items that are bought together with the basket's.
+    pub is_bought_together: bool,
+    /// The time for which to build the query, in milliseconds since 1970; `None` for now.
+    pub at_ms: Option<i64>,
 }
 
 /// Which reasons to give for each recommended item.

@@ -27,6 +27,7 @@ use crate::permission::{PUBLIC, read, stream, write};
 use crate::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
 use crate::recommendations::{
     Explanation, RecommendBatchRequest, RecommendBatchResponse, RecommendRequest, RecommendResponse,
+    RecommendRowsRequest,
 };
 use crate::rules::{ListScenariosResponse, Scenario};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
@@ -383,7 +384,7 @@ operations! {
                 .summary("Recommend items to a user or a basket, or rank a list")
                 .body::<RecommendRequest>()
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
-                .error(Unsupported, "A reserved field is set"),
+                .error(Unsupported, "A reserved field is set, or the model version cannot give this kind of list"),
             GetRecommendations: get("/v1/users/{id}/recommendations", "get_recommendations")
                 .summary("Recommend items to a user")
                 .with_list_parameters()
@@ -399,6 +400,45 @@ operations! {
                 .summary("Send several recommendation requests in one call")
                 .body::<RecommendBatchRequest>()
                 .returns::<RecommendBatchResponse>("A response or an error for each request"),
+        }
+        /// Serves several lists for one page, without an item twice.
+        RecommendRows {
+            name: "recommend_rows",
+            permission: read(&[Query]).open_to_browsers(),
+            rpcs: ["RecommendRows"],
+            RecommendRows: post("/v1/recommend:rows", "recommend_rows")
+                .summary("Fill the rows of a page without repeating an item")
+                .description(
+                    "All rows come from one model version. Each row has its own result, and the status is 200 even if \
+                     some or all have failed.",
+                )
+                .body::<RecommendRowsRequest>()
+                .returns::<RecommendBatchResponse>("A response or an error for each row"),
+        }
+        /// Lists the items that are bought in the same order as an item or a cart.
+        BoughtTogether {
+            name: "bought_together",
+            permission: read(&[Query]).open_to_browsers(),
+            rpcs: ["BoughtTogether"],
+            GetBoughtTogetherItems: get("/v1/items/{id}/bought-together", "get_bought_together_items")
+                .summary("List the items that are bought together with an item")
+                .description("For a cart of several items, use `POST /v1/recommend` with the list `bought_together`.")
+                .with_list_parameters()
+                .with_user_parameters()
+                .query::<String>("user_id", "Id of the user whose blocked and seen items are left out")
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS),
+        }
+        /// Lists the items that a user has bought and may want again.
+        BuyAgain {
+            name: "buy_again",
+            permission: read(&[Query]).open_to_browsers(),
+            rpcs: ["BuyAgain"],
+            GetBuyAgainItems: get("/v1/users/{id}/buy-again", "get_buy_again_items")
+                .summary("List the items that a user may buy again")
+                .with_list_parameters()
+                .with_user_parameters()
+                .query::<String>("event_types", "Event types that count instead of purchases, separated by commas")
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS),
         }
         /// Explains why an item is or is not recommended to a user.
         Explain {
@@ -422,7 +462,10 @@ operations! {
             rpcs: ["Similar"],
             GetSimilarItems: get("/v1/items/{id}/similar", "get_similar_items")
                 .summary("List the items most similar to an item")
+                .description("The parameters that concern a user need `user_id`.")
                 .with_list_parameters()
+                .with_user_parameters()
+                .query::<String>("user_id", "Id of the user whose taste re-orders the list, and whose blocks apply")
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
                 .error(NotFound, NO_SUCH_ITEM),
         }
@@ -1032,6 +1075,7 @@ impl RouteSpec {
     fn with_user_parameters(self) -> RouteSpec {
         self.with_request_options(OptionScope::UserLists)
             .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
+            .query::<String>("at", "Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now")
             .query::<bool>("explain", "Adds the reasons for each item. Default: false")
             .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
             .query::<String>("session", "`session` of an earlier response; this response is then at least as fresh")

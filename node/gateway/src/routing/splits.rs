@@ -103,6 +103,10 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         | ShardRequest::Explain { shard, tenant, user_id, .. }
         | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
         | ShardRequest::MergeState { shard, tenant, user_id } => (shard, view.user_shard(tenant, user_id).ok()?),
+        ShardRequest::ListPurchases(purchases) => {
+            let owner = view.user_shard(&purchases.tenant, &purchases.user_id).ok()?;
+            (&mut purchases.shard, owner)
+        }
         ShardRequest::ListItems(list)
         | ShardRequest::ListUsers(list)
         | ShardRequest::ScanAudience(AudienceScanRequest { page: list, .. }) => {

@@ -13,7 +13,7 @@ use crate::data::export::PageStream;
 use crate::gateway::Gateway;
 use convert::{decode_event, decode_list, encode_list, parse_item_id, parse_user_id};
 use docent_proto::convert::error::to_status;
-use docent_proto::convert::query::page_size_or_default;
+use docent_proto::convert::query::{page_size_or_default, with_list};
 use docent_proto::convert::{absent_if_empty, metadata, parse_item_ids, parse_keyspace, study};
 use docent_proto::v1;
 use docent_proto::v1::docent_server::Docent;
@@ -284,6 +284,22 @@ impl Docent for GrpcService {
 
     async fn recommend(&self, request: Request<v1::RecommendRequest>) -> GrpcResult<v1::RecommendResponse> {
         self.recommend_items(request.into_inner()).await
+    }
+
+    async fn bought_together(&self, request: Request<v1::RecommendRequest>) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(with_list(request.into_inner(), "bought_together").map_err(to_status)?).await
+    }
+
+    async fn buy_again(&self, request: Request<v1::RecommendRequest>) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(with_list(request.into_inner(), "buy_again").map_err(to_status)?).await
+    }
+
+    async fn recommend_rows(
+        &self,
+        request: Request<v1::RecommendRowsRequest>,
+    ) -> GrpcResult<v1::RecommendBatchResponse> {
+        let result = self.gateway.recommend_rows(request.into_inner().try_into().map_err(to_status)?).await;
+        to_grpc_response(result, |results| v1::RecommendBatchResponse { results: encode_list(results) })
     }
 
     async fn similar(&self, request: Request<v1::SimilarRequest>) -> GrpcResult<v1::RecommendResponse> {

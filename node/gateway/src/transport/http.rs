@@ -134,6 +134,9 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
 
         Route::Recommend => on(method, recommend::recommend),
         Route::RecommendBatch => on(method, recommend::recommend_batch),
+        Route::RecommendRows => on(method, recommend::recommend_rows),
+        Route::GetBoughtTogetherItems => on(method, recommend::bought_together),
+        Route::GetBuyAgainItems => on(method, recommend::buy_again),
         Route::GetRecommendations => on(method, recommend::recommendations),
         Route::Explain => on(method, recommend::explain),
         Route::GetSimilarItems => on(method, recommend::similar),

@@ -558,6 +558,7 @@ impl FakeClusterState {
                         .collect(),
                 })
             }
+            ShardRequest::ListPurchases(_) => ShardResponse::Purchases(Default::default()),
             ShardRequest::Explain { candidates, .. } => ShardResponse::Contributions(
                 candidates.iter().map(|_| vec![(item_id("i1"), 0.5), (item_id("i2"), 0.25)]).collect(),
             ),

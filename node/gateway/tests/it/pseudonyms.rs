@@ -34,6 +34,8 @@ const REQUESTS: &[(&str, &str, &str)] = &[
     ("POST", "/v1/recommend", r#"{"user_id":"planted","item_ids":["i1"],"filter":"seller != 'planted-3'"}"#),
     ("POST", "/v1/recommend", r#"{"user_id":"ann","boost":[{"filter":"seller in ['planted']","factor":2}]}"#),
     ("POST", "/v1/recommend:batch", r#"{"queries":[{"user_id":"planted"}]}"#),
+    ("POST", "/v1/recommend:rows", r#"{"user_id":"planted","rows":[{"list":"popular"}]}"#),
+    ("GET", "/v1/users/planted/buy-again", ""),
     ("GET", "/v1/onboarding?user_id=planted", ""),
     ("GET", "/v1/explain/planted/i1", ""),
     ("PUT", "/v1/items/i1", r#"{"attributes":{"seller":"planted"}}"#),

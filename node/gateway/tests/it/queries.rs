@@ -204,6 +204,20 @@ async fn a_user_whom_the_model_cannot_score_gets_popular_items() {
 }
 
 #[tokio::test]
+async fn the_stated_time_reaches_the_model_on_every_page() {
+    const AT_MS: i64 = 1_000;
+    let fake = FakeCluster::new();
+    let gateway = fake.gateway();
+    let first = gateway.recommend(RecommendRequest { at_ms: Some(AT_MS), ..request_for_user("ann", 5) }).await.unwrap();
+    gateway.recommend(RecommendRequest { cursor: first.cursor, ..request_for_user("ann", 5) }).await.unwrap();
+    let times = fake.requests(|request| match request {
+        ShardRequest::UserState { at_ms, .. } => Some(*at_ms),
+        _ => None,
+    });
+    assert!(times.len() >= 2 && times.iter().all(|(_, at_ms)| *at_ms == Some(AT_MS)), "{times:?}");
+}
+
+#[tokio::test]
 async fn popular_items_are_merged_by_count() {
     let popular = RecommendRequest { exclude_ids: vec![item_id("i13")], ..most_popular(9) };
     let response = FakeCluster::new().gateway().recommend(popular).await.unwrap();

@@ -1,5 +1,9 @@
-//! Stage: turns the subject of a request (a user, a basket, an item or popularity) into candidate channels, and
-//! collects the items that retrieval must skip.
+//! Stage: turns the subject of a request (a user, a basket, items or popularity) into candidate channels, and collects
+//! the items that retrieval must skip.
+
+mod bought_together;
+mod buy_again;
+mod personalized_similar;
 
 use crate::backend::{PipelineBackend, read_one_shard};
 use crate::basket;
@@ -27,6 +31,8 @@ pub(crate) struct PreparedQuery {
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
     pub(crate) excluded: ExcludedItems,
+    /// Limits a list of items to buy again to the user's purchases, even its pinned items. Otherwise empty.
+    pub(crate) subject_filter: ItemFilter,
     /// The history items that re-rankers compare candidates with. Empty unless a re-ranker needs them.
     pub(crate) history_sample: Vec<ItemId>,
 }
@@ -42,19 +48,27 @@ pub(crate) struct CandidateChannel {
     pub(crate) requires_positive_score: bool,
 }
 
+impl CandidateChannel {
+    fn new(retrieval_source: RetrievalSource, item_source: ItemSource) -> CandidateChannel {
+        CandidateChannel { retrieval_source, item_source, is_backfill: false, requires_positive_score: false }
+    }
+}
+
 impl PreparedQuery {
-    /// Returns the filter and boosts for a scan: the request's rules, `exclude_own` and `additional_filter`.
+    /// Returns the filter and boosts for a scan: the request's rules, `exclude_own`, the subject's filter and
+    /// `additional_filter`.
     pub(crate) fn scan_filter(
         &self,
         context: &QueryContext<'_, impl PipelineBackend>,
         additional_filter: ItemFilter,
     ) -> ScanFilter {
         let ScanFilter { filter, boosts } = context.rules.scan_filter.clone();
+        let filter = filter & self.subject_filter.clone();
         ScanFilter { filter: filter & self.user.exclude_own_filter.clone() & additional_filter, boosts }
     }
 }
 
-/// Builds the query. Calls an item shard if the subject is a basket or an item.
+/// Builds the query. Calls an item shard if the subject is a basket or items, and the user's shard for their purchases.
 #[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn build_query(
     context: &QueryContext<'_, impl PipelineBackend>,
@@ -70,7 +84,10 @@ pub(crate) async fn build_query(
     excluded.add(backend, request.exclude_ids.iter().cloned())?;
     excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
     excluded.add_fingerprints(context.cursor.delivered());
-    excluded.set_seen(backend, &history.seen);
+    // A purchase hides its item from every other list.
+    if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
+        excluded.set_seen(backend, &history.seen);
+    }
     if context.is_onboarding() {
         // Onboarding never asks about an item twice.
         excluded.add(backend, history.interactions.iter().map(|(item_id, _)| item_id.clone()))?;
@@ -78,18 +95,36 @@ pub(crate) async fn build_query(
     let mut history_sample = sample_interactions(history.interactions, context.is_onboarding());
 
     let model_source = |query| RetrievalSource::Model { version, query };
+    let user_source = history.model_query.filter(|_| history.can_personalize).map(model_source);
+    let mut subject_filter = ItemFilter::default();
+    let mut purchases_channel = None;
     let (retrieval_source, item_source) = match &request.subject {
         QuerySubject::User(_) => {
-            let model_query = history.model_query.filter(|_| history.can_personalize);
-            if model_query.is_some() {
+            if user_source.is_some() {
                 warn_about_ignored_context(&history.ignored_context_keys, report);
             }
-            (model_query.map(model_source), ItemSource::Model)
+            (user_source.clone(), ItemSource::Model)
+        }
+        QuerySubject::BuyAgain(_, event_types) => {
+            let purchases = buy_again::read_purchases(context, &user, event_types.as_deref(), report).await?;
+            subject_filter = ItemFilter::from_item_ids(purchases.items.iter().map(|item| &item.item_id));
+            if !purchases.items.is_empty() {
+                let scored = RetrievalSource::Scored(purchases.items);
+                purchases_channel = Some(CandidateChannel::new(scored, ItemSource::History));
+            }
+            let is_ranked_by_model = purchases.does_model_rank_repeats && purchases_channel.is_some();
+            (user_source.clone().filter(|_| is_ranked_by_model), ItemSource::Model)
+        }
+        QuerySubject::BoughtTogether(cart) => {
+            excluded.add(backend, cart.iter().cloned())?;
+            let model_query = bought_together::model_query(context, version, cart, report).await?;
+            (model_query.map(model_source), ItemSource::BoughtTogether)
         }
         QuerySubject::Basket(events, _) => {
             warn_about_undeclared_event_types(context, events, report);
             let include_seen = context.rules.options.include_seen == Some(true);
-            excluded.add(backend, basket::hidden_items(events, context.schema(), context.now_ms, include_seen))?;
+            let hidden = basket::hidden_items(events, context.schema(), context.basket_end_ms(), include_seen);
+            excluded.add(backend, hidden)?;
 
             let mut model_query = None;
             if history.can_personalize && !events.is_empty() {
@@ -118,8 +153,11 @@ pub(crate) async fn build_query(
     } else if !request.context.is_empty() {
         report.warn("context had no effect: no model ranked this list");
     }
-    // By default only the lists for users and baskets are backfilled.
-    if context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model) {
+    // This channel also supplies the purchases that the model has no score for.
+    channels.extend(purchases_channel);
+    // By default only recommendations are backfilled. No popular item can be added to the items to buy again.
+    let is_backfilled = context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model);
+    if is_backfilled && !matches!(request.subject, QuerySubject::BuyAgain(..)) {
         let retrieval_source = all_items_source(&request.subject);
         channels.push(CandidateChannel {
             retrieval_source,
@@ -135,7 +173,20 @@ pub(crate) async fn build_query(
     if request.rules.exclude_own.is_some() && user.exclude_own_filter.is_empty() {
         report.warn("exclude_own has no effect without a user");
     }
-    Ok(PreparedQuery { user, channels, excluded, history_sample })
+    if request.explain && item_source != ItemSource::Model {
+        report.warn("explain has no effect: only items that the model ranks for a user or a basket have reasons");
+    }
+
+    let mut query = PreparedQuery { user, channels, excluded, subject_filter, history_sample };
+    if let Some(taste) = &user_source
+        && let Some(similar) = query.channels.first().filter(|channel| channel.item_source == ItemSource::Similar)
+        && let Some(channel) =
+            personalized_similar::channel(context, &query, &similar.retrieval_source, taste, report).await
+    {
+        // The plain ranking stays behind it, for the case that caps use up the re-ordered items.
+        query.channels.insert(0, channel);
+    }
+    Ok(query)
 }
 
 /// Returns the one ranking that contains every item that a list for `subject` may have: popularity without a time
@@ -222,7 +273,7 @@ pub(crate) async fn fold_in_basket(
     let Some(first_event) = events.first() else { return Ok(FoldInResponse::default()) };
     let backend = context.backend;
     let shard = backend.item_shard(&first_event.item_id)?;
-    let signals = basket::signals(events, context.schema(), context.now_ms)
+    let signals = basket::signals(events, context.schema(), context.basket_end_ms())
         .map(|signal| (signal.event.item_id.clone(), signal.weight, signal.timestamp_ms))
         .collect();
     let basket = FoldInRequest {
@@ -232,6 +283,8 @@ pub(crate) async fn fold_in_basket(
         context: context.request.context.clone(),
         candidates,
         reasons: context.reason_options(version),
+        is_bought_together: matches!(context.request.subject, QuerySubject::BoughtTogether(_)),
+        at_ms: context.at_ms(),
     };
     let request = ShardRequest::FoldIn { shard, basket };
     let extract_results = |response| match response {

@@ -91,12 +91,7 @@ pub(crate) async fn load_user(
     context: &QueryContext<'_, impl PipelineBackend>,
     report: &mut QueryReport,
 ) -> Result<LoadedUser> {
-    let user_id = match &context.request.subject {
-        QuerySubject::User(user_id) => Some(user_id),
-        QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_ref(),
-        QuerySubject::Similar(_) | QuerySubject::Popular(_) => None,
-    };
-    let Some(user_id) = user_id else { return Ok(anonymous_user(context)) };
+    let Some(user_id) = context.request.user_id() else { return Ok(anonymous_user(context)) };
 
     let mut route = route_user(context, user_id.clone())?;
     let state = read_state_following_merges(context, &mut route).await;
@@ -186,6 +181,7 @@ async fn read_state_following_merges(
             version: route.model_version,
             schema_revision: context.schema().revision,
             context: context.request.context.clone(),
+            at_ms: context.at_ms(),
         };
         let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;
         let ShardResponse::UserState(state) = response else { return Err(unexpected_shard_response(route.shard)) };
@@ -204,7 +200,9 @@ async fn read_state_following_merges(
 fn required_interaction_count(context: &QueryContext<'_, impl PipelineBackend>) -> u32 {
     match context.request.subject {
         QuerySubject::Onboarding(_) => MAX_ONBOARDING_INTERACTIONS,
-        QuerySubject::User(_) if context.needs_history_sample() => MAX_HISTORY_SAMPLE as u32,
+        QuerySubject::User(_) | QuerySubject::BuyAgain(..) if context.needs_history_sample() => {
+            MAX_HISTORY_SAMPLE as u32
+        }
         _ => 0,
     }
 }

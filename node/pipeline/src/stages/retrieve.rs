@@ -163,7 +163,7 @@ pub(crate) async fn scan_item_shards(
         },
         model_version: match scan.retrieval_source {
             RetrievalSource::Model { version, .. } => Some(*version),
-            RetrievalSource::Popular(_) => None,
+            RetrievalSource::Popular(_) | RetrievalSource::Scored(_) => None,
         },
     };
     coverage.record_queried(read.shards.iter().copied());

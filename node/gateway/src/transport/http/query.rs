@@ -10,7 +10,7 @@ use docent_types::context::RequestContext;
 use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest};
 use docent_types::request_options::{OptionScope, REQUEST_OPTIONS, RequestOption};
 use docent_types::rules::BusinessRules;
-use docent_types::{Error, Result};
+use docent_types::{Error, Result, UserId};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -93,6 +93,8 @@ struct PlainParams {
     explain: Option<bool>,
     profile: Option<bool>,
     user_id: Option<String>,
+    at: Option<String>,
+    event_types: Option<String>,
     session: Option<String>,
     window: Option<String>,
     category: Option<String>,
@@ -137,12 +139,15 @@ impl RecommendParams {
         self.plain.user_id.clone()
     }
 
+    /// Returns the event types that count as purchases for the items to buy again.
+    pub(super) fn event_types(&self) -> Option<Vec<String>> {
+        let names = self.plain.event_types.as_ref()?;
+        Some(names.split(',').map(str::to_owned).collect())
+    }
+
     /// Returns the time window and category to which popular items are restricted.
     pub(crate) fn popularity_scope(&self) -> Result<PopularityScope> {
-        Ok(PopularityScope {
-            window_days: self.plain.window.as_deref().map(query::parse_window).transpose()?,
-            category: self.plain.category.clone().map(query::validate_category).transpose()?,
-        })
+        parse_popularity_scope(self.plain.window.as_deref(), self.plain.category.clone())
     }
 
     /// Builds the request for `subject`, and rejects parameters that apply only to other subjects.
@@ -154,8 +159,21 @@ impl RecommendParams {
                 &[("window", plain.window.is_some()), ("category", plain.category.is_some())],
             )?;
         }
-        if !matches!(subject, QuerySubject::User(_)) {
+        if !matches!(subject, QuerySubject::BuyAgain(..)) {
+            reject_given("items to buy again", &[("event_types", plain.event_types.is_some())])?;
+        }
+        let mut viewer = None;
+        if matches!(subject, QuerySubject::Similar(_) | QuerySubject::BoughtTogether(_)) {
+            viewer = plain.user_id.map(UserId::new).transpose()?;
+        } else if !matches!(subject, QuerySubject::Onboarding(_)) {
+            let purpose = "onboarding, similar items and items that are bought together";
+            reject_given(purpose, &[("user_id", plain.user_id.is_some())])?;
+        }
+        let is_ranked_for_user_or_cart = viewer.is_some()
+            || matches!(subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..) | QuerySubject::BoughtTogether(_));
+        if !is_ranked_for_user_or_cart {
             let mut user_parameters = vec![
+                ("at", plain.at.is_some()),
                 ("explain", plain.explain.is_some()),
                 ("context", !context.is_empty()),
                 ("profile", plain.profile.is_some()),
@@ -166,11 +184,10 @@ impl RecommendParams {
             }
             reject_given("recommendations to a user", &user_parameters)?;
         }
-        if !matches!(subject, QuerySubject::Onboarding(_)) {
-            reject_given("onboarding", &[("user_id", plain.user_id.is_some())])?;
-        }
         Ok(RecommendRequest {
             subject,
+            viewer,
+            at_ms: plain.at.as_deref().map(query::parse_request_time).transpose()?,
             scenario: plain.scenario,
             rules,
             context,
@@ -183,6 +200,14 @@ impl RecommendParams {
             session: plain.session,
         })
     }
+}
+
+/// Checks the time window and the category to which popular items are restricted.
+pub(super) fn parse_popularity_scope(window: Option<&str>, category: Option<String>) -> Result<PopularityScope> {
+    Ok(PopularityScope {
+        window_days: window.map(query::parse_window).transpose()?,
+        category: category.map(query::validate_category).transpose()?,
+    })
 }
 
 /// Rejects the first of `parameters` that was given. Each is a name and whether the request has it.

@@ -1,15 +1,16 @@
-//! Handlers for recommendations, similar items, popular items and explanations.
+//! Handlers for lists of items, the rows of a page, and explanations.
 
 use super::body::StrictJson;
 use super::error::HttpError;
-use super::query::RecommendParams;
+use super::query::{RecommendParams, parse_popularity_scope};
 use super::{HttpState, PathSegment, decode_segment};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
-use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::list_kind::SubjectFields;
+use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
 use docent_types::{ItemId, UserId};
 
 /// Responses with more items are encoded off the async threads, because encoding them would delay other requests.
@@ -29,12 +30,20 @@ pub(super) fn to_recommend_request(
         return Err(query::reserved_field_error(field));
     }
     let rules = body.take_rules();
-    let user_id = body.user_id.map(UserId::new).transpose()?;
-    let item_ids = body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?;
-    let events = body.events.map(|events| events.into_iter().map(Into::into).collect());
+    let subject_fields = SubjectFields {
+        list: body.list.unwrap_or_default(),
+        user_id: body.user_id.map(UserId::new).transpose()?,
+        item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
+        events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
+        event_types: body.event_types,
+        popularity_scope: parse_popularity_scope(body.window.as_deref(), body.category)?,
+    };
+    let RecommendRequest { subject, viewer, .. } = subject_fields.into_request()?;
 
     Ok(RecommendRequest {
-        subject: QuerySubject::from_request_fields(user_id, item_ids, events)?,
+        subject,
+        viewer,
+        at_ms: body.at.map(|time| time.0),
         scenario: body.scenario,
         rules,
         context: body.context,
@@ -60,13 +69,37 @@ pub(super) async fn recommend_batch(
     StrictJson(body): StrictJson<recommendations::RecommendBatchRequest>,
 ) -> Result<Response, HttpError> {
     let results = app.gateway.recommend_batch(body.queries.into_iter().map(to_recommend_request).collect()).await?;
+    Ok(results_to_json_response(&app, results))
+}
+
+pub(super) async fn recommend_rows(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<recommendations::RecommendRowsRequest>,
+) -> Result<Response, HttpError> {
+    let mut rows = Vec::with_capacity(body.rows.len());
+    for mut row in body.rows {
+        row.user_id = row.user_id.or_else(|| body.user_id.clone());
+        rows.push(to_recommend_request(row));
+    }
+    let page = RowsRequest {
+        user_id: body.user_id.map(UserId::new).transpose()?,
+        rows,
+        at_ms: body.at.map(|time| time.0),
+        context: body.context,
+        session: body.session,
+        deadline_ms: body.deadline_ms,
+    };
+    Ok(results_to_json_response(&app, app.gateway.recommend_rows(page).await?))
+}
+
+fn results_to_json_response(app: &HttpState, results: Vec<docent_types::Result<RecommendResponse>>) -> Response {
     let item_count: usize = results.iter().flatten().map(|response| response.items.len()).sum();
     let schema = app.gateway.current_schema();
     let results =
         results.into_iter().map(|result| recommendations::RecommendResult::new(result, &schema.attributes.items));
-    Ok(block_in_place_if(item_count > MAX_INLINE_ENCODED_ITEMS, || {
+    block_in_place_if(item_count > MAX_INLINE_ENCODED_ITEMS, || {
         axum::Json(recommendations::RecommendBatchResponse { results: results.collect() }).into_response()
-    }))
+    })
 }
 
 pub(super) async fn recommendations(
@@ -75,6 +108,24 @@ pub(super) async fn recommendations(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::User(UserId::new(decode_segment(path)?)?);
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn bought_together(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    params: RecommendParams,
+) -> Result<Response, HttpError> {
+    let subject = QuerySubject::BoughtTogether(vec![ItemId::new(decode_segment(path)?)?]);
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn buy_again(
+    State(app): State<HttpState>,
+    path: PathSegment,
+    params: RecommendParams,
+) -> Result<Response, HttpError> {
+    let subject = QuerySubject::buy_again(UserId::new(decode_segment(path)?)?, params.event_types())?;
     Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
 }
 

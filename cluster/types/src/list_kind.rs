@@ -1,0 +1,113 @@
+//! The kinds of list that a general request can ask for, and the fields that each kind takes.
+
+use crate::error::{Error, Result};
+use crate::event;
+use crate::id::{ItemId, UserId};
+use crate::limits::{MAX_BASKET_SIZE, MAX_BUY_AGAIN_TYPES};
+use crate::query::{BasketEvent, PopularityScope, QuerySubject, RecommendRequest};
+use crate::rules::validate_list;
+use serde::de::value::{Error as NameError, StrDeserializer};
+use serde::{Deserialize, Serialize};
+use std::str::FromStr;
+
+/// The value of a request's `list` field.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ListKind {
+    /// Recommendations for a user, a basket or a session.
+    #[default]
+    Recommendations,
+    BoughtTogether,
+    BuyAgain,
+    Similar,
+    Popular,
+}
+
+impl FromStr for ListKind {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<ListKind> {
+        ListKind::deserialize(StrDeserializer::<NameError>::new(name))
+            .map_err(|error| Error::invalid("list", error.to_string()))
+    }
+}
+
+/// The fields of a request that say what its list is about. `None` is a field that the client left out.
+#[derive(Clone, Debug, Default)]
+pub struct SubjectFields {
+    pub list: ListKind,
+    pub user_id: Option<UserId>,
+    pub item_ids: Option<Vec<ItemId>>,
+    pub events: Option<Vec<BasketEvent>>,
+    pub event_types: Option<Vec<String>>,
+    pub popularity_scope: PopularityScope,
+}
+
+impl SubjectFields {
+    /// Builds the request for these fields, with every other setting at its default.
+    ///
+    /// # Errors
+    /// `Invalid`, naming a field that the list needs and lacks, that belongs to another list, or that is too long.
+    pub fn into_request(self) -> Result<RecommendRequest> {
+        self.reject_fields_of_other_lists()?;
+        let SubjectFields { list, user_id, item_ids, events, event_types, popularity_scope } = self;
+        let subject = match list {
+            ListKind::Recommendations => {
+                return QuerySubject::from_request_fields(user_id, item_ids, events).map(RecommendRequest::new);
+            }
+            ListKind::BuyAgain => {
+                let user_id = user_id.ok_or_else(|| Error::invalid("user_id", "the list buy_again needs a user_id"))?;
+                return QuerySubject::buy_again(user_id, event_types).map(RecommendRequest::new);
+            }
+            ListKind::BoughtTogether => bought_together_subject(item_ids.unwrap_or_default())?,
+            ListKind::Similar => match item_ids.as_deref() {
+                Some([item_id]) => QuerySubject::Similar(item_id.clone()),
+                _ => return Err(Error::invalid("item_ids", "the list similar needs exactly one id in item_ids")),
+            },
+            ListKind::Popular => QuerySubject::Popular(popularity_scope),
+        };
+        Ok(RecommendRequest { viewer: user_id, ..RecommendRequest::new(subject) })
+    }
+
+    fn reject_fields_of_other_lists(&self) -> Result<()> {
+        use ListKind::{BoughtTogether, BuyAgain, Popular, Recommendations, Similar};
+        let fields: [(&str, bool, &[ListKind]); 5] = [
+            ("item_ids", self.item_ids.is_some(), &[Recommendations, BoughtTogether, Similar]),
+            ("events", self.events.is_some(), &[Recommendations]),
+            ("event_types", self.event_types.is_some(), &[BuyAgain]),
+            ("window", self.popularity_scope.window_days.is_some(), &[Popular]),
+            ("category", self.popularity_scope.category.is_some(), &[Popular]),
+        ];
+        for (field, is_set, lists) in fields {
+            if is_set && !lists.contains(&self.list) {
+                let message = format!("{field} does not apply to this kind of list; leave it out, or set `list`");
+                return Err(Error::invalid(field, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl QuerySubject {
+    /// Builds the subject for a user's earlier purchases, or for their events of `event_types` if those are given.
+    ///
+    /// # Errors
+    /// `Invalid` if `event_types` is empty, is too long or has an invalid name.
+    pub fn buy_again(user_id: UserId, event_types: Option<Vec<String>>) -> Result<QuerySubject> {
+        if event_types.as_ref().is_some_and(Vec::is_empty) {
+            return Err(Error::invalid("event_types", "event_types is empty; leave it out to get purchases"));
+        }
+        validate_list("event_types", event_types.as_deref(), MAX_BUY_AGAIN_TYPES, |name, _| {
+            event::validate_name("type", name)
+        })?;
+        Ok(QuerySubject::BuyAgain(user_id, event_types))
+    }
+}
+
+fn bought_together_subject(item_ids: Vec<ItemId>) -> Result<QuerySubject> {
+    if !(1..=MAX_BASKET_SIZE).contains(&item_ids.len()) {
+        let message = format!("the list bought_together needs 1 to {MAX_BASKET_SIZE} ids in item_ids");
+        return Err(Error::invalid("item_ids", message));
+    }
+    Ok(QuerySubject::BoughtTogether(item_ids))
+}

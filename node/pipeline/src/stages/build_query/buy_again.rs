@@ -1,0 +1,43 @@
+//! Reads a user's earlier purchases, to which a list of items to buy again is limited.
+
+use crate::backend::{PipelineBackend, unexpected_shard_response};
+use crate::context::QueryContext;
+use crate::report::QueryReport;
+use crate::stages::load_user::UserContext;
+use docent_proto::internal::shard::{PurchasesRequest, PurchasesResponse, ShardRequest, ShardResponse};
+use docent_types::{Error, Result};
+
+/// Returns the user's purchases. There are none if the user's shard does not respond, which the coverage reports.
+///
+/// # Errors
+/// `Invalid` for an event type that the schema does not declare.
+pub(super) async fn read_purchases(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    user: &UserContext,
+    event_types: Option<&[String]>,
+    report: &mut QueryReport,
+) -> Result<PurchasesResponse> {
+    if let Some(name) = event_types.into_iter().flatten().find(|name| !context.schema().types.contains_key(*name)) {
+        let message =
+            format!("the schema does not declare the event type {name}; `docent schema show` lists the types");
+        return Err(Error::invalid("event_types", message));
+    }
+    let Some(resolved) = &user.resolved else { return Ok(PurchasesResponse::default()) };
+
+    let request = ShardRequest::ListPurchases(PurchasesRequest {
+        shard: resolved.shard,
+        tenant: context.backend.tenant(),
+        user_id: resolved.id.clone(),
+        event_types: event_types.map(<[String]>::to_vec),
+        version: user.model_version,
+    });
+    match context.backend.read_from_leader(resolved.shard, &request, context.partial_deadline(50)).await {
+        Ok(ShardResponse::Purchases(purchases)) => Ok(purchases),
+        Ok(_) => Err(unexpected_shard_response(resolved.shard)),
+        Err(error) => {
+            tracing::debug!(shard = %resolved.shard, %error, "could not read a user's purchases");
+            report.coverage.record_missing_user_state(resolved.shard);
+            Ok(PurchasesResponse::default())
+        }
+    }
+}

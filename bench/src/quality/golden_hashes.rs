@@ -15,7 +15,7 @@ const ALGORITHMS: [(&str, &str); 7] = [
     ("ials", "--algorithm ials --dim 64 --epochs 3 --holdout 0"),
     ("graph", "--algorithm graph --neighbours 100 --holdout 0"),
     ("softmax", "--algorithm softmax --dim 32 --epochs 1 --holdout 0"),
-    ("tower", "--algorithm tower --dim 32 --epochs 1 --holdout 0"),
+    ("sequence", "--algorithm sequence --dim 32 --epochs 1 --holdout 0"),
     ("blend", "--algorithm blend --blend-with ials --dim 32 --epochs 2"),
     ("transitions", "--algorithm transitions --holdout 0"),
     ("hybrid", "--algorithm hybrid --dim 32 --epochs 2"),

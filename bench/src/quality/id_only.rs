@@ -28,12 +28,11 @@ pub(crate) fn run_section(args: &QualityArgs) -> Result<()> {
             "ials" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::ials(*dim))),
             "graph" => models.push(ModelSearchSpec::graph()),
             "softmax" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::softmax(*dim))),
-            "tower" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::tower(*dim))),
             "blend" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::blend(*dim))),
             "transitions" => models.push(ModelSearchSpec::transitions()),
             "hybrid" => models.extend(args.dims.iter().map(|dim| ModelSearchSpec::hybrid(*dim))),
             other => {
-                bail!("unknown algorithm {other:?}; expected ials, graph, softmax, tower, blend, transitions or hybrid")
+                bail!("unknown algorithm {other:?}; expected ials, graph, softmax, blend, transitions or hybrid")
             }
         }
     }

@@ -89,10 +89,10 @@ pub(crate) struct QualityArgs {
     /// every available dataset that has an evaluation protocol]
     #[arg(long, value_delimiter = ',')]
     data: Vec<String>,
-    /// For ids: the algorithms to train, out of ials, graph, softmax, tower, blend, transitions and hybrid
-    #[arg(long, value_delimiter = ',', default_value = "ials,graph,softmax,tower,blend")]
+    /// For ids: the algorithms to train, out of ials, graph, softmax, blend, transitions and hybrid
+    #[arg(long, value_delimiter = ',', default_value = "ials,graph,softmax,blend")]
     algorithms: Vec<String>,
-    /// Embedding dimensions for iALS, sampled softmax, two-tower models, blends and hybrids
+    /// Embedding dimensions for iALS, sampled softmax, blends and hybrids
     #[arg(long, value_delimiter = ',', default_value = "256")]
     dims: Vec<u32>,
     /// Seeds with which to train each randomized algorithm

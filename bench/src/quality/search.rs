@@ -5,8 +5,7 @@
 //! and measures NDCG@20 on them. Each setting in turn takes its best value while the others stay fixed, for two sweeps.
 //! The search never sees the test set and has no dataset-specific logic.
 //!
-//! To take minutes instead of hours, the settings for sampled softmax are always searched with 64 dimensions. The
-//! two-tower model inherits them and searches only the settings of its dense layers.
+//! To take minutes instead of hours, the settings for sampled softmax are always searched with 64 dimensions.
 
 use crate::tuned_settings::TunedIals;
 use anyhow::{Context, Result};
@@ -147,24 +146,6 @@ impl ModelSearchSpec {
             min_gowalla_metrics: (dim >= 256).then_some((0.178, 0.148)),
             is_random: true,
             inherits_from: Vec::new(),
-            needs_holdout: false,
-        }
-    }
-
-    /// Returns the spec for the two-tower model with `dim` dimensions, which adds dense layers to sampled softmax.
-    pub(crate) fn tower(dim: u32) -> ModelSearchSpec {
-        let space = vec![("--dense-learning-rate", &["0.00002", "0.001"][..]), ("--user-hidden", &["16", "0", "128"])];
-        ModelSearchSpec {
-            name: format!("tower d={dim}"),
-            algorithm: "tower".to_owned(),
-            fixed_flags: vec![("--algorithm", "tower".to_owned())],
-            dim: Some(dim),
-            search_dim: Some(SEARCH_DIM),
-            gowalla_flags: initial_flags(&space),
-            search_space: space,
-            min_gowalla_metrics: (dim >= 128).then_some((0.165, 0.138)),
-            is_random: true,
-            inherits_from: vec![ModelSearchSpec::softmax(dim)],
             needs_holdout: false,
         }
     }

@@ -91,7 +91,7 @@ pub(crate) fn run(args: &TrainingBenchArgs, split: &DatasetSplit) -> Result<()> 
         json!({ "algorithm": "ials", "dim": 128, "epochs": 30 }),
         json!({ "algorithm": "graph", "neighbours": 1000 }),
         json!({ "algorithm": "softmax", "dim": 64, "epochs": 6 }),
-        json!({ "algorithm": "tower", "dim": 64, "epochs": 6 }),
+        json!({ "algorithm": "sequence", "dim": 64, "epochs": 6 }),
     ];
     let algorithms: Vec<Value> = algorithms
         .into_iter()

@@ -37,7 +37,7 @@ const ALGORITHMS: [(&str, &str); 6] = [
     ("ials", r#"{ "algorithm": "ials", "dim": 64, "epochs": 4 }"#),
     ("graph", r#"{ "algorithm": "graph", "neighbours": 200 }"#),
     ("softmax", r#"{ "algorithm": "softmax", "dim": 32, "epochs": 1 }"#),
-    ("tower", r#"{ "algorithm": "tower", "dim": 32, "epochs": 1 }"#),
+    ("sequence", r#"{ "algorithm": "sequence", "dim": 32, "epochs": 1 }"#),
     ("blend", r#"{ "algorithm": "blend", "blend_with": "ials", "dim": 32, "epochs": 2 }"#),
     ("hybrid", r#"{ "algorithm": "hybrid", "dim": 32, "epochs": 2 }"#),
 ];

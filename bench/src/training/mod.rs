@@ -66,7 +66,7 @@ pub(crate) struct TrainingBenchArgs {
     /// With --size: millions of events
     #[arg(long, value_delimiter = ',', default_value = "5,15,50", requires = "size")]
     millions: Vec<u32>,
-    /// Algorithms to measure: ials or softmax with --scaling, also graph or tower with --kills, and also blend or
+    /// Algorithms to measure: ials or softmax with --scaling, also graph or sequence with --kills, and also blend or
     /// hybrid with --long [default: all]
     #[arg(long, value_delimiter = ',')]
     algorithms: Vec<String>,

@@ -155,9 +155,8 @@ fn train_and_check_on(nodes: usize) -> Result<(Vec<(u64, String)>, usize)> {
     let ties = compare_with_oracle(&cluster)?;
     let mut hashes = part_hashes(&cluster)?;
     let steps = ["--dim", "16", "--epochs", "3", "--batch", "4096", "--negatives", "128"];
-    let layers = ["--user-hidden", "16", "--item-hidden", "32", "--dense-learning-rate", "0.01"];
     let bias = ["--popularity-bias", "0.5"];
-    for algorithm in [&[&["tower"][..], &layers].concat(), &["softmax"][..], &[&["softmax"][..], &bias].concat()] {
+    for algorithm in [&["sequence", "--hidden", "16"][..], &["softmax"][..], &[&["softmax"][..], &bias].concat()] {
         cluster.run_cli(&[&["train", "--force", "--wait", "--algorithm"][..], algorithm, &steps].concat())?;
         compare_with_oracle(&cluster)?;
         hashes.extend(part_hashes(&cluster)?);

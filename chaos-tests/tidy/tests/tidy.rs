@@ -312,7 +312,7 @@ fn training_serving_and_the_gateway_name_no_family_of_models() {
         "cluster/types/src/",
         "proto/src/",
     ];
-    let names = ["ials", "softmax", "towers", "graph", "blend", "transitions", "hybrid"];
+    let names = ["ials", "softmax", "graph", "blend", "transitions", "hybrid"];
     let mut broken = Vec::new();
     for path in sources() {
         let name = path.strip_prefix(root()).unwrap().display().to_string();

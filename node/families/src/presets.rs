@@ -2,11 +2,12 @@
 
 use crate::Algorithm;
 use crate::channels::content::ContentChannel;
-use crate::channels::gradient::GradientAlgorithm;
+use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::graph::{GraphAlgorithm, GraphChannel};
 use crate::channels::ials::IalsAlgorithm;
 use crate::channels::nearby::NearbyChannel;
 use crate::channels::popular::PopularChannel;
+use crate::channels::sequence::SequenceAlgorithm;
 use crate::channels::transitions::{TransitionsAlgorithm, TransitionsChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
@@ -39,12 +40,5 @@ pub static BLEND: CompositePreset = CompositePreset {
 /// All algorithms, in order of preference. A job that names none trains the first that accepts its settings.
 ///
 /// A model of one channel needs no ranker, so its algorithm trains and serves it directly, and its results are exact.
-pub static ALGORITHMS: &[&dyn Algorithm] = &[
-    &HYBRID,
-    &BLEND,
-    &IalsAlgorithm,
-    &GraphAlgorithm,
-    &GradientAlgorithm::Softmax,
-    &GradientAlgorithm::Tower,
-    &TransitionsAlgorithm,
-];
+pub static ALGORITHMS: &[&dyn Algorithm] =
+    &[&HYBRID, &BLEND, &IalsAlgorithm, &GraphAlgorithm, &SoftmaxAlgorithm, &SequenceAlgorithm, &TransitionsAlgorithm];

@@ -1,5 +1,5 @@
-//! Recommendation algorithms as pure functions: iALS, the graph filter, sampled softmax, two towers, blending, learning
-//! to rank, and ranking metrics.
+//! Recommendation algorithms as pure functions: iALS, the graph filter, sampled softmax, a sequence model, blending,
+//! learning to rank, and ranking metrics.
 //!
 //! Nothing here reads a clock, a file, a socket or system randomness. No result depends on the number of threads, on
 //! the instruction set or on which worker computed which portion: [`kernel`] fixes the order of every `f32` sum, and
@@ -13,7 +13,7 @@
 //! | [`gramian`], [`init`] | Gramians and random initial rows |
 //! | [`graph`] | the item-item graph filter: co-occurrence counts, edge weights and scores |
 //! | [`softmax`] | sampled softmax over users' histories, trained on a parameter server |
-//! | [`tower`] | two towers: hidden layers for items and users on top of sampled softmax |
+//! | [`sequence`] | a gated linear recurrence that predicts the next item, trained like sampled softmax |
 //! | [`content`], [`embedding`] | TF-IDF vectors, and external embeddings as terms |
 //! | [`category_means`] | mean rows of categories, for items added after training |
 //! | [`priors`] | the lift of items given a user's attributes or a request's context |
@@ -45,9 +45,9 @@ pub mod parallel;
 pub mod priors;
 pub mod ranker;
 pub mod reduction_tree;
+pub mod sequence;
 pub mod settings;
 pub mod softmax;
-pub mod tower;
 
 pub use adjacency::AdjacencyMatrix;
 pub use fold_in::FoldInSolver;

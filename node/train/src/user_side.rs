@@ -417,20 +417,20 @@ impl UserSide {
     /// the job [needs the event order](crate::algorithm::TrainableAlgorithm::needs_event_order).
     pub fn sequence(&self, user: usize) -> Vec<u32> {
         let Some(timeline) = self.timelines.users.get(user) else { return Vec::new() };
-        if Arc::ptr_eq(&self.timelines.items, &self.referenced_items) {
-            return timeline.trained.iter().map(|positive| positive.item).collect();
-        }
+        timeline.trained.iter().filter_map(|positive| self.referenced_item(user, positive.item)).collect()
+    }
 
-        // Item selection has renumbered the referenced items, so look each item up by its key.
-        let (selected, _) = self.adjacency.row(user);
-        let mut sequence = Vec::new();
-        for positive in &timeline.trained {
-            let key = &self.timelines.items[positive.item as usize];
-            if let Ok(index) = selected.binary_search_by_key(&key, |item| &self.referenced_items[*item as usize]) {
-                sequence.push(selected[index]);
-            }
+    /// Converts the index of one of a user's training items from the timelines' items to `referenced_items`. Returns
+    /// `None` if item selection has left the item out.
+    pub fn referenced_item(&self, user: usize, timeline_item: u32) -> Option<u32> {
+        if Arc::ptr_eq(&self.timelines.items, &self.referenced_items) {
+            return Some(timeline_item);
         }
-        sequence
+        // Item selection has renumbered the referenced items, so look the item up by its key.
+        let (selected, _) = self.adjacency.row(user);
+        let key = &self.timelines.items[timeline_item as usize];
+        let index = selected.binary_search_by_key(&key, |item| &self.referenced_items[*item as usize]).ok()?;
+        Some(selected[index])
     }
 
     /// Returns all positives of a cold-start user, and nothing for any other user.

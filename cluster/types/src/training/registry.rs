@@ -91,6 +91,11 @@ pub trait AlgorithmSpec: Send + Sync {
         None
     }
 
+    /// Returns the name of a removed algorithm whose users should be told to train this one instead.
+    fn replaces(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Checks and fills in whatever depends on several settings. Each setting is already known to be within its range.
     fn complete(&self, _settings: &mut TrainSettings) -> Result<()> {
         Ok(())
@@ -230,6 +235,11 @@ impl AlgorithmRegistry {
     }
 
     fn find(&self, name: &str) -> Result<&'static dyn AlgorithmSpec> {
+        if let Some(replacement) = self.0.iter().find(|spec| spec.replaces() == Some(name)) {
+            let message =
+                format!("the algorithm \"{name}\" has been removed; train \"{}\" instead", replacement.name());
+            return Err(Error::invalid(ALGORITHM_KEY, message));
+        }
         self.0.iter().copied().find(|spec| spec.name() == name).ok_or_else(|| {
             let existing: Vec<&str> = self.0.iter().map(|spec| spec.name()).collect();
             Error::invalid(ALGORITHM_KEY, format!("unknown algorithm \"{name:.64}\"; known: {}", existing.join(", ")))

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`graph`] | items that co-occur with the history | an item-item graph filter, of which item-kNN is a special case |
 //! | [`transitions`] | items that follow the last likes | decayed counts of which item follows which |
+//! | [`sequence`] | items that a recurrent network predicts next | the parameter server of [`gradient`] |
 //! | [`vectors`] | items with a large inner product | [`ials`], or the parameter server of [`gradient`] |
 //! | [`content`] | items with similar metadata, including new ones | |
 //! | [`nearby`] | items near the request's location | |
@@ -20,6 +21,7 @@ pub mod graph;
 pub mod ials;
 pub mod nearby;
 pub mod popular;
+pub mod sequence;
 pub mod transitions;
 pub mod vectors;
 

@@ -117,6 +117,17 @@ impl TestDataset {
         Self::clustered(users, items, 1, 1 + seed)
     }
 
+    /// Returns a dataset in which each user walks some steps along a ring of the items, from a random start.
+    pub(crate) fn walks(users: u32, items: u32) -> Arc<Self> {
+        let mut data = Arc::unwrap_or_clone(Self::planted(users, items));
+        for (number, user) in (0..).zip(&mut data.users) {
+            let start = u32::from(user.slot);
+            let like = |step: u32| (format!("item-{}", (start + step) % items).into(), 1.0, i64::from(step) * 60_000);
+            user.positives = (0..5 + number % 7).map(like).collect();
+        }
+        Arc::new(data)
+    }
+
     fn clustered(users: u32, items: u32, clusters: u32, seed: u32) -> Arc<Self> {
         let item_id = |item: u32| -> Arc<str> { format!("item-{item}").into() };
         let history = |user: u32| {

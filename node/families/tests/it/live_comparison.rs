@@ -2,7 +2,7 @@
 use crate::{
     fixture::{
         TestDataset, TrainingFixture, biased_plan, blend_plan, graph_plan, hybrid_plan, plan, random_assignment,
-        softmax_plan, tower_plan, train_on_one_node, transitions_plan, with_settings,
+        sequence_plan, softmax_plan, train_on_one_node, transitions_plan, with_settings,
     },
     hashes, with_evaluation,
 };
@@ -50,7 +50,7 @@ async fn a_pilot_model_loses_to_the_model_of_a_catalog_that_grew_tenfold() {
     let data = TestDataset::planted(400, 120);
     let pilot = data.before(400, 12);
     // One plan for each way of computing a user's query.
-    for plan in [plan, graph_plan, tower_plan, biased_plan, transitions_plan, blend_plan, hybrid_plan] {
+    for plan in [plan, graph_plan, sequence_plan, biased_plan, transitions_plan, blend_plan, hybrid_plan] {
         let single = || WorkerAssignment::single_node(1);
         let (_, one) =
             train_with_live_version(1, [&pilot, &data], [plan(single()), evaluated_plan(plan, single())]).await;

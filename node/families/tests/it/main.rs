@@ -12,8 +12,8 @@ mod live_comparison;
 mod memory_budget;
 mod progress;
 mod pruned_retrieval;
+mod sequence;
 mod settings;
-mod tower;
 mod warm_start;
 
 use docent_families::{

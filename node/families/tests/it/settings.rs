@@ -27,12 +27,12 @@ const REJECTED: &[(&str, &str)] = &[
     ("folds", "algorithm=softmax folds=1"),
     ("uniform_share", "algorithm=softmax uniform_share=0.0"),
     ("power", "algorithm=softmax power=1.0"),
-    ("user_hidden", "algorithm=softmax user_hidden=16"),
-    ("user_hidden", "algorithm=tower user_hidden=8"),
-    ("item_hidden", "algorithm=tower item_hidden=4294967295"),
-    ("item_hidden", "algorithm=tower item_hidden=512 dim=512"),
-    ("dense_learning_rate", "algorithm=tower dense_learning_rate=0.0"),
-    ("folds", "algorithm=tower folds=1"),
+    ("hidden", "algorithm=softmax hidden=16"),
+    ("hidden", "algorithm=sequence hidden=8"),
+    ("dim", "algorithm=sequence dim=20"),
+    ("sequence_length", "algorithm=sequence sequence_length=0"),
+    ("dropout", "algorithm=sequence dropout=1"),
+    ("dense_learning_rate", "algorithm=sequence dense_learning_rate=0.0"),
     ("neighbours", "algorithm=ials neighbours=64"),
     ("blend_with", "algorithm=ials blend_with=ials"),
     ("blend_with", "algorithm=blend blend_with=graph"),
@@ -42,7 +42,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("holdout", "algorithm=blend holdout=0.0"),
     ("popularity_bias", "algorithm=softmax popularity_bias=2.5"),
     ("popularity_bias", "algorithm=ials popularity_bias=0.5"),
-    ("dim", "algorithm=tower popularity_bias=0.5 dim=512"),
+    ("dim", "algorithm=softmax popularity_bias=0.5 dim=512"),
     ("popularity_exponent", "algorithm=ials popularity_exponent=1.5"),
     ("popularity_exponent", "algorithm=graph popularity_exponent=0.5"),
     ("row_precision", "algorithm=ials row_precision=f8"),
@@ -60,7 +60,7 @@ const REJECTED: &[(&str, &str)] = &[
     ("incremental", "incremental=true refit=false"),
     ("incremental", "algorithm=ials incremental=true"),
     ("staleness", "algorithm=softmax staleness=17"),
-    ("staleness", "algorithm=tower staleness=1"),
+    ("staleness", "algorithm=sequence staleness=1"),
     ("staleness", "algorithm=graph staleness=1"),
     ("min_positives", "algorithm=ials min_positives=0"),
     ("items_max", "algorithm=blend items_max=0"),
@@ -117,7 +117,7 @@ fn settings_round_trip_through_raw_settings_and_their_encoding() {
         "warm_epochs=2 warm_from=7 min_positives=5 items_max=1000 row_precision=f32",
         "algorithm=softmax staleness=3 loss=bpr",
         "blend_with=softmax popularity_bias=0.5 item_norm=length",
-        "blend_with=tower user_hidden=32",
+        "algorithm=sequence hidden=32",
     ];
     for settings in plain.chain(others.map(settings)) {
         assert_eq!(algorithm_registry().parse_settings(RawSettings::from(&settings)).unwrap(), settings);
@@ -184,7 +184,7 @@ async fn a_global_part_loads_only_in_its_own_algorithm_and_only_if_complete() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_a_reader_panic(code in 0u8..8, noise in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn no_bytes_make_a_reader_panic(code in 0u8..10, noise in prop::collection::vec(any::<u8>(), 0..300)) {
         for algorithm in ALGORITHMS {
             let _ = algorithm.load(&noise);
             let _ = algorithm.load(&[b"DOCM", &[1, 1, code, 0][..], &noise].concat());

@@ -11,8 +11,8 @@
 //! run of blocks that is processed while it is in the L1 cache. A *strip* is the part of the right operand that one
 //! register tile of `R` rows and `C` vectors reads, repacked to be contiguous.
 //! The blocked layout lets every product read the exp-scores sequentially, whereas one row of all negatives would span
-//! several pages. The layers of [`crate::tower`] reuse two of the products, with inputs in place of exp-scores and
-//! weights in place of negatives.
+//! several pages. The layers of [`crate::sequence`] reuse two of the products, with inputs in place of exp-scores
+//! and weights in place of negatives.
 use super::{
     exp2::exp2_lanes,
     lanes::{InstructionSet, LANES},

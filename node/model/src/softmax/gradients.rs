@@ -44,14 +44,15 @@ impl SparseGradients {
     }
 
     /// Iterates over the items and their rows.
+    #[cfg(test)]
     fn iter(&self) -> impl Iterator<Item = (u32, &[f32])> {
         let dim = self.rows.len() / self.items.len().max(1);
         self.items.iter().copied().zip(self.rows.chunks_exact(dim.max(1)))
     }
 
     /// Keeps the items for which `renumber` returns a new number. The mapping must preserve their order.
-    #[must_use]
-    pub fn select_items(&self, renumber: impl Fn(u32) -> Option<u32>) -> Self {
+    #[cfg(test)]
+    pub(super) fn select_items(&self, renumber: impl Fn(u32) -> Option<u32>) -> Self {
         let rows = self.iter().filter_map(|(item, row)| Some((renumber(item)?, row)));
         let (items, rows): (Vec<u32>, Vec<&[f32]>) = rows.unzip();
         Self { items, rows: rows.concat() }

@@ -61,6 +61,7 @@ pub mod negatives;
 pub mod plan;
 pub mod random;
 mod rows;
+mod sequence_rows;
 pub mod step;
 pub mod user;
 

@@ -94,7 +94,7 @@ pub struct GradientPush {
     pub negatives: Vec<f32>,
     /// The sum of the targets' losses and the sum of their weights. For BPR, only one row in 64 is counted.
     pub loss: [f64; 2],
-    /// The gradient of the user tower's weights (see [`crate::tower`]). It is empty without a tower or without users.
+    /// The gradient of the weights of a [sequence encoder](crate::sequence). It is empty without one or without users.
     pub dense: Vec<f64>,
 }
 

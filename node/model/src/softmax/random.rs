@@ -13,6 +13,8 @@ pub enum RandomPurpose {
     Counts = 2,
     /// The negatives that a virtual worker of items draws in a step.
     Negatives = 3,
+    /// The inputs of a sequence encoder that a step drops.
+    Dropout = 4,
 }
 
 /// A stream of random numbers, read from BLAKE3's extendable output.
@@ -43,6 +45,13 @@ impl RandomStream {
         word.copy_from_slice(&self.bytes[self.used..self.used + 4]);
         self.used += 4;
         u32::from_le_bytes(word)
+    }
+
+    /// Returns `count` random bytes.
+    pub fn bytes(&mut self, count: usize) -> Vec<u8> {
+        let mut bytes = vec![0; count];
+        self.output.fill(&mut bytes);
+        bytes
     }
 
     /// Returns a number below `bound`, which must be positive.

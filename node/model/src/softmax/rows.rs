@@ -4,6 +4,7 @@ use super::{
     gradients::GradientAccumulator,
     normalize,
     random::{RandomPurpose, RandomStream},
+    sequence_rows::EncodedWindows,
     step::{SoftmaxStep, StepKey, UserBatch},
 };
 use crate::kernel::ROW_ALIGNMENT;
@@ -13,9 +14,9 @@ use std::ops::Range;
 #[derive(Default)]
 pub(super) struct TrainingRows {
     /// The rows' unit vectors as `[n][stride]`. Zero rows pad the run, and also each virtual worker if there is a
-    /// tower.
+    /// sequence encoder.
     pub(super) user_vectors: Vec<f32>,
-    /// For each row, the reciprocal of its norm before normalization.
+    /// For each row that is a sum of history items, the reciprocal of its norm before normalization.
     inverse_norms: Vec<f32>,
     /// The targets of all rows, concatenated.
     pub(super) targets: Vec<TargetItem>,
@@ -49,6 +50,8 @@ pub(super) struct VirtualWorkerRows {
     pub(super) rows: Range<usize>,
     users: Range<usize>,
     pub(super) loss: [f64; 2],
+    /// Set only for a sequence model.
+    pub(super) windows: Option<EncodedWindows>,
 }
 
 impl TrainingRows {
@@ -67,12 +70,23 @@ impl TrainingRows {
         &self.targets[self.user_and_targets(row).1]
     }
 
+    /// Appends a row of the user that will be pushed next. The caller appends the row's vector.
+    pub(super) fn push_row(&mut self, targets: impl IntoIterator<Item = TargetItem>) {
+        self.row_users.push(Some(self.users.len()));
+        self.targets.extend(targets);
+        self.target_ends.push(self.targets.len());
+    }
+
+    /// Appends the user of the rows from `first_row` on, in the virtual worker that will be pushed next.
+    pub(super) fn push_user(&mut self, first_row: usize, masked_negatives: Vec<usize>) {
+        self.users.push(BatchUser { rows: first_row..self.len(), leaf: self.leaves.len(), masked_negatives });
+    }
+
     /// Appends zero rows until the number of rows is a multiple of [`ROW_ALIGNMENT`].
-    fn pad(&mut self, stride: usize) {
+    pub(super) fn pad(&mut self, stride: usize) {
         while !self.len().is_multiple_of(ROW_ALIGNMENT) {
             self.row_users.push(None);
             self.target_ends.push(self.targets.len());
-            self.inverse_norms.push(0.0);
         }
         self.user_vectors.resize(self.len() * stride, 0.0);
     }
@@ -82,6 +96,9 @@ impl SoftmaxStep<'_> {
     /// Returns the number of rows that a batch produces, without padding.
     pub(super) fn row_count(&self, batch: &UserBatch<'_>) -> usize {
         let history_lens = batch.users.iter().map(|user| batch.histories.row(*user as usize).0.len());
+        if self.encoder.is_some() {
+            return history_lens.map(|len| len.saturating_sub(1)).sum();
+        }
         // A history of one item yields no rows, because no other item remains from which to predict it.
         history_lens.filter(|len| *len >= 2).map(|len| len.min(self.settings.folds.into())).sum()
     }
@@ -93,14 +110,17 @@ impl SoftmaxStep<'_> {
         for batch in batches {
             let first_row = rows.len();
             let first_user = rows.users.len();
-            self.gather_leaf(StepKey { epoch, step, virtual_worker: batch.virtual_worker }, batch, &mut rows);
-            if self.tower.is_some() {
-                rows.pad(self.stride);
+            let key = StepKey { epoch, step, virtual_worker: batch.virtual_worker };
+            let mut windows = None;
+            match self.encoder {
+                Some(encoder) => windows = Some(self.gather_windows(encoder, key, batch, &mut rows)),
+                None => self.gather_leaf(key, batch, &mut rows),
             }
             rows.leaves.push(VirtualWorkerRows {
                 rows: first_row..rows.len(),
                 users: first_user..rows.users.len(),
                 loss: [0.0; 2],
+                windows,
             });
         }
         rows.pad(self.stride);
@@ -145,18 +165,16 @@ impl SoftmaxStep<'_> {
                 rows.inverse_norms.push(normalize(self.kernel, user_vector));
             }
 
-            let masked_negatives =
-                items.iter().filter_map(|item| self.negatives.items.binary_search(item).ok()).collect();
-            rows.users.push(BatchUser {
-                rows: first_row..first_row + folds,
-                leaf: rows.leaves.len(),
-                masked_negatives,
-            });
+            rows.push_user(first_row, self.masked_negatives(items));
         }
     }
 
-    /// Adds to `sums` the gradients of the items that one virtual worker's rows should predict. `user_vectors` are the
-    /// vectors that were scored: the tower's outputs, if there is a tower.
+    /// Returns the indexes of the negatives that are among a history's `items`.
+    pub(super) fn masked_negatives(&self, items: &[u32]) -> Vec<usize> {
+        items.iter().filter_map(|item| self.negatives.items.binary_search(item).ok()).collect()
+    }
+
+    /// Adds to `sums` the gradients of the items that one virtual worker's rows should predict.
     pub(super) fn scatter_targets(
         &self,
         rows: &TrainingRows,
@@ -175,7 +193,7 @@ impl SoftmaxStep<'_> {
     /// Adds to `sums` the gradients that flow back through one virtual worker's user vectors to the history items that
     /// they are sums of.
     ///
-    /// `user_gradients` are the gradients with respect to `user_vectors`, the normalized history sums before any tower.
+    /// `user_gradients` are the gradients with respect to `user_vectors`, the normalized history sums.
     pub(super) fn scatter_histories(
         &self,
         rows: &TrainingRows,

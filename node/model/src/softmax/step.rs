@@ -15,7 +15,7 @@ use super::{
 };
 use crate::kernel::{COLUMN_ALIGNMENT, ExpScoresTask, LeafRows, MAX_LEAVES, ROW_ALIGNMENT, horizontal_sum, stride};
 use crate::reduction_tree::{self, ReductionNode};
-use crate::{AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel, tower::Mlp};
+use crate::{AdjacencyMatrix, ModelError, TrainingKernel, check_shape, parallel, sequence::SequenceEncoder};
 use parking_lot::Mutex;
 use std::{borrow::Cow, ops::Range};
 
@@ -40,7 +40,8 @@ pub(crate) struct StepKey {
 pub struct UserBatch<'a> {
     /// The virtual worker's number, below 64.
     pub virtual_worker: u16,
-    /// Each user's history. Its columns are row indexes into the step's item table.
+    /// Each user's history. Its columns are row indexes into the step's item table, and its values are confidences. For
+    /// a sequence model, a row is a window of events, oldest first.
     pub histories: &'a AdjacencyMatrix,
     /// The batch's users, as row indexes into `histories`.
     pub users: &'a [u32],
@@ -58,7 +59,7 @@ pub struct SoftmaxStep<'a> {
     /// The popularity prior of each row of the table.
     pub(super) priors: Option<&'a [f32]>,
     pub(super) loss: LossKind,
-    pub(super) tower: Option<&'a Mlp>,
+    pub(super) encoder: Option<&'a SequenceEncoder>,
     pub(super) stride: usize,
     buffers: Option<&'a ScratchBuffers>,
 }
@@ -169,7 +170,7 @@ impl<'a> SoftmaxStep<'a> {
             weights: Cow::Borrowed(&negatives.weights[..]),
             priors: None,
             loss: LossKind::Softmax,
-            tower: None,
+            encoder: None,
             stride: stride(dim),
             buffers: None,
         })
@@ -199,14 +200,13 @@ impl<'a> SoftmaxStep<'a> {
         Self { loss, ..self }
     }
 
-    /// Passes each user's normalized history sum through `tower` before it is scored.
+    /// Trains a sequence model: `encoder` predicts each event of a history from the events before it.
     ///
     /// # Errors
-    /// Returns [`ModelError::ShapeMismatch`] if the tower has another dimension.
-    pub fn with_tower(self, tower: Option<&'a Mlp>) -> Result<Self, ModelError> {
-        let dim = usize::from(self.settings.dim);
-        check_shape("user tower's input", dim, tower.map_or(dim, Mlp::dim))?;
-        Ok(Self { tower, ..self })
+    /// Returns [`ModelError::ShapeMismatch`] if the encoder has another dimension.
+    pub fn with_encoder(self, encoder: &'a SequenceEncoder) -> Result<Self, ModelError> {
+        check_shape("sequence encoder's input", usize::from(self.settings.dim), encoder.dim())?;
+        Ok(Self { encoder: Some(encoder), ..self })
     }
 
     /// Reuses `buffers` instead of allocating new ones for this step.
@@ -304,7 +304,7 @@ impl<'a> SoftmaxStep<'a> {
     /// run is either a complete subtree of the reduction tree whose scores fit in memory, or a single virtual worker.
     fn split_into_runs(&self, threads: usize, batches: &[UserBatch<'_>]) -> Vec<Range<usize>> {
         let max_run_len = (batches.len() / (2 * threads.max(1))).clamp(1, MAX_LEAVES);
-        // With a tower, the rows of every virtual worker are padded.
+        // With a sequence encoder, the rows of every virtual worker are padded.
         let row_counts: Vec<usize> =
             batches.iter().map(|batch| self.row_count(batch).next_multiple_of(ROW_ALIGNMENT)).collect();
 
@@ -335,9 +335,7 @@ impl<'a> SoftmaxStep<'a> {
         batches: &[UserBatch<'_>],
     ) -> (Vec<ReductionNode<GradientPush>>, TargetGradients) {
         let mut rows = self.gather_rows(epoch, step, batches);
-        let history_vectors = std::mem::take(&mut rows.user_vectors);
-        let tower_pass = self.tower.map(|tower| (tower, tower.forward(self.kernel, history_vectors.clone())));
-        let user_vectors = tower_pass.as_ref().map_or(&history_vectors, |(_, pass)| &pass.outputs);
+        let user_vectors = &std::mem::take(&mut rows.user_vectors);
         let ContrastGradients { negatives: negative_gradients, users: mut user_gradients } =
             self.contrast_with_negatives(&mut rows, user_vectors, scratch);
 
@@ -348,13 +346,11 @@ impl<'a> SoftmaxStep<'a> {
             if !leaf.rows.is_empty() {
                 push.loss = leaf.loss;
                 self.scatter_targets(&rows, leaf, user_vectors, &mut scratch.sums);
-                if let Some((tower, pass)) = &tower_pass {
-                    push.dense = vec![0.0; tower.len()];
-                    let leaf_gradients =
-                        &mut user_gradients[leaf.rows.start * self.stride..leaf.rows.end * self.stride];
-                    tower.backward(self.kernel, pass, leaf.rows.start, leaf_gradients, &mut push.dense);
+                if let Some((encoder, windows)) = self.encoder.zip(leaf.windows.as_ref()) {
+                    push.dense = self.scatter_windows(encoder, windows, leaf, &mut user_gradients, &mut scratch.sums);
+                } else {
+                    self.scatter_histories(&rows, leaf, user_vectors, &user_gradients, &mut scratch.sums);
                 }
-                self.scatter_histories(&rows, leaf, &history_vectors, &user_gradients, &mut scratch.sums);
                 targets.push((batch.virtual_worker, scratch.sums.take_unsorted()));
             }
             leaves.push(ReductionNode { level: 0, index: batch.virtual_worker, value: push });

@@ -23,8 +23,7 @@ pub(crate) fn initial_rows(dim: usize, items: usize) -> Vec<f32> {
 }
 
 /// Computes the loss of one history directly from the formula, in `f64`. `folds` holds indexes into the history.
-pub(crate) fn reference_loss(
-    user_tower: &dyn Fn(Vec<f64>) -> Vec<f64>,
+fn reference_loss(
     dim: usize,
     table: &[f64],
     history: &[(u32, f32)],
@@ -51,7 +50,7 @@ pub(crate) fn reference_loss(
             }
         }
         let norm = pooled.iter().map(|value| value * value).sum::<f64>().sqrt();
-        let user = user_tower(pooled.into_iter().map(|value| value / norm).collect());
+        let user: Vec<f64> = pooled.into_iter().map(|value| value / norm).collect();
         let exp_score = |item: u32| {
             let score: f64 = user.iter().zip(row(item)).map(|(left, right)| left * right).sum();
             (score / temperature).exp() * priors(item)
@@ -76,7 +75,7 @@ pub(crate) fn reference_loss(
 }
 
 /// Returns the folds into which a step splits the history of a batch's only user.
-pub(crate) fn fold_indexes(settings: &SoftmaxHyperparameters, key: StepKey, length: usize) -> Vec<Vec<usize>> {
+fn fold_indexes(settings: &SoftmaxHyperparameters, key: StepKey, length: usize) -> Vec<Vec<usize>> {
     let mut order: Vec<usize> = (0..length).collect();
     RandomStream::new(settings.seed, RandomPurpose::Folds, key.epoch, key.step, key.virtual_worker).shuffle(&mut order);
     let folds = usize::from(settings.folds).min(length);
@@ -113,7 +112,7 @@ proptest! {
         let exact: Vec<f64> = table.iter().map(|value| f64::from(*value)).collect();
         let prior = |item: u32| f64::from(item * item + 1).powf(f64::from(exponent));
         let loss_of_folds = |table: &[f64], folds: &[Vec<usize>]| {
-            reference_loss(&|vector| vector, dim, table, &history, folds, &drawn, (0.3, &prior, loss_kind))
+            reference_loss(dim, table, &history, folds, &drawn, (0.3, &prior, loss_kind))
         };
         let total_loss = |table: &[f64]| loss_of_folds(table, &folds);
         // BPR reports the loss of the first row only.
@@ -144,10 +143,10 @@ proptest! {
     }
 }
 
-pub(crate) const ITEMS: usize = 200;
+const ITEMS: usize = 200;
 
 /// Returns the histories of 64 virtual workers, some of them empty, and the items' positives by virtual worker.
-pub(crate) fn test_data() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
+fn test_data() -> (Vec<AdjacencyMatrix>, Vec<Vec<u32>>) {
     let worker = |virtual_worker: u32| {
         let mut histories = AdjacencyMatrix::new();
         for user in 0..virtual_worker % 5 {
@@ -242,7 +241,7 @@ fn train(
 }
 
 /// Returns the users that each of these virtual workers trains on in a step.
-pub(crate) fn batch_users(
+fn batch_users(
     settings: &SoftmaxHyperparameters,
     workers: &[AdjacencyMatrix],
     virtual_workers: &[u16],
@@ -256,7 +255,7 @@ pub(crate) fn batch_users(
     virtual_workers.iter().map(batch).collect()
 }
 
-pub(crate) fn user_batches<'a>(
+fn user_batches<'a>(
     workers: &'a [AdjacencyMatrix],
     virtual_workers: &[u16],
     users: &'a [Vec<u32>],
@@ -270,18 +269,13 @@ pub(crate) fn user_batches<'a>(
 }
 
 /// Computes the gradients and the loss of one virtual worker.
-pub(crate) fn compute_push(
-    step: &SoftmaxStep<'_>,
-    key: StepKey,
-    histories: &AdjacencyMatrix,
-    users: &[u32],
-) -> GradientPush {
+fn compute_push(step: &SoftmaxStep<'_>, key: StepKey, histories: &AdjacencyMatrix, users: &[u32]) -> GradientPush {
     let batch = UserBatch { virtual_worker: key.virtual_worker, histories, users };
     step.compute_gradients(1, (key.epoch, key.step), &[batch]).unwrap().pop().unwrap().value
 }
 
 /// Returns the gradients of one owner's items, which are those to which `number` gives a local number.
-pub(crate) fn select_owned_items(
+fn select_owned_items(
     negatives: &SampledNegatives,
     push: &GradientPush,
     number: impl Fn(u32) -> Option<u32>,
@@ -298,7 +292,7 @@ pub(crate) fn select_owned_items(
 }
 
 /// Samples a step's negatives from all virtual workers of items.
-pub(crate) fn sample_negatives(
+fn sample_negatives(
     masses: &VirtualWorkerSampler,
     positives: &[Vec<u32>],
     epoch: u32,

@@ -2,7 +2,7 @@
 //! Steps are synchronous unless a staleness is set (see `bounded_staleness`).
 
 use super::{
-    GradientRequest, GradientRunSettings, SamplingMassesResponse, SoftmaxGlobal, StepPosition, TowerGlobal,
+    GradientRequest, GradientRunSettings, SamplingMassesResponse, SequenceGlobal, SoftmaxGlobal, StepPosition,
     bounded_staleness, dense::DenseOptimizer,
 };
 use crate::channels::vectors::means::MeanVectors;
@@ -20,7 +20,7 @@ use std::ops::Range;
 /// The driver's state during a run.
 pub(super) struct GradientDriver {
     run: GradientRunSettings,
-    /// The dense weights of a two-tower model, once training has finished.
+    /// The dense weights of a sequence model, once training has finished.
     dense: Option<DenseOptimizer>,
 }
 
@@ -40,6 +40,10 @@ impl DriverTrainer for GradientDriver {
         self.run.settings.epochs
     }
 
+    fn activity(&self) -> &'static str {
+        if self.run.sequence.is_some() { "training the sequence model" } else { "training embeddings" }
+    }
+
     async fn train(
         &mut self,
         job: &mut JobContext<'_>,
@@ -49,26 +53,31 @@ impl DriverTrainer for GradientDriver {
         self.broadcast_sampling_masses(job, input).await?;
         let key = input.key;
         let mut state = start.trainer_state::<GradientDriverState>()?;
-        let steps = plan::steps_per_epoch(&self.run.settings, input.counts.positives);
+        let mut target_count = input.counts.positives;
+        if let Some(sequence) = self.run.sequence {
+            target_count = prepare_windows(job, input).await?;
+            state.dense.get_or_insert_with(|| DenseOptimizer::new(sequence));
+        }
+        let steps = plan::steps_per_epoch(&self.run.settings, target_count);
         let epochs = u32::from(self.epochs());
-        if let Some(towers) = self.run.towers {
-            // This also sends the features to the owners, so it must run even when resuming from a checkpoint.
-            let initial = DenseOptimizer::initialize(towers, job, key).await?;
-            state.dense.get_or_insert(initial);
-        } else if self.run.staleness > 0 {
+        if self.run.staleness > 0 {
             return self.train_with_staleness(job, input, steps, start.step / steps..epochs, state).await;
         }
         for step in start.step..steps.saturating_mul(epochs) {
             let position = StepPosition { epoch: step / steps, step: step % steps, steps };
-            let loss = match &mut state.dense {
-                Some(dense) => dense.step(job, key, position).await?,
-                None => run_step(job, input, position).await?,
-            };
+            if let Some(dense) = &state.dense {
+                dense.broadcast_weights(job, key, position).await?;
+            }
+            let mut sums = run_step(job, input, position).await?;
+            if let Some(dense) = &mut state.dense {
+                dense.apply(position, &sums.split_off(sums.len().min(2)))?;
+            }
+            let loss = loss_and_weight(&sums)?;
             state.record_step_loss(job, position, loss)?;
             job.save_checkpoint_if_due(input, step + 1, &state).await;
         }
         if let Some(dense) = &state.dense {
-            // The evaluation and the published vectors must use the final weights.
+            // The evaluation must use the final weights.
             dense.broadcast_weights(job, key, StepPosition { epoch: epochs, step: 0, steps }).await?;
         }
         self.dense = state.dense;
@@ -88,11 +97,9 @@ impl DriverTrainer for GradientDriver {
         let numerics = NUMERICS_VERSION.to_owned();
         let bytes = match &self.dense {
             None => SoftmaxGlobal { settings, numerics, users, items, positives, loss, means }.encode(),
-            Some(towers) => {
-                let settings = towers.settings;
-                let features = towers.features.clone();
-                let dense = towers.values();
-                TowerGlobal { settings, numerics, users, items, positives, loss, means, features, dense }.encode()
+            Some(dense) => {
+                let weights = dense.weights().to_vec();
+                SequenceGlobal { settings: dense.settings, numerics, loss, means, dense: weights }.encode()
             }
         };
         bytes.map_err(part::PartFormatError::into_diverged)
@@ -173,17 +180,25 @@ impl GradientDriverState {
     }
 }
 
-/// Runs one synchronous step. Returns the sums of loss and example weight.
+/// Has the user workers cut their histories into windows. Returns the number of events to predict.
+async fn prepare_windows(job: &mut JobContext<'_>, input: &ShuffledInput) -> Result<u64, TrainError> {
+    let request = GradientRequest::PrepareWindows.to_request(input.key);
+    let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?;
+    Ok(sums.first().map_or(0, |count| *count as u64))
+}
+
+/// Runs one synchronous step. Returns the sums of loss and example weight, followed by the gradient of the dense
+/// weights, if any.
 async fn run_step(
     job: &mut JobContext<'_>,
     input: &ShuffledInput,
     position: StepPosition,
-) -> Result<[f64; 2], TrainError> {
+) -> Result<Vec<f64>, TrainError> {
     let gradients = GradientRequest::ComputeGradients { position }.to_request(input.key);
     let sums = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &gradients).await?;
     let apply = GradientRequest::ApplyGradients { position }.to_request(input.key);
     job.exchange(&job.plan.assignment.item_nodes(), &apply).await?;
-    loss_and_weight(&sums)
+    Ok(sums)
 }
 
 /// Checks that `sums` consists of a loss and an example weight.

@@ -1,10 +1,10 @@
-//! The global parts of sampled softmax and of two towers.
+//! The global parts of sampled softmax and of the sequence model.
 
 use crate::channels::vectors::means::MeanVectors;
 use crate::part::{GlobalPart, PartFormatError};
-use docent_model::{softmax, tower};
+use docent_model::sequence::{SequenceEncoder, SequenceHyperparameters};
+use docent_model::softmax;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// The global part of a sampled softmax model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,49 +33,38 @@ impl GlobalPart for SoftmaxGlobal {
     }
 }
 
-/// The global part of a two-tower model. A user's vector is the user tower applied to the history's item vectors.
+/// The global part of a sequence model. A user's vector is its encoder applied to the rows of the newest events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct TowerGlobal {
+pub struct SequenceGlobal {
     /// The hyperparameters of the run, including the seed.
-    pub settings: tower::TowerHyperparameters,
+    pub settings: SequenceHyperparameters,
     /// The version of the floating-point kernels that trained the model (`docent_model::kernel::NUMERICS_VERSION`).
     pub numerics: String,
-    /// The number of users that were trained on.
-    pub users: u64,
-    /// The number of items in the model.
-    pub items: u64,
-    /// Number of positive user-item pairs.
-    pub positives: u64,
-    /// The mean loss per positive in the last epoch.
+    /// The mean loss per event in the last epoch.
     pub loss: f64,
     pub means: MeanVectors,
-    /// The sorted names of the item features that have an embedding.
-    pub features: Vec<Arc<str>>,
-    /// The dense weights, in the layout of `docent_model::tower::DenseWeights::to_vec`.
+    /// The dense weights, in the layout of [`SequenceEncoder::initial_weights`].
     pub dense: Vec<f32>,
 }
 
-impl TowerGlobal {
-    /// Decodes the dense weights.
+impl SequenceGlobal {
+    /// Builds the encoder from the dense weights.
     ///
     /// # Errors
     /// [`PartFormatError::Corrupt`] if their number does not match the settings, or one is not finite.
-    pub fn dense(&self) -> Result<tower::DenseWeights, PartFormatError> {
-        tower::DenseWeights::from_vec(&self.settings, self.features.len(), &self.dense)
+    pub fn encoder(&self) -> Result<SequenceEncoder, PartFormatError> {
+        SequenceEncoder::new(&self.settings, &self.dense)
             .map_err(|_| PartFormatError::Corrupt("its dense weights do not match its settings"))
     }
 }
 
-impl GlobalPart for TowerGlobal {
-    const CODE: u8 = 4;
+impl GlobalPart for SequenceGlobal {
+    const CODE: u8 = 9;
 
     fn validate(&self) -> Result<(), PartFormatError> {
         self.settings.validate()?;
         self.means.check(width(self.settings.base.dim, &self.means.all))?;
-        if self.features.windows(2).any(|pair| pair[0] >= pair[1]) {
-            return Err(PartFormatError::Corrupt("its features are not sorted"));
-        }
-        self.dense().map(|_| ())
+        self.encoder().map(drop)
     }
 }
 

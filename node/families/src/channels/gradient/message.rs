@@ -2,7 +2,6 @@
 use bytes::Bytes;
 use docent_train::message::AlgorithmMessage;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Identifies a gradient step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,23 +46,18 @@ pub enum GradientRequest {
         masses: Vec<[f64; 2]>,
     },
     /// Computes the gradients of this worker's mini-batch. The response is `Summed`: the loss, the example weight, and
-    /// then the gradient of the user tower, if any.
+    /// then the gradient of the sequence encoder, if any.
     ComputeGradients { position: StepPosition },
-    /// Pulls all user workers' gradients for this owner's rows and applies them. The response is `Exchanged` or, with
-    /// towers, `Summed` with the gradient of the item side's dense weights.
+    /// Pulls all user workers' gradients for this owner's rows and applies them. The response is `Exchanged`.
     ApplyGradients { position: StepPosition },
-    /// Counts the features of this owner's items. The response is [`FeatureCountsResponse`].
-    CountFeatures,
-    /// Tells this owner which features have an embedding. Other features are ignored. The response is `Done`.
-    SetFeatures {
-        /// Feature names, sorted.
-        names: Vec<Arc<str>>,
-    },
-    /// Sets the dense weights for a step. The final weights are sent for the step after the last. The response is
+    /// Cuts this worker's histories into the windows of a sequence model. The response is `Summed`: the number of
+    /// events to predict.
+    PrepareWindows,
+    /// Sets a user worker's encoder for a step. The final weights are sent for the step after the last. The response is
     /// `Done`.
     SetDenseWeights {
         position: StepPosition,
-        /// Packed `f32` values in the layout of `docent_model::tower::DenseWeights::to_vec`.
+        /// Packed `f32` values in the layout of `docent_model::sequence::SequenceEncoder::initial_weights`.
         #[serde(with = "docent_train::packed")]
         weights: Bytes,
     },
@@ -110,12 +104,4 @@ pub struct SamplingMassesResponse(pub Vec<(u16, [f64; 2])>);
 
 impl AlgorithmMessage for SamplingMassesResponse {
     const KIND: &'static str = "list of sampling masses";
-}
-
-/// An owner's features with their item counts, summed over the most frequent features of each virtual worker.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct FeatureCountsResponse(pub Vec<(Arc<str>, u64)>);
-
-impl AlgorithmMessage for FeatureCountsResponse {
-    const KIND: &'static str = "list of features";
 }

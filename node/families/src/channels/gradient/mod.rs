@@ -1,5 +1,5 @@
-//! Embedding models trained by stochastic gradient descent: sampled softmax, and a two-tower model that extends it.
-//! `docent_model::softmax` and `docent_model::tower` define the mathematics.
+//! The parameter server, which trains embedding models by stochastic gradient descent: sampled softmax, and the
+//! [sequence model](super::sequence). `docent_model::softmax` and `docent_model::sequence` define the mathematics.
 //!
 //! # Distributed training
 //!
@@ -10,7 +10,7 @@
 //! 3. **Apply.** Each owner fetches its share of every push, sums the shares in the fixed reduction tree, and updates
 //!    its rows with Adagrad.
 //!
-//! The towers' dense weights are small. The driver optimizes them and broadcasts them before each step.
+//! A sequence model's dense weights are small. The driver optimizes them and broadcasts them before each step.
 mod ascending;
 mod bounded_staleness;
 mod dense;
@@ -20,12 +20,12 @@ mod message;
 mod popularity_priors;
 mod pull;
 mod push;
-mod towers;
+mod sequences;
 mod versioned_rows;
 mod worker;
 
-pub use global::{SoftmaxGlobal, TowerGlobal};
-pub use message::{FeatureCountsResponse, GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
+pub use global::{SequenceGlobal, SoftmaxGlobal};
+pub use message::{GradientBlob, GradientRequest, SamplingMassesResponse, StepPosition};
 
 use crate::channels::vectors::{
     VectorAlgorithm, VectorOptions, VectorParameters, fold_in::UserEncoder, memory::estimate_vector_memory,
@@ -33,9 +33,9 @@ use crate::channels::vectors::{
 use crate::part::{self, GlobalPart};
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{
+    sequence::SequenceHyperparameters,
     settings::MAX_DIM,
     softmax::{self, LossKind},
-    tower,
 };
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
@@ -44,7 +44,6 @@ use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
 use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
-use docent_types::training::SettingRange;
 use docent_types::training::{
     AlgorithmSettings, AlgorithmSpec, SettingsTable, TrainSettings, choice, integer, number, positive,
 };
@@ -71,176 +70,122 @@ docent_types::settings! {
         popularity_bias: f32 = number(0.0, 2.0), Fixed("0");
         /// Loss function: sampled softmax over all negatives (softmax), or pairwise ranking (bpr)
         loss: String = choice(&["softmax", "bpr"]), Fixed("softmax");
-        /// Steps that nodes may drift apart; a step reads vectors that many steps old. Not supported with towers
+        /// Steps that nodes may drift apart; a step reads vectors that many steps old
         staleness: u32 = integer(0, 16), Fixed("0");
     }
 }
-
-docent_types::settings! {
-    /// Defaults were chosen on held-out training data (decision 0019).
-    struct TowerOptions {
-        /// Hidden units of the user tower, at most 65536 / dim
-        user_hidden: u16 = HIDDEN, Fixed("16");
-        /// Hidden units of the item tower, at most 65536 / dim
-        item_hidden: u16 = HIDDEN, Fixed("64");
-        /// Initial Adam learning rate for the towers' weights; decays to 0 over the job
-        dense_learning_rate: f32 = positive(1.0), Fixed("0.00002");
-    }
-}
-
-const HIDDEN: SettingRange = SettingRange::Integer { min: 0, max: 512, step: 16 };
 
 /// The rows that an owner holds for each item: its parameters, and their copies in a checkpoint and in a model part.
 const ROWS_PER_OWNED_ITEM: u64 = 3;
 /// The rows that a user worker holds for each item of a step: as pulled, its gradient, and partial sums of that.
 const ROWS_PER_STEP_ITEM: u64 = 4;
 
-/// The two algorithms that share this trainer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum GradientAlgorithm {
-    Softmax,
-    Tower,
-}
-
 /// The settings of one run.
 #[derive(Clone, Copy)]
-struct GradientRunSettings {
-    settings: softmax::SoftmaxHyperparameters,
-    towers: Option<tower::TowerHyperparameters>,
+pub(super) struct GradientRunSettings {
+    pub(super) settings: softmax::SoftmaxHyperparameters,
+    /// Set for a sequence model. Its `base` equals `settings`.
+    pub(super) sequence: Option<SequenceHyperparameters>,
     /// The exponent of the items' popularity prior, or 0 for no prior.
-    popularity_bias: f32,
-    loss: LossKind,
-    staleness: u32,
+    pub(super) popularity_bias: f32,
+    pub(super) loss: LossKind,
+    pub(super) staleness: u32,
 }
 
-impl GradientAlgorithm {
-    fn run_settings(self, request: &OpenSessionRequest) -> Result<GradientRunSettings, TrainError> {
-        let VectorOptions { dim, epochs } = VectorOptions::read(&request.algorithm)?;
-        let options = SoftmaxOptions::read(&request.algorithm)?;
-        let settings = softmax::SoftmaxHyperparameters {
-            dim,
-            epochs,
-            batch: options.batch,
-            negatives: options.negatives,
-            temperature: options.temperature,
-            folds: options.folds,
-            learning_rate: options.learning_rate,
-            popularity_exponent: options.popularity_exponent,
-            uniform_share: options.uniform_share,
-            seed: request.seed,
-        };
-        let towers = match self {
-            Self::Softmax => {
-                settings.validate()?;
-                None
-            }
-            Self::Tower => {
-                let TowerOptions { user_hidden, item_hidden, dense_learning_rate } =
-                    TowerOptions::read(&request.algorithm)?;
-                let towers =
-                    tower::TowerHyperparameters { base: settings, user_hidden, item_hidden, dense_learning_rate };
-                towers.validate()?;
-                Some(towers)
-            }
-        };
-        let loss = if options.loss == "bpr" { LossKind::Bpr } else { LossKind::Softmax };
-        Ok(GradientRunSettings {
-            settings,
-            towers,
-            popularity_bias: options.popularity_bias,
-            loss,
-            staleness: options.staleness,
-        })
+impl GradientRunSettings {
+    pub(super) fn driver_trainer(self) -> Box<dyn DriverTrainer> {
+        Box::new(driver::GradientDriver::new(self))
+    }
+
+    pub(super) fn worker_trainer(self, session: Arc<TrainingSession>) -> Arc<dyn WorkerTrainer> {
+        Arc::new(worker::GradientWorker::new(self, session))
+    }
+
+    pub(super) fn estimate_memory(&self, share: &WorkerShare) -> MemoryEstimate {
+        let step_items = u64::from(self.settings.batch + self.settings.negatives).min(share.total_items);
+        let step_rows = step_items * ROWS_PER_STEP_ITEM * u64::from(1 + self.staleness);
+        estimate_vector_memory(self.settings.dim, share, share.owned_items() * ROWS_PER_OWNED_ITEM + step_rows)
     }
 }
 
-fn setting_must_be(key: &str, requirement: &str) -> docent_types::Error {
-    docent_types::Error::invalid(key, format!("{key} must be {requirement}"))
+/// The sampled softmax algorithm.
+pub struct SoftmaxAlgorithm;
+
+fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunSettings, TrainError> {
+    let VectorOptions { dim, epochs } = VectorOptions::read(algorithm)?;
+    let options = SoftmaxOptions::read(algorithm)?;
+    let settings = softmax::SoftmaxHyperparameters {
+        dim,
+        epochs,
+        batch: options.batch,
+        negatives: options.negatives,
+        temperature: options.temperature,
+        folds: options.folds,
+        learning_rate: options.learning_rate,
+        popularity_exponent: options.popularity_exponent,
+        uniform_share: options.uniform_share,
+        seed,
+    };
+    settings.validate()?;
+    Ok(GradientRunSettings {
+        settings,
+        sequence: None,
+        popularity_bias: options.popularity_bias,
+        loss: if options.loss == "bpr" { LossKind::Bpr } else { LossKind::Softmax },
+        staleness: options.staleness,
+    })
 }
 
-impl AlgorithmSpec for GradientAlgorithm {
+impl AlgorithmSpec for SoftmaxAlgorithm {
     fn name(&self) -> &'static str {
-        match self {
-            Self::Softmax => "softmax",
-            Self::Tower => "tower",
-        }
+        "softmax"
     }
 
     fn description(&self) -> &'static str {
-        match self {
-            Self::Softmax => "vectors trained by gradient descent",
-            Self::Tower => "softmax with hidden layers and categories",
-        }
+        "vectors trained by gradient descent"
     }
 
     fn tables(&self) -> &'static [SettingsTable] {
-        match self {
-            Self::Softmax => &[VectorOptions::TABLE, SoftmaxOptions::TABLE],
-            Self::Tower => &[VectorOptions::TABLE, SoftmaxOptions::TABLE, TowerOptions::TABLE],
-        }
+        &[VectorOptions::TABLE, SoftmaxOptions::TABLE]
     }
 
     fn complete(&self, settings: &mut TrainSettings) -> docent_types::Result<()> {
         let dim = VectorOptions::read(&settings.algorithm)?.dim;
-        let options = SoftmaxOptions::read(&settings.algorithm)?;
-        if options.popularity_bias != 0.0 && dim >= MAX_DIM {
-            return Err(setting_must_be("dim", "at most 511 with a popularity_bias"));
-        }
-        if *self == Self::Tower {
-            if options.staleness != 0 {
-                return Err(setting_must_be("staleness", "0 with towers: their weights are updated at every step"));
-            }
-            let layers = TowerOptions::read(&settings.algorithm)?;
-            for (key, hidden) in [("user_hidden", layers.user_hidden), ("item_hidden", layers.item_hidden)] {
-                if u32::from(hidden) * u32::from(dim) > 65_536 {
-                    return Err(setting_must_be(key, "at most 65536 divided by dim"));
-                }
-            }
+        if SoftmaxOptions::read(&settings.algorithm)?.popularity_bias != 0.0 && dim >= MAX_DIM {
+            return Err(docent_types::Error::invalid("dim", "dim must be at most 511 with a popularity_bias"));
         }
         Ok(())
     }
 }
 
-impl TrainableAlgorithm for GradientAlgorithm {
+impl TrainableAlgorithm for SoftmaxAlgorithm {
     fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
-        Ok(Box::new(driver::GradientDriver::new(self.run_settings(request)?)))
+        Ok(run_settings(&request.algorithm, request.seed)?.driver_trainer())
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
-        Ok(Arc::new(worker::GradientWorker::new(self.run_settings(&session.request)?, session)))
+        Ok(run_settings(&session.request.algorithm, session.request.seed)?.worker_trainer(session))
     }
 
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
-        let options = SoftmaxOptions::read(settings)?;
-        let step_items = u64::from(options.batch + options.negatives).min(share.total_items);
-        let step_rows = step_items * ROWS_PER_STEP_ITEM * u64::from(1 + options.staleness);
-        estimate_vector_memory(settings, share, share.owned_items() * ROWS_PER_OWNED_ITEM + step_rows)
+        Ok(run_settings(settings, 0)?.estimate_memory(share))
     }
 }
 
-impl ServableAlgorithm for GradientAlgorithm {
+impl ServableAlgorithm for SoftmaxAlgorithm {
     fn load(&self, global: &[u8]) -> docent_types::Result<Box<dyn ServingModel>> {
         Ok(self.load_parameters(global)?.into_model())
     }
 }
 
-impl VectorAlgorithm for GradientAlgorithm {
+impl VectorAlgorithm for SoftmaxAlgorithm {
     fn code(&self) -> u8 {
-        match self {
-            Self::Softmax => SoftmaxGlobal::CODE,
-            Self::Tower => TowerGlobal::CODE,
-        }
+        SoftmaxGlobal::CODE
     }
 
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError> {
-        let (tower, dim, means) = match self {
-            Self::Softmax => SoftmaxGlobal::decode(global).map(|global| (None, global.settings.dim, global.means))?,
-            Self::Tower => {
-                let global = TowerGlobal::decode(global)?;
-                (global.dense()?.user_tower(&global.settings)?, global.settings.base.dim, global.means)
-            }
-        };
-        Ok(VectorParameters { encoder: UserEncoder::sum(tower, dim, means.all.len()), means })
+        let SoftmaxGlobal { settings, means, .. } = SoftmaxGlobal::decode(global)?;
+        Ok(VectorParameters { encoder: UserEncoder::sum(settings.dim, means.all.len()), means })
     }
 
     /// The channel starts with weight 0, so it is used only if it significantly improves the holdout metric.

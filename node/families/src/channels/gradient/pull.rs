@@ -2,11 +2,11 @@
 
 use super::{
     GradientBlob, StepPosition,
-    worker::{EpochBatches, GradientWorker},
+    worker::{EpochBatches, GradientWorker, HistorySource},
 };
 use bytes::Bytes;
 use docent_model::AdjacencyMatrix;
-use docent_train::worker::{ItemOwners, OwnedItems, WorkerUsers};
+use docent_train::worker::{ItemOwners, OwnedItems};
 use docent_train::{TrainError, wire};
 use futures::future::{try_join, try_join_all};
 use std::collections::BTreeMap;
@@ -24,19 +24,19 @@ pub(super) struct MiniBatch {
 
 impl MiniBatch {
     pub(super) fn new(
-        users: &WorkerUsers,
+        source: &HistorySource,
         item_numbers: &[u32],
         batches: &EpochBatches,
         step: u32,
         owners: &ItemOwners,
     ) -> Result<Self, TrainError> {
-        let mut histories = Vec::with_capacity(users.side.virtual_workers.len());
+        let mut histories = Vec::with_capacity(source.virtual_workers().len());
         let mut items = Vec::new();
-        for (index, (_, range)) in users.side.virtual_workers.iter().enumerate() {
+        for (index, (_, range)) in source.virtual_workers().iter().enumerate() {
             let batch = batches.get(index).and_then(|steps| steps.get(step as usize)).map_or(&[][..], Vec::as_slice);
             let mut rows = AdjacencyMatrix::new();
             for user in batch {
-                let (columns, confidences) = users.side.adjacency.row(range.start + *user as usize);
+                let (columns, confidences) = source.matrix().row(range.start + *user as usize);
                 let numbers = columns.iter().map(|item| item_numbers[*item as usize]);
                 items.extend(numbers.clone());
                 rows.push_row(numbers.zip(confidences.iter().copied()));

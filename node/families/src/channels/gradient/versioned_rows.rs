@@ -6,16 +6,11 @@ use docent_model::{
 use docent_train::TrainError;
 use std::collections::VecDeque;
 
-/// A step number and the tower outputs that other workers read instead of the rows.
-pub(super) type TowerOutputs = (u32, Vec<f32>);
-
 /// An owner's rows and their version.
 pub(super) struct VersionedRows {
     /// The number of steps that have been applied.
     version: u32,
     pub(super) table: AdagradTable,
-    /// Set only for a two-tower model.
-    pub(super) outputs: Option<TowerOutputs>,
     /// Changes made by the latest steps, oldest first.
     undo_log: VecDeque<UndoRecord>,
 }
@@ -37,8 +32,8 @@ pub(super) struct RowsAtVersion<'a> {
 }
 
 impl VersionedRows {
-    pub(super) fn new(version: u32, table: AdagradTable, outputs: Option<TowerOutputs>) -> Self {
-        Self { version, table, outputs, undo_log: VecDeque::new() }
+    pub(super) fn new(version: u32, table: AdagradTable) -> Self {
+        Self { version, table, undo_log: VecDeque::new() }
     }
 
     pub(super) fn check_version(&self, version: u32) -> Result<(), TrainError> {
@@ -58,19 +53,7 @@ impl VersionedRows {
             self.check_version(version)?;
             return Err(TrainError::Internal("the latest version of the rows is unreadable".into()));
         };
-        let rows = match &self.outputs {
-            None => self.table.rows(),
-            Some((outputs_version, outputs)) if *outputs_version == version => outputs,
-            Some(_) => {
-                return Err(TrainError::out_of_order("read item vectors", "the step's dense weights are not set yet"));
-            }
-        };
-        Ok(RowsAtVersion { dim, rows, undo_log: &self.undo_log, hidden })
-    }
-
-    /// Returns the rows that readers see after the latest step.
-    pub(super) fn latest(&self) -> Result<&[f32], TrainError> {
-        Ok(self.view_at(1, self.version)?.rows)
+        Ok(RowsAtVersion { dim, rows: self.table.rows(), undo_log: &self.undo_log, hidden })
     }
 
     /// Applies one step's gradients to the rows of `dim` values, and retains undo records for the last `staleness`
@@ -91,7 +74,7 @@ impl VersionedRows {
     }
 
     /// Advances the version, and drops the undo records that no reader can need any more.
-    pub(super) fn end_step(&mut self, staleness: u32) {
+    fn end_step(&mut self, staleness: u32) {
         self.version += 1;
         while self.undo_log.len() > staleness as usize {
             self.undo_log.pop_front();
@@ -140,7 +123,7 @@ mod tests {
         ) {
             let kernel = TrainingKernel::detect();
             let first: Vec<f32> = (0u8..6).flat_map(|_| [1.0, 0.0]).collect();
-            let mut versioned = VersionedRows::new(3, AdagradTable::new(2, first.clone()).unwrap(), None);
+            let mut versioned = VersionedRows::new(3, AdagradTable::new(2, first.clone()).unwrap());
             let mut history = vec![first];
             for step in steps {
                 let rows = step.values().flat_map(|value| [0.5, *value]).collect();

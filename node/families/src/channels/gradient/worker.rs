@@ -11,13 +11,13 @@ use super::{
     popularity_priors::PopularityPriors,
     pull::{MiniBatch, NegativesHeader, PulledRows, StepItemNumbers, StepRows},
     push::{OutgoingPush, PushDecoder},
-    towers::TowerState,
+    sequences::{EventWindows, SequenceState, encode_users},
     versioned_rows::VersionedRows,
 };
 use crate::channels::vectors::{means, ranker::VectorRanker};
 use async_trait::async_trait;
 use bytes::Bytes;
-use docent_model::tower::Mlp;
+use docent_model::sequence::SequenceEncoder;
 use docent_model::{
     AdjacencyMatrix, TrainingKernel,
     reduction_tree::ReductionNode,
@@ -29,8 +29,8 @@ use docent_model::{
         negatives::{self, GradientPush},
         plan,
         step::{ScratchBuffers, SoftmaxStep, UserBatch},
+        user,
     },
-    tower::user,
 };
 use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
 use docent_train::blob::BlobContent;
@@ -63,7 +63,7 @@ pub(super) struct GradientWorker {
 pub(super) struct GradientWorkerState {
     /// The items' popularity priors, if the model uses them.
     pub(super) priors: Option<Arc<PopularityPriors>>,
-    pub(super) tower: TowerState,
+    pub(super) sequence: SequenceState,
     /// On a user worker: an epoch and its assignment of users to steps.
     batches: Option<(u32, Arc<EpochBatches>)>,
     /// On a user worker: the gradients of the steps that owners may still pull, oldest first.
@@ -80,6 +80,32 @@ pub(super) struct GradientWorkerState {
 
 /// The users in each mini-batch, indexed by virtual worker and then by step.
 pub(super) type EpochBatches = Vec<Vec<Vec<u32>>>;
+
+/// The rows from which mini-batches are drawn. Their columns are the worker's referenced items.
+#[derive(Clone)]
+pub(super) enum HistorySource {
+    /// One row for each user.
+    Users(Arc<WorkerUsers>),
+    /// One row for each window of a user's events.
+    Windows(Arc<EventWindows>),
+}
+
+impl HistorySource {
+    pub(super) fn matrix(&self) -> &AdjacencyMatrix {
+        match self {
+            Self::Users(users) => &users.side.adjacency,
+            Self::Windows(windows) => &windows.matrix,
+        }
+    }
+
+    /// Returns the worker's user virtual workers, each with its range of rows.
+    pub(super) fn virtual_workers(&self) -> &[(u16, Range<usize>)] {
+        match self {
+            Self::Users(users) => &users.side.virtual_workers,
+            Self::Windows(windows) => &windows.virtual_workers,
+        }
+    }
+}
 
 /// Samples an owner's share of each step's negatives.
 struct OwnerNegativeSampler {
@@ -117,7 +143,10 @@ struct GradientTask {
 
 impl GradientTask {
     /// Returns the gradients to push, the partial sums for the driver, and the cleared `numbers` for reuse.
-    fn compute(self, user_tower: Option<&Mlp>) -> Result<(OutgoingPush, PartialSums, StepItemNumbers), TrainError> {
+    fn compute(
+        self,
+        encoder: Option<&SequenceEncoder>,
+    ) -> Result<(OutgoingPush, PartialSums, StepItemNumbers), TrainError> {
         let Self { run, position, session, batch, pulled, numbers, priors, scratch } = self;
         let dim = usize::from(run.settings.dim);
         let users = session.users()?;
@@ -131,8 +160,10 @@ impl GradientTask {
         let started_at = clock.monotonic();
         let mut step = SoftmaxStep::new(&run.settings, session.kernel(), &rows, &negatives)?
             .with_buffers(&scratch)
-            .with_loss(run.loss)
-            .with_tower(user_tower)?;
+            .with_loss(run.loss);
+        if let Some(encoder) = encoder {
+            step = step.with_encoder(encoder)?;
+        }
         if let Some(priors) = &priors {
             step = step.with_priors(priors)?;
         }
@@ -184,13 +215,32 @@ fn initial_rows(
     Ok(AdagradTable::new(dim, rows)?)
 }
 
+/// Returns the concatenated vectors of all users under sampled softmax. `row_of` returns a referenced item's row.
+fn pool_users<'r>(
+    kernel: TrainingKernel,
+    dim: usize,
+    histories: &AdjacencyMatrix,
+    row_of: impl Fn(u32) -> Result<&'r [f32], TrainError>,
+) -> Result<Vec<f32>, TrainError> {
+    let mut vectors = Vec::with_capacity(histories.row_count() * dim);
+    for user in 0..histories.row_count() {
+        let (items, confidences) = histories.row(user);
+        let mut history = Vec::with_capacity(items.len());
+        for (item, confidence) in items.iter().zip(confidences) {
+            history.push((row_of(*item)?, *confidence));
+        }
+        vectors.extend(user::vector(kernel, dim, &history)?);
+    }
+    Ok(vectors)
+}
+
 #[async_trait]
 impl WorkerTrainer for GradientWorker {
     async fn initialize_items(&self, items: Arc<ItemSide>) -> Result<PartialSums, TrainError> {
         let settings = self.run.settings;
         let kernel = self.session.kernel();
         let table = self.session.compute(move || initial_rows(&settings, kernel, &items)).await??;
-        let table = Arc::new(RwLock::new(VersionedRows::new(0, table, self.no_outputs())));
+        let table = Arc::new(RwLock::new(VersionedRows::new(0, table)));
         *self.state.lock() = GradientWorkerState { table: Some(table), ..GradientWorkerState::default() };
         Ok(PartialSums::new())
     }
@@ -202,8 +252,7 @@ impl WorkerTrainer for GradientWorker {
             GradientRequest::PrepareSampler { masses } => self.prepare_sampler(&masses),
             GradientRequest::ComputeGradients { position } => self.compute_gradients(position).await,
             GradientRequest::ApplyGradients { position } => self.apply_gradients(position).await,
-            GradientRequest::CountFeatures => self.count_features().await,
-            GradientRequest::SetFeatures { names } => self.set_features(&names),
+            GradientRequest::PrepareWindows => self.prepare_windows().await,
             GradientRequest::SetDenseWeights { position, weights } => self.set_dense_weights(position, weights).await,
         }
     }
@@ -251,35 +300,32 @@ impl WorkerTrainer for GradientWorker {
             squares.extend_from_slice(state_squares);
             remaining = after;
         }
-        let table = VersionedRows::new(step, AdagradTable::from_parts(dim, rows, squares)?, self.no_outputs());
+        let table = VersionedRows::new(step, AdagradTable::from_parts(dim, rows, squares)?);
         self.state.lock().table = Some(Arc::new(RwLock::new(table)));
         Ok(PartialSums::new())
     }
 
     /// Pulls all item rows, and computes the user vectors from their histories as serving would.
     async fn build_ranker(&self, numbering: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
-        let settings = self.run.settings;
+        let run = self.run;
         let dim = self.dim();
         let kernel = self.session.kernel();
         let users = self.session.users()?;
         let item_numbers = self.session.item_numbers()?;
         let items = self.session.fetch_all_item_rows(dim, GradientBlob::TrainedRows, numbering).await?;
-        let tower = self.last_user_tower();
+        let encoder = self.last_encoder();
         let priors = self.state.lock().priors.clone();
         let work = move || -> Result<VectorRanker, TrainError> {
-            let mut user_rows = Vec::with_capacity(users.side.adjacency.row_count() * dim);
-            for user in 0..users.side.adjacency.row_count() {
-                let (referenced, confidences) = users.side.adjacency.row(user);
-                let mut history = Vec::with_capacity(referenced.len());
-                for (item, confidence) in referenced.iter().zip(confidences) {
-                    let row = items.chunks_exact(dim).nth(item_numbers[*item as usize] as usize);
-                    let row = row.ok_or_else(|| TrainError::Internal("a trained item has no row".into()))?;
-                    history.push((row, *confidence));
-                }
-                user_rows.extend(user::vector(kernel, tower.as_ref(), dim, &history)?);
-            }
+            let row_of = |item: u32| {
+                let row = items.chunks_exact(dim).nth(item_numbers[item as usize] as usize);
+                row.ok_or_else(|| TrainError::Internal("a trained item has no row".into()))
+            };
+            let user_rows = match encoder.zip(run.sequence) {
+                Some((encoder, sequence)) => encode_users(kernel, &encoder, sequence.length, &users.side, row_of)?,
+                None => pool_users(kernel, dim, &users.side.adjacency, row_of)?,
+            };
             Ok(match priors {
-                Some(priors) => priors.build_ranker(&settings, &user_rows, &items),
+                Some(priors) => priors.build_ranker(&run.settings, &user_rows, &items),
                 None => VectorRanker { dim, users: Arc::new(user_rows), items },
             })
         };
@@ -341,16 +387,16 @@ impl GradientWorker {
             return Err(TrainError::out_of_order("compute gradients", "this step or a later one is already computed"));
         }
 
-        let users = self.session.users()?;
+        let source = self.history_source()?;
         let item_numbers = self.session.item_numbers()?;
         let owners = self.session.item_owners()?;
-        let batches = self.batches(&users, position).await?;
-        let build_batch = move || MiniBatch::new(&users, &item_numbers, &batches, position.step, &owners);
+        let batches = self.batches(source.clone(), position).await?;
+        let build_batch = move || MiniBatch::new(&source, &item_numbers, &batches, position.step, &owners);
         let batch = self.session.compute(build_batch).await??;
         let pulled = self.pull_step_rows(position, &batch, self.dim()).await?;
 
         let numbers = self.state.lock().numbers.take().unwrap_or_default();
-        let towers = self.towers(position)?;
+        let encoder = self.encoder_at(position)?;
         let priors = self.state.lock().priors.clone();
         let scratch = self.state.lock().scratch.clone();
         let task = GradientTask {
@@ -363,7 +409,7 @@ impl GradientWorker {
             priors,
             scratch,
         };
-        let work = move || task.compute(towers.as_ref().and_then(|towers| towers.users.as_ref()));
+        let work = move || task.compute(encoder.as_deref());
         let (pushed, sums, numbers) = self.session.compute(work).await??;
         let mut state = self.state.lock();
         state.numbers = Some(numbers);
@@ -376,7 +422,7 @@ impl GradientWorker {
     }
 
     /// Returns the assignment of this worker's users to the steps of the epoch, computing it once per epoch.
-    async fn batches(&self, users: &Arc<WorkerUsers>, position: StepPosition) -> Result<Arc<EpochBatches>, TrainError> {
+    async fn batches(&self, source: HistorySource, position: StepPosition) -> Result<Arc<EpochBatches>, TrainError> {
         let cached = self.state.lock().batches.clone();
         if let Some((epoch, batches)) = cached
             && epoch == position.epoch
@@ -384,18 +430,12 @@ impl GradientWorker {
             return Ok(batches);
         }
         let settings = self.run.settings;
-        let users = users.clone();
         let work = move || -> EpochBatches {
-            users
-                .side
-                .virtual_workers
-                .iter()
-                .map(|(virtual_worker, range)| {
-                    let sizes: Vec<u32> =
-                        range.clone().map(|user| users.side.adjacency.row(user).0.len() as u32).collect();
-                    plan::assign_batches(&settings, position.epoch, *virtual_worker, &sizes, position.steps)
-                })
-                .collect()
+            let assign = |(virtual_worker, range): &(u16, Range<usize>)| {
+                let sizes: Vec<u32> = range.clone().map(|row| source.matrix().row(row).0.len() as u32).collect();
+                plan::assign_batches(&settings, position.epoch, *virtual_worker, &sizes, position.steps)
+            };
+            source.virtual_workers().iter().map(assign).collect()
         };
         let batches = Arc::new(self.session.compute(work).await?);
         self.state.lock().batches = Some((position.epoch, batches.clone()));
@@ -442,10 +482,9 @@ impl GradientWorker {
         let user_nodes = self.session.request.assignment.user_nodes();
         let pushes = try_join_all(user_nodes.into_iter().map(|node| self.fetch_push(node, position, dim))).await?;
 
-        let backward_pass = self.backward_pass(position)?;
         let kernel = self.session.kernel();
         let staleness = self.run.staleness;
-        let work = move || -> Result<Option<PartialSums>, TrainError> {
+        let work = move || -> Result<(), TrainError> {
             let mut versioned = table.write();
             versioned.check_version(position.version())?;
             // Sampling is deterministic, so these are the negatives that the user workers pulled.
@@ -459,19 +498,10 @@ impl GradientWorker {
             }
             let gradients = GradientPush::reduce_roots(dim, roots)?.into_gradients(dim, &negatives)?;
             let rate = settings.learning_rate_at_step(position.steps, position.epoch, position.step);
-
-            let Some(backward_pass) = backward_pass else {
-                versioned.apply(kernel, dim, rate, &gradients, staleness)?;
-                return Ok(None);
-            };
-            let dense_sums = backward_pass.apply(&mut versioned.table, rate, &gradients)?;
-            versioned.end_step(staleness);
-            Ok(Some(dense_sums))
+            versioned.apply(kernel, dim, rate, &gradients, staleness)
         };
-        Ok(match self.session.compute(work).await?? {
-            Some(dense_sums) => self.session.summed_response(dense_sums),
-            None => self.session.exchanged_response(),
-        })
+        self.session.compute(work).await??;
+        Ok(self.session.exchanged_response())
     }
 
     /// Fetches one user worker's gradients for this owner. A remote push is decoded as it arrives. The local push
@@ -539,10 +569,10 @@ impl GradientWorker {
     fn serve_trained(&self) -> Result<BlobContent, TrainError> {
         let dim = self.dim();
         let table = self.table()?;
-        let count = table.read().latest()?.len() / dim;
+        let count = table.read().table.rows().len() / dim;
         let pack = move |range: Range<usize>, bytes: &mut Vec<u8>| {
             let versioned = table.read();
-            let rows = versioned.latest()?.get(range.start * dim..range.end * dim);
+            let rows = versioned.table.rows().get(range.start * dim..range.end * dim);
             wire::push_floats(
                 rows.ok_or_else(|| TrainError::Internal("the item rows changed while they were being read".into()))?,
                 bytes,
@@ -556,7 +586,7 @@ impl GradientWorker {
     pub(super) fn trained_rows(&self) -> Result<Vec<f32>, TrainError> {
         let versioned = self.table()?;
         let versioned = versioned.read();
-        Ok(versioned.latest()?.to_vec())
+        Ok(versioned.table.rows().to_vec())
     }
 }
 

@@ -190,7 +190,11 @@ impl TrainableAlgorithm for IalsAlgorithm {
         // Those have 16 bits by default.
         let pulled_rows = share.referenced_items.max(share.referencing_users) / 2;
         let own_rows = share.users + share.owned_items();
-        estimate_vector_memory(settings, share, own_rows + share.users.max(share.owned_items()) + pulled_rows)
+        Ok(estimate_vector_memory(
+            VectorOptions::read(settings)?.dim,
+            share,
+            own_rows + share.users.max(share.owned_items()) + pulled_rows,
+        ))
     }
 
     fn checkpointed_sides(&self, _: &OpenSessionRequest) -> &'static [MatrixSide] {

@@ -2,7 +2,7 @@
 
 use super::item_vectors::ItemVectors;
 use super::{VectorAlgorithm, VectorOptions, VectorParameters};
-use crate::channels::gradient::GradientAlgorithm;
+use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::ials::IalsAlgorithm;
 use crate::channels::{
     Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
@@ -25,7 +25,7 @@ docent_types::settings! {
     /// time.
     pub(crate) struct VectorModelChoice {
         /// Algorithm that is blended with graph; the settings of both apply
-        blend_with: String = choice(&["ials", "softmax", "tower"]), Fixed("ials");
+        blend_with: String = choice(&["ials", "softmax"]), Fixed("ials");
     }
 }
 
@@ -50,8 +50,7 @@ fn continued_epochs(settings: &AlgorithmSettings, continuation: Continuation) ->
     Ok(epochs.min(VectorOptions::read(settings)?.epochs))
 }
 
-const VECTOR_ALGORITHMS: [&dyn VectorAlgorithm; 3] =
-    [&IalsAlgorithm, &GradientAlgorithm::Softmax, &GradientAlgorithm::Tower];
+const VECTOR_ALGORITHMS: [&dyn VectorAlgorithm; 2] = [&IalsAlgorithm, &SoftmaxAlgorithm];
 
 /// Proposes the items whose vectors have the largest inner product with the user's.
 ///

@@ -1,10 +1,6 @@
 //! Fold-in: computes a user's vector from a history under a published version. Used for serving, and by later jobs to
 //! evaluate that version.
-use docent_model::{
-    FoldInSolver, ModelError, TrainingKernel,
-    tower::{Mlp, user},
-};
-use std::sync::Arc;
+use docent_model::{FoldInSolver, ModelError, TrainingKernel, softmax::user};
 
 /// Computes user vectors for one version of a vector model.
 #[derive(Debug)]
@@ -18,14 +14,13 @@ pub(crate) struct UserEncoder {
 enum FoldInMethod {
     /// iALS: solves the user's ridge regression against the item rows.
     Ridge(FoldInSolver),
-    /// Sampled softmax and two towers: normalizes the weighted sum of the rows, and applies the user tower if any.
+    /// Sampled softmax: normalizes the weighted sum of the rows.
     Sum(SumPooling),
 }
 
 /// Derives a user's vector from a sum of rows.
 #[derive(Debug, Clone)]
 pub(crate) struct SumPooling {
-    tower: Option<Arc<Mlp>>,
     /// The number of values that are summed. If item rows end in a bias, it is excluded and the user vector ends in 1.
     dim: usize,
 }
@@ -34,7 +29,7 @@ pub(crate) struct SumPooling {
 pub(crate) enum EncodedUser {
     /// The ridge regression solution of iALS.
     Ridge(docent_model::fold_in::FoldInSolution),
-    /// The pooled vector of sampled softmax or two towers.
+    /// The pooled vector of sampled softmax.
     Sum(Vec<f32>, SumPooling),
 }
 
@@ -45,8 +40,8 @@ impl UserEncoder {
     }
 
     /// Creates an encoder that pools the first `dim` values of rows with `width` values.
-    pub(crate) fn sum(tower: Option<Mlp>, dim: u16, width: usize) -> Self {
-        Self { dim: width, method: FoldInMethod::Sum(SumPooling { tower: tower.map(Arc::new), dim: usize::from(dim) }) }
+    pub(crate) fn sum(dim: u16, width: usize) -> Self {
+        Self { dim: width, method: FoldInMethod::Sum(SumPooling { dim: usize::from(dim) }) }
     }
 
     /// Returns the length of an item row, which is also that of a user vector.
@@ -81,12 +76,7 @@ impl UserEncoder {
         match &self.method {
             FoldInMethod::Ridge(solver) => solver.solve(history, disliked).map(EncodedUser::Ridge),
             FoldInMethod::Sum(pooling) => {
-                let mut vector = user::vector(
-                    TrainingKernel::detect(),
-                    pooling.tower.as_deref(),
-                    pooling.dim,
-                    &pooling.strip_biases(history),
-                )?;
+                let mut vector = user::vector(TrainingKernel::detect(), pooling.dim, &pooling.strip_biases(history))?;
                 vector.resize(self.dim, 1.0);
                 Ok(EncodedUser::Sum(vector, pooling.clone()))
             }
@@ -121,12 +111,7 @@ impl EncodedUser {
             EncodedUser::Ridge(solution) => solution.contributions(item, history),
             EncodedUser::Sum(_, pooling) => {
                 let item = item.get(..pooling.dim).unwrap_or(item);
-                user::contributions(
-                    TrainingKernel::detect(),
-                    pooling.tower.as_deref(),
-                    item,
-                    &pooling.strip_biases(history),
-                )
+                user::contributions(TrainingKernel::detect(), item, &pooling.strip_biases(history))
             }
         }
     }

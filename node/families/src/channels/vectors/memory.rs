@@ -1,9 +1,6 @@
 //! Estimates the memory of a vector model, which follows its numbers of rows.
 
-use super::VectorOptions;
-use docent_train::TrainError;
 use docent_train::memory::{MemoryEstimate, WorkerShare};
-use docent_types::training::AlgorithmSettings;
 
 /// An item's id and counts in a model part.
 const PART_BYTES_PER_ITEM: u64 = 32;
@@ -14,18 +11,14 @@ const INDEX_BYTES_PER_VALUE: u64 = 5;
 /// The copies of all items' rows on each user worker that evaluates the model: as pulled, and packed for ranking.
 const EVALUATION_COPIES: u64 = 2;
 
-/// Estimates a model whose training holds the equivalent of `training_rows` rows of `f32` values on this worker.
-pub(crate) fn estimate_vector_memory(
-    settings: &AlgorithmSettings,
-    share: &WorkerShare,
-    training_rows: u64,
-) -> Result<MemoryEstimate, TrainError> {
-    let dim = u64::from(VectorOptions::read(settings)?.dim);
+/// Estimates a model whose training holds the equivalent of `training_rows` rows of `dim` values on this worker.
+pub(crate) fn estimate_vector_memory(dim: u16, share: &WorkerShare, training_rows: u64) -> MemoryEstimate {
+    let dim = u64::from(dim);
     let row_bytes = dim * size_of::<f32>() as u64;
-    Ok(MemoryEstimate {
+    MemoryEstimate {
         training_bytes: training_rows * row_bytes,
         evaluation_bytes: (share.users + share.owned_items() + share.total_items * EVALUATION_COPIES) * row_bytes,
         part_bytes: share.owned_items() * (row_bytes + PART_BYTES_PER_ITEM),
         index_bytes: share.owned_items() * (dim * INDEX_BYTES_PER_VALUE + INDEX_BYTES_PER_ITEM),
-    })
+    }
 }

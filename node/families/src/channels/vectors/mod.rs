@@ -1,4 +1,4 @@
-//! Code shared by the models that learn one vector per item: iALS, sampled softmax and two towers.
+//! Code shared by the models that learn one vector per item: iALS, sampled softmax and the sequence model.
 //!
 //! User vectors are not stored. They are computed at query time from the rows of the items in the user's history
 //! (fold-in), so new events and new users take effect without retraining.
@@ -148,7 +148,7 @@ fn without_ids<'r>(weighted: &WeightedHistory<'r>) -> Vec<(&'r [f32], f32)> {
     weighted.iter().map(|(_, row, confidence)| (*row, *confidence)).collect()
 }
 
-fn internal_error(action: &str, error: &docent_model::ModelError) -> Error {
+pub(crate) fn internal_error(action: &str, error: &docent_model::ModelError) -> Error {
     Error::new(ErrorKind::Internal, format!("cannot {action}: {error}"))
 }
 

@@ -277,11 +277,8 @@ mod tests {
     fn version() -> Box<dyn ServingModel> {
         let category = |name: &str, mean| CategoryMean { name: name.into(), items: 3, mean };
         let categories = vec![category("film", vec![1.0, 0.0]), category("song", vec![0.0, 1.0])];
-        VectorParameters {
-            means: MeanVectors { all: vec![0.5, 0.5], categories },
-            encoder: UserEncoder::sum(None, 2, 2),
-        }
-        .into_model()
+        VectorParameters { means: MeanVectors { all: vec![0.5, 0.5], categories }, encoder: UserEncoder::sum(2, 2) }
+            .into_model()
     }
 
     fn parts(trained: u32) -> Vec<PartBytes> {

@@ -57,11 +57,8 @@ TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || ech
 test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=N for a larger machine
 	$(call run-tests,--tests,$(TEST_THREADS))
 
-quality: programs ## Quality on every data set beside its baselines; without ARGS also the cost of a query with everything on
-	missed=0
-	target/release/docent-bench quality $(ARGS) || missed=1
-	$(if $(ARGS),,target/release/docent-bench queries --everything || missed=1)
-	exit $$missed
+quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
+	target/release/docent-bench quality $(ARGS)
 
 bench: programs ## Import, idle and query figures of a three-node cluster
 	target/release/docent-bench queries $(ARGS)

@@ -16,16 +16,23 @@ const QUERIES_PER_BATCH: usize = 25;
 /// The number of users or items in each `PUT` request. It keeps a request with the longest attributes below 8 MiB.
 const OBJECTS_PER_PUT: usize = 1_000;
 
-/// An event of type `like`.
+/// An event of a dataset whose users, items and sessions are numbered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorpusEvent {
     pub user: u32,
     pub item: u32,
     pub time_ms: i64,
+    pub event_type: &'static str,
+    pub session: Option<u32>,
     pub context: Vec<(&'static str, String)>,
 }
 
 impl CorpusEvent {
+    /// Returns an event of type `like` without a session or context.
+    pub fn like(user: u32, item: u32, time_ms: i64) -> CorpusEvent {
+        CorpusEvent { user, item, time_ms, event_type: "like", session: None, context: Vec::new() }
+    }
+
     /// Returns the event's context as a JSON object.
     pub fn context(&self) -> Value {
         self.context.iter().cloned().collect()
@@ -119,8 +126,11 @@ impl CorpusCluster {
         }
         let path = self.cluster.dir().join("events.jsonl").display().to_string();
         let mut file = BufWriter::new(std::fs::File::create(&path)?);
-        for event @ CorpusEvent { user, item, time_ms, .. } in events {
-            write!(file, r#"{{"user_id":"{user}","item_id":"{item}","type":"like","timestamp":{time_ms},"#)?;
+        for event @ CorpusEvent { user, item, time_ms, event_type, .. } in events {
+            write!(file, r#"{{"user_id":"{user}","item_id":"{item}","type":"{event_type}","timestamp":{time_ms},"#)?;
+            if let Some(session) = event.session {
+                write!(file, r#""session_id":"{session}","#)?;
+            }
             writeln!(file, r#""context":{}}}"#, event.context())?;
         }
         file.flush()?;
@@ -141,9 +151,7 @@ impl CorpusCluster {
         let output = String::from_utf8([process_output.stderr, process_output.stdout].concat())?;
         ensure!(process_output.status.success(), "docent {}: {output}", command.join(" "));
         let (version, algorithm) = eventually(|| {
-            let listed = success_body(self.clients[0].get("/v1/models")?)?;
-            let live = listed["models"].as_array().into_iter().flatten().find(|model| model["state"] == "live");
-            let live = live.context("no version is live")?;
+            let live = self.live_model()?;
             let version = live["version"].as_u64().filter(|version| *version > self.version);
             let algorithm = live["settings"]["algorithm"].as_str().context("the live version has no algorithm")?;
             Ok((version.context("the new version is not live")?, algorithm.to_owned()))
@@ -166,6 +174,18 @@ impl CorpusCluster {
             Ok(())
         })?;
         Ok(TrainingSummary { algorithm, seconds, output })
+    }
+
+    /// Returns the live version's entry in `/v1/models`.
+    pub fn live_model(&self) -> Result<Value> {
+        let listed = success_body(self.clients[0].get("/v1/models")?)?;
+        let live = listed["models"].as_array().into_iter().flatten().find(|model| model["state"] == "live");
+        live.cloned().context("no version is live")
+    }
+
+    /// Returns the hash of every part of the version that was trained last.
+    pub fn live_part_hashes(&self) -> Result<Vec<(u64, String)>> {
+        crate::jobs::part_hashes(&self.clients[0], self.version)
     }
 
     /// Returns the first `n` items of the list `name`, which is `popular` or `onboarding`.
@@ -191,9 +211,20 @@ impl CorpusCluster {
         crate::item_lists::read(&path)?.iter().map(|(user, list)| Ok((user.parse()?, parse_item_ids(list)?))).collect()
     }
 
-    /// Sends `(user, request)` pairs from two threads and returns the lists in request order. Prints the first few
-    /// distinct warnings.
+    /// Sends each `(user, request)` pair as a query for that user, like [`CorpusCluster::send_queries`].
     pub fn recommend_all(&self, requests: &[(u32, Value)]) -> Result<Vec<Vec<u32>>> {
+        let mut queries = Vec::new();
+        for (user, request) in requests {
+            let mut query = request.clone();
+            query["user_id"] = json!(user.to_string());
+            queries.push(query);
+        }
+        self.send_queries(&queries)
+    }
+
+    /// Sends the requests from two threads and returns the lists in request order. Prints the first few distinct
+    /// warnings.
+    pub fn send_queries(&self, requests: &[Value]) -> Result<Vec<Vec<u32>>> {
         let (first_half, second_half) = requests.split_at(requests.len() / 2);
         let last_client = &self.clients[self.clients.len() - 1];
         let (first_result, second_result) = std::thread::scope(|scope| {
@@ -214,7 +245,7 @@ impl CorpusCluster {
     fn recommend_in_batches(
         &self,
         client: &NodeClient,
-        requests: &[(u32, Value)],
+        requests: &[Value],
     ) -> Result<(Vec<Vec<u32>>, BTreeSet<String>)> {
         let mut lists = Vec::new();
         let mut warnings = BTreeSet::new();
@@ -227,13 +258,12 @@ impl CorpusCluster {
     fn recommend_batch(
         &self,
         client: &NodeClient,
-        batch: &[(u32, Value)],
+        batch: &[Value],
         warnings: &mut BTreeSet<String>,
     ) -> Result<Vec<Vec<u32>>> {
         let mut queries = Vec::new();
-        for (user, request) in batch {
+        for request in batch {
             let mut query = request.clone();
-            query["user_id"] = json!(user.to_string());
             query["deadline_ms"] = json!(DEADLINE_MS);
             queries.push(query);
         }
@@ -308,7 +338,7 @@ mod tests {
     fn the_hour_and_weekday_of_an_event_are_in_utc() {
         // This timestamp is 2023-11-14T22:13:20Z.
         let event =
-            CorpusEvent { user: 0, item: 0, time_ms: 1_700_000_000_000, context: vec![("device", "tv".to_owned())] };
+            CorpusEvent { context: vec![("device", "tv".to_owned())], ..CorpusEvent::like(0, 0, 1_700_000_000_000) };
         assert_eq!(event.context_with_clock(), json!({ "device": "tv", "hour": "22", "weekday": "tuesday" }));
     }
 }

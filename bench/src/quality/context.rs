@@ -45,7 +45,7 @@ pub(crate) fn foursquare(args: &QualityArgs, report: &mut QualityReport) -> Resu
     let time_only =
         score(&cluster, &cases, |event| CorpusEvent { context: Vec::new(), ..event.clone() }.context_with_clock())?;
     let without = score(&cluster, &cases, |_| json!({ "hour": "", "weekday": "" }))?;
-    report.print_title(&format!("4. Context, {} first visits", cases.len()), with_context.len());
+    report.print_title(&format!("Context, {} first visits", cases.len()), with_context.len());
     compare(report, ("time and place", &with_context), &without, QualityRequirement::ClearlyWin);
     compare(report, ("time only", &time_only), &without, QualityRequirement::Unconstrained);
     Ok(())
@@ -68,7 +68,7 @@ pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<(
             event.context.iter().filter(|(key, _)| !["country", "city"].contains(key)).cloned().collect()
         })?;
         let without = score(&cluster, &cases, |_| json!({}))?;
-        report.print_title(&format!("4. Context, {} {rows}", cases.len()), with_context.len());
+        report.print_title(&format!("Context, {} {rows}", cases.len()), with_context.len());
         compare(report, ("all context", &with_context), &without, requirement);
         compare(report, ("no country, city", &without_location), &without, QualityRequirement::Unconstrained);
     }

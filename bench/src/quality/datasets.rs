@@ -8,12 +8,19 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const AMAZON: &str = "amazon-grocery";
+pub(crate) const BEAUTY: &str = "amazon-beauty";
 pub(crate) const CITEULIKE: &str = "citeulike";
+pub(crate) const DIGINETICA: &str = "diginetica";
 pub(crate) const FOURSQUARE: &str = "foursquare-nyc";
 pub(crate) const FRAPPE: &str = "frappe";
 pub(crate) const GOWALLA: &str = "gowalla";
 pub(crate) const MOVIELENS: &str = "ml-latest-small";
-pub(crate) const WITHOUT_IDS_PROTOCOL: [&str; 3] = [AMAZON, FOURSQUARE, FRAPPE];
+pub(crate) const ONLINE_RETAIL: &str = "online-retail";
+pub(crate) const TA_FENG: &str = "ta-feng";
+/// The name for data that the benchmark generates.
+pub(crate) const GENERATED: &str = "generated";
+pub(crate) const WITHOUT_IDS_PROTOCOL: [&str; 8] =
+    [AMAZON, BEAUTY, DIGINETICA, FOURSQUARE, FRAPPE, GENERATED, ONLINE_RETAIL, TA_FENG];
 
 /// The timestamp given to all events that have none. An import likewise gives such events a single time.
 const UNTIMED_MS: i64 = 1_700_000_000_000;
@@ -22,13 +29,33 @@ const MAX_ATTRIBUTE_BYTES: usize = 2_048;
 /// The training events and the test events.
 pub(crate) type TrainTestEvents = (Vec<CorpusEvent>, Vec<CorpusEvent>);
 
+/// Numbers textual ids from 0, in the order of their first occurrence.
+#[derive(Debug, Default)]
+pub(crate) struct IdNumbering(BTreeMap<String, u32>);
+
+impl IdNumbering {
+    pub(crate) fn number_of(&mut self, id: &str) -> u32 {
+        let next_number = self.0.len() as u32;
+        *self.0.entry(id.to_owned()).or_insert(next_number)
+    }
+}
+
+pub(crate) fn read_text(dataset: &str, file: &str) -> Result<String> {
+    let name = format!("{dataset}/{file}");
+    std::fs::read_to_string(dataset_dir::require_path(&name)?).context(name)
+}
+
+/// Parses a date with an optional time of day in UTC, and returns milliseconds since 1970.
+pub(crate) fn parse_utc_ms(text: &str) -> Result<i64> {
+    let time: jiff::civil::DateTime = text.parse()?;
+    Ok(jiff::tz::Offset::UTC.to_timestamp(time)?.as_millisecond())
+}
+
 /// Parses each line of a file, except the header of a CSV file.
 pub(crate) fn parse_lines<T>(dataset: &str, file: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
-    let name = format!("{dataset}/{file}");
-    let path = dataset_dir::require_path(&name)?;
-    let text = std::fs::read_to_string(path).context(name.clone())?;
+    let text = read_text(dataset, file)?;
     let lines = text.lines().skip(usize::from(file.ends_with(".csv")));
-    lines.map(|line| parse(line.trim()).with_context(|| format!("{name}: cannot read {line:?}"))).collect()
+    lines.map(|line| parse(line.trim()).with_context(|| format!("{dataset}/{file}: cannot read {line:?}"))).collect()
 }
 
 /// Parses a line of numbers and returns the first number and the remaining ones.
@@ -38,7 +65,7 @@ pub(crate) fn parse_numbers(line: &str) -> Option<(u32, Vec<u32>)> {
 }
 
 pub(crate) fn untimed_event(user: u32, item: u32) -> CorpusEvent {
-    CorpusEvent { user, item, time_ms: UNTIMED_MS, context: Vec::new() }
+    CorpusEvent::like(user, item, UNTIMED_MS)
 }
 
 /// Reads lines of a user and one or more items.
@@ -47,13 +74,18 @@ pub(crate) fn read_pairs(dataset: &str, file: &str) -> Result<Vec<CorpusEvent>> 
     Ok(lines.flat_map(|(user, items)| items.into_iter().map(move |item| untimed_event(user, item))).collect())
 }
 
-/// Reads lines `user, item, ..., seconds`, and sorts them by user and time. Ties keep the file's order.
-pub(crate) fn read_timed_events(set: &str, file: &str) -> Result<Vec<CorpusEvent>> {
-    let mut events = parse_lines(set, file, |line| {
+/// Reads lines `user, item, ..., seconds` in the file's order.
+pub(crate) fn read_event_log(set: &str, file: &str) -> Result<Vec<CorpusEvent>> {
+    parse_lines(set, file, |line| {
         let mut fields = line.split([',', '\t']);
         let event = untimed_event(fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
         Some(CorpusEvent { time_ms: fields.next_back()?.parse::<i64>().ok()? * 1_000, ..event })
-    })?;
+    })
+}
+
+/// Reads lines like [`read_event_log`], and sorts them by user and time. Ties keep the file's order.
+pub(crate) fn read_timed_events(set: &str, file: &str) -> Result<Vec<CorpusEvent>> {
+    let mut events = read_event_log(set, file)?;
     events.sort_by_key(|event| (event.user, event.time_ms));
     Ok(events)
 }
@@ -78,6 +110,17 @@ pub(crate) fn without_repeats(mut events: Vec<CorpusEvent>) -> Vec<CorpusEvent> 
     events
 }
 
+/// Exchanges the items' ids by a fixed random permutation, so that their order carries no information.
+pub(crate) fn shuffle_item_ids(events: &mut [CorpusEvent]) {
+    let items: BTreeSet<u32> = events.iter().map(|event| event.item).collect();
+    let mut shuffled: Vec<u32> = items.iter().copied().collect();
+    shuffled.sort_by_cached_key(|item| seeded_random("item ids", item));
+    let new_ids: BTreeMap<u32, u32> = items.into_iter().zip(shuffled).collect();
+    for event in events {
+        event.item = new_ids[&event.item];
+    }
+}
+
 /// Spaces a user's simultaneous events one millisecond apart, so that the cluster preserves their order.
 pub(crate) fn break_ties(events: &mut [CorpusEvent]) {
     let mut latest = BTreeMap::<u32, i64>::new();
@@ -87,15 +130,15 @@ pub(crate) fn break_ties(events: &mut [CorpusEvent]) {
     }
 }
 
-/// Splits each history into training and test events, at an index that the callback computes from its length. For
+/// Splits each history into training and test events, at an index that the callback computes from the history. For
 /// validation, the training events are split again in the same way.
 pub(crate) fn split_histories(
     events: &[CorpusEvent],
-    train_length: fn(usize) -> usize,
+    train_length: fn(&[CorpusEvent]) -> usize,
     is_validation: bool,
 ) -> TrainTestEvents {
     let (train, test): (Vec<&[CorpusEvent]>, Vec<&[CorpusEvent]>) =
-        histories(events).map(|history| history.split_at(train_length(history.len()))).unzip();
+        histories(events).map(|history| history.split_at(train_length(history))).unzip();
     if is_validation { split_histories(&train.concat(), train_length, false) } else { (train.concat(), test.concat()) }
 }
 
@@ -125,7 +168,7 @@ pub(crate) fn ratings() -> Result<Vec<CorpusEvent>> {
 
 /// Splits MovieLens into each user's oldest 80 % of ratings and the rest.
 pub(crate) fn movielens(is_validation: bool) -> Result<TrainTestEvents> {
-    Ok(split_histories(&ratings()?, |length| length * 4 / 5, is_validation))
+    Ok(split_histories(&ratings()?, |history| history.len() * 4 / 5, is_validation))
 }
 
 /// Reads the movies' titles and genres. User-written tags are excluded, because some date from the test period.
@@ -154,7 +197,7 @@ pub(crate) fn groceries() -> Result<CorpusMetadata> {
 pub(crate) fn foursquare(is_validation: bool) -> Result<TrainTestEvents> {
     let train = read_check_ins("train")?;
     if is_validation {
-        return Ok(split_histories(&train, |length| length * 7 / 10, false));
+        return Ok(split_histories(&train, |history| history.len() * 7 / 10, false));
     }
     Ok((train, read_check_ins("test")?))
 }

@@ -5,9 +5,8 @@ use crate::quality::datasets::{TrainTestEvents, items_by_user};
 use crate::quality::scoring::{ItemsByUser, RankingsByUser, ScoresByUser, score};
 use anyhow::{Result, ensure};
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// The longest list that the API returns.
 pub(crate) const MAX_LIST_LENGTH: usize = 1_000;
@@ -19,7 +18,7 @@ pub(crate) fn start_and_train_hybrid(
     metadata: &CorpusMetadata,
     flag: &str,
 ) -> Result<CorpusCluster> {
-    let mut cluster = CorpusCluster::load(TestCluster::start(&TestClusterOptions::default())?, events, metadata)?;
+    let mut cluster = CorpusCluster::load(TestCluster::start(&args.cluster_options())?, events, metadata)?;
     let is_overridden = args.train_args.split([' ', '=']).any(|word| flag.split(' ').next() == Some(word));
     let default_flag = if is_overridden { "" } else { flag };
     train(args, &mut cluster, &format!("{default_flag} {}", args.train_args))?;
@@ -65,12 +64,10 @@ pub(crate) struct QualityExperiment<'a> {
     /// Each user's test items, excluding those that are also among the user's training items.
     pub(crate) ground_truth: ItemsByUser,
     k: usize,
-    baselines: BTreeMap<&'static str, ScoresByUser>,
 }
 
 impl<'a> QualityExperiment<'a> {
-    /// Starts a cluster and trains the hybrid model, which stays live until [`QualityExperiment::score_baseline`]
-    /// trains another one.
+    /// Starts a cluster and trains the hybrid model, which stays live until another one is trained.
     pub(crate) fn start(
         args: &'a QualityArgs,
         split: TrainTestEvents,
@@ -87,14 +84,7 @@ impl<'a> QualityExperiment<'a> {
             truth.truncate(users as usize);
         }
         let cluster = start_and_train_hybrid(args, &train, metadata, flag)?;
-        Ok(QualityExperiment {
-            args,
-            cluster,
-            seen,
-            ground_truth: truth.into_iter().collect(),
-            k,
-            baselines: BTreeMap::new(),
-        })
+        Ok(QualityExperiment { args, cluster, seen, ground_truth: truth.into_iter().collect(), k })
     }
 
     /// Scores the lists that the live version returns with default request options.
@@ -120,18 +110,9 @@ impl<'a> QualityExperiment<'a> {
         Ok(score(lists, &self.ground_truth, self.k))
     }
 
-    /// Scores `popularity`, or the named algorithm with its default settings. Each algorithm is trained only once.
-    pub(crate) fn score_baseline(&mut self, name: &'static str) -> Result<ScoresByUser> {
-        if name == "popularity" {
-            let popular = self.cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
-            return Ok(score_ranking(&popular, &self.seen, &self.ground_truth, self.k));
-        }
-        if !self.baselines.contains_key(name) {
-            // A blend needs a holdout, on which it learns its weights.
-            let holdout = if name == "blend" { "" } else { "--holdout 0" };
-            train(self.args, &mut self.cluster, &format!("--algorithm {name} {holdout}"))?;
-            self.baselines.insert(name, self.score_live_version()?);
-        }
-        Ok(self.baselines[name].clone())
+    /// Trains the named algorithm with its default settings on all training events, and scores it.
+    pub(crate) fn train_and_score_algorithm(&mut self, name: &str) -> Result<ScoresByUser> {
+        train(self.args, &mut self.cluster, &format!("--algorithm {name} --holdout 0"))?;
+        self.score_live_version()
     }
 }

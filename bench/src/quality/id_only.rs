@@ -12,7 +12,7 @@ use crate::evaluators::{self, EvaluatorMetrics};
 use crate::quality::search::{ModelSearchSpec, SearchCache, TrainFlags, format_flags};
 use crate::quality::{QualityArgs, datasets, golden_hashes};
 use anyhow::{Context, Result, bail, ensure};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Instant;
@@ -66,7 +66,7 @@ fn measure(
     split: impl FnOnce(&Path) -> Result<DatasetSplit>,
     problems: &mut Vec<String>,
 ) -> Result<()> {
-    let cluster = TestCluster::start(&TestClusterOptions::default())?;
+    let cluster = TestCluster::start(&args.cluster_options())?;
     let split = split(cluster.dir())?;
     let items = split.count_items()?;
     println!("{}: {items} items; three coordinators, three nodes, RF 3; load average {}", split.name, load_average());

@@ -1,82 +1,132 @@
-//! `docent-bench quality` (`make quality`): measures recommendation quality on three-node clusters, following each
-//! dataset's evaluation protocol.
+//! `docent-bench quality` (`make quality`): measures recommendation quality on local clusters, following each dataset's
+//! evaluation protocol.
 //!
 //! Each metric is reported with its 95 % confidence interval and a baseline from the same run. A missed requirement
-//! fails the run, but only after all sections have finished.
+//! fails the run, but only after all sections have finished. The sections of [`acceptance`] run by default, and the
+//! others when `--only` names them.
 
+mod acceptance;
 mod context;
 mod datasets;
-mod default_settings;
 mod dislikes;
 mod experiment;
 mod golden_hashes;
 mod id_only;
-mod new_items;
 mod new_users;
 mod next_item;
-mod ranker;
 mod rerank;
 mod scoring;
 mod search;
 
 use crate::dataset_dir;
+use acceptance::{
+    complete_order, generated, later_visit, new_items, next_click, next_days, next_order, only_ids, sequence,
+};
 use anyhow::{Result, ensure};
-use datasets::{AMAZON, CITEULIKE, FOURSQUARE, FRAPPE, GOWALLA, MOVIELENS};
+use datasets::{
+    AMAZON, BEAUTY, CITEULIKE, DIGINETICA, FOURSQUARE, FRAPPE, GENERATED, GOWALLA, MOVIELENS, ONLINE_RETAIL, TA_FENG,
+};
+use docent_chaos::test_cluster::TestClusterOptions;
 use id_only::{K, import, path_str};
+use parking_lot::Mutex;
 use scoring::QualityReport;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum QualitySection {
+    LaterVisit,
+    Clicks,
+    NextDays,
+    NextClick,
+    NextOrder,
+    CompleteOrder,
+    Sequence,
+    SequenceAlone,
     NewItems,
+    OnlyIds,
     Next,
-    Plain,
     Context,
-    Ranker,
     NewUsers,
     Rerank,
-    IdsPlain,
     Ids,
 }
 
 type SectionFn = fn(&QualityArgs, &mut QualityReport) -> Result<()>;
 
-/// The steps of a run. Each has the report sections that it produces, a dataset and a measuring function. The sections
-/// of one step share a cluster and its models.
-const STEPS: [(&[QualitySection], &str, SectionFn); 13] = [
-    (&[QualitySection::NewItems], CITEULIKE, new_items::citeulike),
-    (&[QualitySection::Next], MOVIELENS, next_item::movielens),
-    (&[QualitySection::Next, QualitySection::Ranker], AMAZON, next_item::amazon),
-    (&[QualitySection::Plain], MOVIELENS, default_settings::movielens),
-    (&[QualitySection::Context], FOURSQUARE, context::foursquare),
-    (&[QualitySection::Context], FRAPPE, context::frappe),
-    (&[QualitySection::Ranker, QualitySection::Rerank], MOVIELENS, ranker::movielens),
-    (&[QualitySection::NewUsers], MOVIELENS, new_users::movielens),
-    (&[QualitySection::NewUsers], FOURSQUARE, new_users::foursquare),
-    (&[QualitySection::NewUsers], FRAPPE, new_users::frappe),
-    (&[QualitySection::IdsPlain], CITEULIKE, default_settings::citeulike),
-    (&[QualitySection::IdsPlain], FOURSQUARE, default_settings::foursquare),
-    (&[QualitySection::IdsPlain], GOWALLA, default_settings::gowalla),
+/// The measurement of one section on one dataset.
+struct QualityStep {
+    section: QualitySection,
+    dataset: &'static str,
+    measure: SectionFn,
+}
+
+const fn step(section: QualitySection, dataset: &'static str, measure: SectionFn) -> QualityStep {
+    QualityStep { section, dataset, measure }
+}
+
+/// The steps that run by default. The short ones come last, so that no core is idle for long at the end.
+const DEFAULT_STEPS: &[QualityStep] = &[
+    step(QualitySection::SequenceAlone, BEAUTY, sequence::beauty_with_sequence_model),
+    step(QualitySection::NextClick, DIGINETICA, next_click::diginetica),
+    step(QualitySection::NextOrder, TA_FENG, next_order::ta_feng),
+    step(QualitySection::CompleteOrder, ONLINE_RETAIL, complete_order::online_retail),
+    step(QualitySection::Sequence, BEAUTY, sequence::beauty),
+    step(QualitySection::OnlyIds, GOWALLA, only_ids::gowalla),
+    step(QualitySection::NextDays, AMAZON, next_days::groceries_at_other_dates),
+    step(QualitySection::NextDays, AMAZON, next_days::groceries),
+    step(QualitySection::LaterVisit, MOVIELENS, later_visit::movielens),
+    step(QualitySection::Clicks, MOVIELENS, later_visit::movielens_clicks),
+    step(QualitySection::NewItems, CITEULIKE, new_items::citeulike),
+    step(QualitySection::OnlyIds, CITEULIKE, only_ids::citeulike),
+    step(QualitySection::OnlyIds, FOURSQUARE, only_ids::foursquare),
+    step(QualitySection::OnlyIds, GENERATED, only_ids::mostly_popularity),
+];
+
+/// The steps that replace [`DEFAULT_STEPS`] if there are no public datasets.
+const GENERATED_STEPS: &[QualityStep] = &[
+    step(QualitySection::LaterVisit, GENERATED, generated::later_visit),
+    step(QualitySection::Clicks, GENERATED, generated::clicks),
+    step(QualitySection::NextDays, GENERATED, generated::next_days),
+    step(QualitySection::OnlyIds, GENERATED, only_ids::mostly_popularity),
+];
+
+/// The steps that run only on request. They print as they go, so they run one at a time.
+const EXTRA_STEPS: &[QualityStep] = &[
+    step(QualitySection::Next, MOVIELENS, next_item::movielens),
+    step(QualitySection::Next, AMAZON, next_item::amazon),
+    step(QualitySection::Context, FOURSQUARE, context::foursquare),
+    step(QualitySection::Context, FRAPPE, context::frappe),
+    step(QualitySection::Rerank, MOVIELENS, rerank::movielens),
+    step(QualitySection::NewUsers, MOVIELENS, new_users::movielens),
+    step(QualitySection::NewUsers, FOURSQUARE, new_users::foursquare),
+    step(QualitySection::NewUsers, FRAPPE, new_users::frappe),
 ];
 
 /// Trains models on a local cluster and measures the quality of their recommendations.
 #[derive(Debug, clap::Args)]
 pub(crate) struct QualityArgs {
-    /// Sections to run [default: all]
-    #[arg(long, value_delimiter = ',', conflicts_with_all = ["dislikes", "record", "generated"])]
+    /// Sections to run [default: those from later-visit to only-ids]
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["dislikes", "record"])]
     only: Vec<QualitySection>,
-    /// Evaluate on a validation split of the training data, for choosing settings; skips the section `ids`
-    #[arg(long, conflicts_with_all = ["dislikes", "record", "generated"])]
+    /// Evaluate on a validation split of the training data, for choosing settings
+    #[arg(long, conflicts_with_all = ["dislikes", "record"])]
     validation: bool,
-    /// Additional flags for training the hybrid model
+    /// Additional flags for training the model under test; baselines do not get them
     #[arg(long, default_value = "", allow_hyphen_values = true, value_name = "FLAGS")]
     train_args: String,
+    /// The `docent` binary to measure [default: the one beside this program]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dislikes", "record"])]
+    binary: Option<PathBuf>,
+    /// How many of the default sections to run at a time, each on its own cluster
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=16))]
+    jobs: u32,
     /// Print the output of `docent train`
     #[arg(long)]
     verbose: bool,
-    /// Score a fixed sample of this many users, which is faster but widens the intervals. Does not apply to context,
-    /// new-users and ids
+    /// Score a fixed sample of this many users or requests; fewer are faster but widen the intervals. Does not apply to
+    /// context, new-users and ids
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
     users: Option<u32>,
     /// For new-users: how many of the five user folds to evaluate
@@ -102,7 +152,7 @@ pub(crate) struct QualityArgs {
     #[arg(long)]
     search: bool,
     /// Use only generated data; the acceptance thresholds do not apply to it
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["data", "dislikes", "record"])]
     generated: bool,
     /// Only measure how dislikes change the recommendations
     #[arg(long)]
@@ -114,8 +164,37 @@ pub(crate) struct QualityArgs {
 }
 
 impl QualityArgs {
-    fn includes_section(&self, section: QualitySection) -> bool {
-        self.only.is_empty() || self.only.contains(&section)
+    /// Returns the options of a three-node cluster that runs the binary to measure.
+    fn cluster_options(&self) -> TestClusterOptions {
+        TestClusterOptions {
+            binary: self.binary.clone(),
+            cli_binary: self.binary.clone(),
+            ..TestClusterOptions::default()
+        }
+    }
+
+    fn includes_dataset(&self, name: &str) -> bool {
+        self.data.is_empty() || self.data.iter().any(|wanted| wanted == name)
+    }
+
+    fn validate(&self) -> Result<()> {
+        ensure!(
+            !(self.validation && self.only.contains(&QualitySection::Ids)),
+            "--validation cannot be combined with the section ids, which reads the test sets"
+        );
+        ensure!(self.chart.is_none() || self.only.contains(&QualitySection::Rerank), "--chart needs --only rerank");
+        if let Some(binary) = &self.binary {
+            ensure!(binary.is_file(), "--binary {}: no such file", binary.display());
+        }
+        for name in &self.data {
+            let is_known = DEFAULT_STEPS.iter().chain(EXTRA_STEPS).any(|step| step.dataset == name);
+            ensure!(is_known || Path::new(name).is_dir(), "--data {name}: neither a known data set nor a directory");
+            ensure!(
+                is_known || self.only.contains(&QualitySection::Ids),
+                "--data {name}: a directory needs --only ids"
+            );
+        }
+        Ok(())
     }
 }
 
@@ -124,38 +203,86 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     if args.dislikes {
         return dislikes::measure();
     }
-    if args.generated || args.record.is_some() {
+    if args.record.is_some() {
         return id_only::run_section(&args);
     }
+    args.validate()?;
+    let default_steps = select_default_steps(&args);
+    let extra_steps: Vec<&QualityStep> = EXTRA_STEPS
+        .iter()
+        .filter(|step| !args.generated && args.only.contains(&step.section) && args.includes_dataset(step.dataset))
+        .collect();
+    let includes_ids = args.only.contains(&QualitySection::Ids);
     ensure!(
-        !(args.validation && args.only.contains(&QualitySection::Ids)),
-        "--validation cannot be combined with the section ids, which reads the test sets"
+        includes_ids || !default_steps.is_empty() || !extra_steps.is_empty(),
+        "nothing to measure: none of the selected sections uses any of the selected data sets"
     );
-    ensure!(args.chart.is_none() || args.includes_section(QualitySection::Rerank), "--chart needs the section rerank");
-    for name in &args.data {
-        let is_known = STEPS.iter().any(|(_, known, _)| known == name);
-        ensure!(is_known || Path::new(name).is_dir(), "--data {name}: neither a known data set nor a directory");
+
+    let start = Instant::now();
+    let mut misses = run_concurrently(&args, &default_steps);
+    for step in extra_steps {
+        misses.extend(run_step(&args, step, QualityReport::new(step.dataset, args.validation, false)));
     }
-    let mut report = QualityReport::new(args.validation);
-    let mut has_run = false;
-    for (sections, name, measure) in STEPS {
-        let is_named = args.data.is_empty() || args.data.iter().any(|wanted| wanted == name);
-        if !is_named || !sections.iter().any(|section| args.includes_section(*section)) {
+    if includes_ids {
+        let ids = step(QualitySection::Ids, "ids", |args, _| id_only::run_section(args));
+        misses.extend(run_step(&args, &ids, QualityReport::new(ids.dataset, false, false)));
+    }
+    println!("\nfinished in {:.1} minutes", start.elapsed().as_secs_f64() / 60.0);
+    ensure!(misses.is_empty(), "{} missed or failed:\n{}", misses.len(), misses.join("\n"));
+    Ok(())
+}
+
+/// Returns the selected steps among those that run by default. A missing dataset is skipped, unless it or its section
+/// was requested by name, in which case its step fails.
+fn select_default_steps(args: &QualityArgs) -> Vec<&'static QualityStep> {
+    let is_requested_by_name = !args.only.is_empty() || !args.data.is_empty();
+    let has_public_data = DEFAULT_STEPS.iter().any(|step| dataset_dir::find_path(step.dataset).is_some());
+    let must_generate = !has_public_data && !is_requested_by_name;
+    if must_generate && !args.generated {
+        println!("{}; running on generated data instead", dataset_dir::missing_message(MOVIELENS));
+    }
+    let steps = if args.generated || must_generate { GENERATED_STEPS } else { DEFAULT_STEPS };
+
+    let mut selected = Vec::new();
+    for step in steps {
+        let includes_section = args.only.is_empty() || args.only.contains(&step.section);
+        if !includes_section || !args.includes_dataset(step.dataset) {
             continue;
         }
-        if args.only.is_empty() && dataset_dir::find_path(name).is_none() {
-            println!("{sections:?} skipped: {}", dataset_dir::missing_message(name));
-            continue;
+        if is_requested_by_name || step.dataset == GENERATED || dataset_dir::find_path(step.dataset).is_some() {
+            selected.push(step);
+        } else {
+            println!("{:?} skipped: {}", step.section, dataset_dir::missing_message(step.dataset));
         }
-        let start = Instant::now();
-        report.run_step(name, |report| measure(&args, report));
-        println!("  took {:.0} s", start.elapsed().as_secs_f64());
-        has_run = true;
     }
-    if args.includes_section(QualitySection::Ids) && !args.validation {
-        report.run_step("ids", |_| id_only::run_section(&args));
-        has_run = true;
+    selected
+}
+
+/// Runs `--jobs` steps at a time, because importing, querying and parts of training leave a core idle. Returns their
+/// misses.
+fn run_concurrently(args: &QualityArgs, steps: &[&QualityStep]) -> Vec<String> {
+    let next_index = AtomicUsize::new(0);
+    let misses = Mutex::new(Vec::new());
+    std::thread::scope(|scope| {
+        for _ in 0..args.jobs {
+            scope.spawn(|| {
+                while let Some(step) = steps.get(next_index.fetch_add(1, Ordering::Relaxed)) {
+                    eprintln!("started {:?} on {}", step.section, step.dataset);
+                    let step_misses = run_step(args, step, QualityReport::new(step.dataset, args.validation, true));
+                    misses.lock().extend(step_misses);
+                }
+            });
+        }
+    });
+    misses.into_inner()
+}
+
+/// Runs one step and returns its misses. An error counts as a miss.
+fn run_step(args: &QualityArgs, step: &QualityStep, mut report: QualityReport) -> Vec<String> {
+    let start = Instant::now();
+    if let Err(error) = (step.measure)(args, &mut report) {
+        report.record_failure(&error);
     }
-    ensure!(has_run, "nothing was measured: none of the selected sections uses any of the selected datasets");
+    report.print_line(&format!("  took {:.0} s", start.elapsed().as_secs_f64()));
     report.finish()
 }

@@ -46,7 +46,7 @@ pub(crate) fn frappe(args: &QualityArgs, report: &mut QualityReport) -> Result<(
         cluster.put_entities("user", &metadata.users, &truth.keys().copied().collect())?;
         with_country.extend(score(&recommend_for_users(&cluster, &truth, |_| json!({ "n": K }))?, &truth, K));
     }
-    report.print_title("6. New users, 0 known items", with_country.len());
+    report.print_title("New users, 0 known items", with_country.len());
     report.compare(NDCG_10, ("country", &with_country), ("no attribute", &without_country), QualityRequirement::Win);
     report.compare(NDCG_10, ("country", &with_country), ("popularity", &popularity), QualityRequirement::Unconstrained);
     Ok(())
@@ -86,7 +86,7 @@ fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, me
         // Fetch these lists before the held-out users' events can affect them.
         let popular = cluster.fetch_list("popular", MAX_LIST_LENGTH)?;
         let questions = [cluster.fetch_list("onboarding", QUESTIONS)?, cluster.fetch_list("popular", QUESTIONS)?];
-        let (first, later) = datasets::split_histories(&held_out, |length| length.min(MAX_KNOWN_ITEMS), false);
+        let (first, later) = datasets::split_histories(&held_out, |history| history.len().min(MAX_KNOWN_ITEMS), false);
         let excluded = datasets::items_by_user(&first);
         let truth = datasets::items_by_user(&later);
         popularity.extend(score_ranking(&popular, &excluded, &truth, K));
@@ -101,7 +101,7 @@ fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, me
         }
         onboard(&cluster, &held_out, &questions, &mut scores_by_question_set)?;
     }
-    report.print_title("6. New users", popularity.len());
+    report.print_title("New users", popularity.len());
     for (history_length, scores) in KNOWN_ITEM_COUNTS.iter().zip(&scores_by_history_length) {
         report.compare(
             NDCG_10,
@@ -111,7 +111,7 @@ fn measure(args: &QualityArgs, report: &mut QualityReport, folds: &UserFolds, me
         );
     }
     let [onboarding, popular] = &scores_by_question_set;
-    report.print_title("6. Five questions", onboarding.len());
+    report.print_title("Five questions", onboarding.len());
     report.compare(NDCG_10, ("onboarding", onboarding), ("five popular", popular), QualityRequirement::Win);
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Section `rerank`: measures how much accuracy each re-ranking option costs and how much it improves its target
 //! metric. None of the metrics uses the model's vectors.
 
-use crate::quality::QualityArgs;
 use crate::quality::experiment::{QualityExperiment, recommend_for_users};
 use crate::quality::scoring::{ItemsByUser, MeanEstimate, NDCG_10, QualityReport, RankingsByUser};
+use crate::quality::{QualityArgs, datasets};
 use anyhow::{Context, Result};
 use docent_chaos::corpus::CorpusMetadata;
 use plotters::prelude::*;
@@ -29,7 +29,14 @@ struct TradeoffCurves {
     target: Vec<MeanEstimate>,
 }
 
-pub(crate) fn measure(
+/// Measures on MovieLens with titles and genres, training on each user's oldest 80 % of ratings.
+pub(crate) fn movielens(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
+    let movies = datasets::movies()?;
+    let experiment = QualityExperiment::start(args, datasets::movielens(args.validation)?, &movies, "", 10)?;
+    measure(args, report, &experiment, &movies)
+}
+
+fn measure(
     args: &QualityArgs,
     report: &mut QualityReport,
     experiment: &QualityExperiment<'_>,
@@ -62,7 +69,7 @@ pub(crate) fn measure(
         }
     }
 
-    report.print_title("7. Re-ranking", baseline.len());
+    report.print_title("Re-ranking", baseline.len());
     println!("\n| option | value | NDCG@10 | change | target metric | genres per list |\n|---|---|---|---|---|---|");
     println!("{}\n", rows.join("\n"));
     for ((option, metric_name, _), curves) in RERANK_OPTIONS.iter().zip(&curves_by_option) {

@@ -1,6 +1,5 @@
 //! Per-user scores, their means with 95 % intervals, and verdicts.
 
-use anyhow::{Result, ensure};
 use docent_model::metrics::RankingMetrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +14,10 @@ pub(crate) type ScoresByUser = BTreeMap<u32, RankingMetrics>;
 /// A metric's display name and the function that reads its value.
 pub(crate) type NamedMetric = (&'static str, fn(&RankingMetrics) -> f64);
 pub(crate) const HR_10: NamedMetric = ("HR@10", |metrics| metrics.hit_rate);
+pub(crate) const RECALL_10: NamedMetric = ("Recall@10", |metrics| metrics.recall);
 pub(crate) const NDCG_10: NamedMetric = ("NDCG@10", |metrics| metrics.ndcg);
+pub(crate) const HR_20: NamedMetric = ("HR@20", |metrics| metrics.hit_rate);
+pub(crate) const MRR_20: NamedMetric = ("MRR@20", |metrics| metrics.mrr);
 pub(crate) const RECALL_20: NamedMetric = ("Recall@20", |metrics| metrics.recall);
 pub(crate) const NDCG_20: NamedMetric = ("NDCG@20", |metrics| metrics.ndcg);
 
@@ -42,7 +44,16 @@ impl MeanEstimate {
         let count = values.len() as f64;
         let mean = values.iter().sum::<f64>() / count;
         let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0);
-        MeanEstimate { mean, margin: 1.96 * (variance / count).sqrt() }
+        MeanEstimate::from_standard_error(mean, (variance / count).sqrt())
+    }
+
+    pub(crate) fn from_standard_error(mean: f64, standard_error: f64) -> MeanEstimate {
+        MeanEstimate { mean, margin: 1.96 * standard_error }
+    }
+
+    /// Returns true if the two intervals have a value in common.
+    pub(crate) fn overlaps(self, other: MeanEstimate) -> bool {
+        (self.mean - other.mean).abs() <= self.margin + other.margin
     }
 
     pub(crate) fn for_metric((_, value): NamedMetric, scores: &ScoresByUser) -> MeanEstimate {
@@ -75,13 +86,29 @@ pub(crate) enum QualityRequirement {
     Unconstrained,
     /// The required value and the target value of the metric itself. They apply only to test sets, not to validation.
     Reach(f64, f64),
+    /// The metric's interval must reach a value that an earlier release had on the test set.
+    Keep {
+        recorded: f64,
+        target: Option<f64>,
+    },
     NotClearlyLose,
     NotLose,
     Win,
     ClearlyWin,
+    /// Like `ClearlyWin`. The target value of the metric is printed but not required.
+    ClearlyWinWithTarget(f64),
 }
 
 impl QualityRequirement {
+    /// Returns the requirement without the values that hold only for a test set.
+    fn for_validation(self) -> QualityRequirement {
+        match self {
+            QualityRequirement::Reach(..) | QualityRequirement::Keep { .. } => QualityRequirement::Unconstrained,
+            QualityRequirement::ClearlyWinWithTarget(_) => QualityRequirement::ClearlyWin,
+            other => other,
+        }
+    }
+
     /// Returns a description of the requirement and whether it is met, or `None` if there is no requirement.
     fn check(self, level: MeanEstimate, difference: MeanEstimate) -> Option<(String, bool)> {
         let MeanEstimate { mean, margin } = difference;
@@ -89,6 +116,13 @@ impl QualityRequirement {
             QualityRequirement::Unconstrained => return None,
             QualityRequirement::Reach(required, target) => {
                 (format!("required {required:.3}, target {target:.3}"), level.mean >= required)
+            }
+            QualityRequirement::Keep { recorded, target } => {
+                let target = target.map(|target| format!(", target {target:.3}")).unwrap_or_default();
+                (format!("own interval must reach {recorded}{target}"), level.mean + level.margin >= recorded)
+            }
+            QualityRequirement::ClearlyWinWithTarget(target) => {
+                (format!("interval must be above 0, target {target:.3}"), mean > margin)
             }
             QualityRequirement::NotClearlyLose => ("interval must reach 0".to_owned(), mean + margin >= 0.0),
             QualityRequirement::NotLose => ("must not be below".to_owned(), mean >= 0.0),
@@ -98,33 +132,60 @@ impl QualityRequirement {
     }
 }
 
-/// Prints results and collects the requirements that were missed.
+/// What follows from a missed requirement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Enforcement {
+    /// The run fails.
+    #[default]
+    Required,
+    /// The miss is only printed.
+    Optional,
+    /// No verdict is printed.
+    Ignored,
+}
+
+/// Prints the results of one step and collects the requirements that it missed.
 #[derive(Debug, Default)]
 pub(crate) struct QualityReport {
     is_validation: bool,
+    enforcement: Enforcement,
     dataset: &'static str,
     title: String,
+    /// The output so far, if it is held back until the step ends because other steps run at the same time.
+    buffer: Option<String>,
     misses: Vec<String>,
 }
 
 impl QualityReport {
-    pub(crate) fn new(is_validation: bool) -> QualityReport {
-        QualityReport { is_validation, ..QualityReport::default() }
+    /// Starts the report of a step on one dataset. If `is_buffered`, nothing is printed before
+    /// [`QualityReport::finish`].
+    pub(crate) fn new(dataset: &'static str, is_validation: bool, is_buffered: bool) -> QualityReport {
+        let buffer = is_buffered.then(String::new);
+        let mut report = QualityReport { is_validation, dataset, buffer, ..QualityReport::default() };
+        report.print_line(&format!("\n== {dataset}{}", if is_validation { " (validation)" } else { "" }));
+        report
     }
 
-    /// Runs a measurement on one dataset. An error counts as a missed requirement.
-    pub(crate) fn run_step(&mut self, dataset: &'static str, measure: impl FnOnce(&mut QualityReport) -> Result<()>) {
-        self.dataset = dataset;
-        println!("\n== {dataset}{}", if self.is_validation { " (validation)" } else { "" });
-        if let Err(error) = measure(self) {
-            println!("  FAILED: {error:#}");
-            self.misses.push(format!("{dataset}: {error:#}"));
+    /// From now on a miss is printed but does not fail the run.
+    pub(crate) fn make_requirements_optional(&mut self) {
+        self.enforcement = Enforcement::Optional;
+    }
+
+    /// From now on results are printed without a verdict.
+    pub(crate) fn ignore_requirements(&mut self) {
+        self.enforcement = Enforcement::Ignored;
+    }
+
+    pub(crate) fn print_line(&mut self, line: &str) {
+        match &mut self.buffer {
+            Some(buffer) => buffer.extend([line, "\n"]),
+            None => println!("{line}"),
         }
     }
 
-    pub(crate) fn print_title(&mut self, title: &str, users: usize) {
+    pub(crate) fn print_title(&mut self, title: &str, cases: usize) {
         self.title = format!("{title}; {}", self.dataset);
-        println!("{}, {users} users", self.title);
+        self.print_line(&format!("{}, {cases} users or requests", self.title));
     }
 
     /// Prints a metric for the model and for the baseline, their paired difference, and the verdict.
@@ -143,23 +204,38 @@ impl QualityReport {
         let line =
             format!("{:<9} {name:<16} {level}   {baseline_name:<12} {baseline_level}   {difference:+}", metric.0);
 
-        let applies = !(self.is_validation && matches!(requirement, QualityRequirement::Reach(..)));
-        match requirement.check(level, difference).filter(|_| applies) {
-            Some((description, is_met)) => self.record_verdict(&format!("{line}   {description}"), is_met),
-            None => println!("  {line}"),
+        let requirement = if self.is_validation { requirement.for_validation() } else { requirement };
+        match requirement.check(level, difference) {
+            Some((description, is_met)) if self.enforcement != Enforcement::Ignored => {
+                self.record_verdict(&format!("{line}   {description}"), is_met);
+            }
+            _ => self.print_line(&format!("  {line}")),
         }
     }
 
     pub(crate) fn record_verdict(&mut self, line: &str, is_met: bool) {
-        println!("  {line}: {}", if is_met { "ok" } else { "MISSED" });
-        if !is_met {
+        let verdict = match self.enforcement {
+            Enforcement::Ignored => "not judged",
+            _ if is_met => "ok",
+            Enforcement::Optional => "missed, but not required",
+            Enforcement::Required => "MISSED",
+        };
+        self.print_line(&format!("  {line}: {verdict}"));
+        if !is_met && self.enforcement == Enforcement::Required {
             self.misses.push(format!("{}: {line}", self.title));
         }
     }
 
-    pub(crate) fn finish(self) -> Result<()> {
-        ensure!(self.misses.is_empty(), "{} missed or failed:\n{}", self.misses.len(), self.misses.join("\n"));
-        Ok(())
+    /// Records an error that ended the step. It fails the run even where no result is required.
+    pub(crate) fn record_failure(&mut self, error: &anyhow::Error) {
+        self.print_line(&format!("  FAILED: {error:#}"));
+        self.misses.push(format!("{}: {error:#}", self.dataset));
+    }
+
+    /// Prints the output that was held back, and returns a line for each miss or failure.
+    pub(crate) fn finish(self) -> Vec<String> {
+        print!("{}", self.buffer.unwrap_or_default());
+        self.misses
     }
 }
 
@@ -167,20 +243,54 @@ impl QualityReport {
 mod tests {
     use super::*;
 
+    /// Returns the scores of four users, of whom `users` have a hit.
+    fn hits(users: u32) -> ScoresByUser {
+        let truth: ItemsByUser = (0..4).map(|user| (user, BTreeSet::from([7]))).collect();
+        score(&(0..users).map(|user| (user, vec![1, 7])).collect(), &truth, 10)
+    }
+
+    /// Returns true if a hit rate of 0.75 ±0.49 against one of 0.5 passes.
+    fn passes(mut report: QualityReport, requirement: QualityRequirement) -> bool {
+        report.compare(HR_10, ("ours", &hits(3)), ("theirs", &hits(2)), requirement);
+        report.finish().is_empty()
+    }
+
     #[test]
     fn a_gain_within_its_interval_is_not_a_clear_win() {
-        let truth: ItemsByUser = (0..4).map(|user| (user, BTreeSet::from([7]))).collect();
-        let hits = |users: u32| score(&(0..users).map(|user| (user, vec![1, 7])).collect(), &truth, 10);
         let gain = MeanEstimate::paired_difference(HR_10, &hits(3), &hits(2));
         assert_eq!(format!("{gain:+}"), "+0.2500 ±0.4900");
         for (requirement, is_met) in [
             (QualityRequirement::Win, true),
             (QualityRequirement::ClearlyWin, false),
+            (QualityRequirement::ClearlyWinWithTarget(0.1), false),
             (QualityRequirement::Reach(0.8, 0.9), false),
+            (QualityRequirement::Keep { recorded: 1.2, target: Some(2.0) }, true),
+            (QualityRequirement::Keep { recorded: 1.3, target: None }, false),
         ] {
-            let mut report = QualityReport::new(false);
-            report.compare(HR_10, ("ours", &hits(3)), ("theirs", &hits(2)), requirement);
-            assert_eq!(report.finish().is_ok(), is_met, "{requirement:?}");
+            assert_eq!(passes(QualityReport::new("data", false, true), requirement), is_met, "{requirement:?}");
         }
+    }
+
+    #[test]
+    fn validation_drops_only_the_values_of_the_test_set() {
+        assert!(passes(QualityReport::new("data", true, true), QualityRequirement::Reach(0.8, 0.9)));
+        assert!(!passes(QualityReport::new("data", true, true), QualityRequirement::ClearlyWinWithTarget(0.1)));
+    }
+
+    #[test]
+    fn an_error_fails_a_step_whose_requirements_are_optional() {
+        let mut report = QualityReport::new("data", false, true);
+        report.make_requirements_optional();
+        report.record_verdict("a target", false);
+        report.record_failure(&anyhow::anyhow!("no cluster"));
+        assert_eq!(report.finish(), ["data: no cluster"]);
+    }
+
+    #[test]
+    fn estimates_agree_if_their_intervals_overlap() {
+        let reported = MeanEstimate { mean: 0.05, margin: 0.01 };
+        assert!(reported.overlaps(MeanEstimate { mean: 0.025, margin: 0.02 }));
+        assert!(!reported.overlaps(MeanEstimate { mean: 0.015, margin: 0.02 }));
+        assert!(!reported.overlaps(MeanEstimate { mean: 0.085, margin: 0.02 }));
     }
 }

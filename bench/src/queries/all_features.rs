@@ -197,7 +197,8 @@ fn event(user: u32, item: u32) -> CorpusEvent {
         ("device", ["phone", "tablet", "desktop"][device as usize % 3].to_owned()),
         ("place", random_location(spot)),
     ];
-    CorpusEvent { user, item, time_ms: (1_700_000_000 + i64::from(time % YEAR_S)) * 1_000, context }
+    let time_ms = (1_700_000_000 + i64::from(time % YEAR_S)) * 1_000;
+    CorpusEvent { context, ..CorpusEvent::like(user, item, time_ms) }
 }
 
 /// Returns a location within a fixed area of one square degree.

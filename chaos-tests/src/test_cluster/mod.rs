@@ -83,6 +83,8 @@ pub struct TestClusterOptions {
     pub coordinator_settings: String,
     /// The members' initial binary; defaults to the binary under test.
     pub binary: Option<PathBuf>,
+    /// The binary that runs the CLI; defaults to the binary under test.
+    pub cli_binary: Option<PathBuf>,
     /// Fault injection facilities for the members. The machine must support them (see
     /// [`HostCapabilities::facilities`]).
     pub facilities: FaultFacilities,
@@ -112,6 +114,7 @@ impl Default for TestClusterOptions {
             node_settings: String::new(),
             coordinator_settings: String::new(),
             binary: None,
+            cli_binary: None,
             facilities: FaultFacilities::default(),
             zones: Vec::new(),
             should_duplicate_requests: false,
@@ -501,7 +504,8 @@ impl TestCluster {
 
     /// Prepares a run of the CLI against this cluster.
     pub fn cli_command(&self, arguments: &[&str]) -> Result<Command> {
-        let mut command = Command::new(docent_binary()?);
+        let binary = self.options.cli_binary.clone().map_or_else(docent_binary, Ok)?;
+        let mut command = Command::new(binary);
         credentials::direct_cli_to(command.args(arguments), &self.addresses());
         Ok(command)
     }

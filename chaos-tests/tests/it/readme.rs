@@ -87,7 +87,7 @@ const SKIPPED: &[(&str, &str)] = &[
         "injects faults into an existing cluster; drills.rs runs it on a test cluster",
     ),
     ("make chaos", "uses all cores for half an hour; smoke.rs runs a few of its scenarios"),
-    ("make quality", "uses all cores for several minutes"),
+    ("make quality", "uses all cores for up to half an hour"),
     ("make bench", "uses all cores for several minutes"),
     ("make bench-training", "takes several minutes and needs packages from PyPI"),
     ("make bench-training ARGS=--live", "takes several minutes"),

@@ -5,7 +5,7 @@ use crate::support::{eventually, must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const ITEMS: usize = 300;
@@ -98,7 +98,8 @@ fn business_rules_match_brute_force_with_every_algorithm() {
         let ranking = item_ids(&recommend(&cluster.client(0), json!({ "n": 1_000 })));
         assert_eq!(ranking.len(), ITEMS - likes(1).len(), "{flags:?}");
         check_filters(&cluster.client(0), &ranking);
-        check_boosts_caps_and_pins(&cluster.client(1), &ranking);
+        check_boosts(&cluster.client(1), flags.and_then(|flags| flags.split(' ').next()).unwrap_or("ials"));
+        check_caps_and_pins(&cluster.client(1), &ranking);
         check_baskets_candidates_and_batches(&cluster.client(2), &ranking);
     }
 }
@@ -123,17 +124,35 @@ fn check_filters(client: &NodeClient, ranking: &[String]) {
     assert_eq!(unliked, first_matching(ranking, ITEMS, |id| item_number(id) >= 265));
 }
 
-fn check_boosts_caps_and_pins(client: &NodeClient, ranking: &[String]) {
-    let mut boosted = scored(&recommend(client, json!({ "n": 1_000, "backfill": false })));
-    for (_, score) in boosted.iter_mut().filter(|(id, _)| price(id) >= 70) {
-        *score *= if *score < 0.0 { 0.125 } else { 8.0 };
-    }
-    boosted.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
-    assert_eq!(
-        scored(&recommend(client, json!({ "boost": [{ "filter": "price >= 70", "factor": 8 }] }))),
-        boosted[..10]
-    );
+/// Checks that a factor of 8 multiplies the odds of exactly the matching items, on the scale that the guide gives for
+/// the algorithm.
+fn check_boosts(client: &NodeClient, algorithm: &str) {
+    let plain: BTreeMap<String, f32> =
+        scored(&recommend(client, json!({ "n": 1_000, "backfill": false }))).into_iter().collect();
+    let boost = json!([{ "filter": "price >= 70", "factor": 8 }]);
+    let boosted = scored(&recommend(client, json!({ "n": 1_000, "backfill": false, "boost": boost })));
+    assert_eq!(boosted.len(), plain.len());
+    assert!(boosted.is_sorted_by(|a, b| a.1 >= b.1));
+    assert_eq!(scored(&recommend(client, json!({ "boost": boost }))), boosted[..10]);
 
+    let (some_id, some_score) = boosted.iter().find(|(id, _)| price(id) >= 70).unwrap();
+    let common_increase = some_score - plain[some_id];
+    for (id, score) in &boosted {
+        let before = plain[id];
+        assert!(if price(id) >= 70 { *score > before } else { *score == before }, "{algorithm}: {id}");
+        let expected = match algorithm {
+            _ if price(id) < 70 => continue,
+            "hybrid" => before + 8f32.ln(),
+            "blend" => before + common_increase,
+            _ if before < 0.0 => continue,
+            "ials" => 8.0 * (before + 0.001) - 0.001,
+            _ => 8.0 * before,
+        };
+        assert!((score - expected).abs() < 1e-4 * expected.abs().max(1.0), "{algorithm}: {id}: {before}, {score}");
+    }
+}
+
+fn check_caps_and_pins(client: &NodeClient, ranking: &[String]) {
     let mut counts = [0; 5];
     let mut capped = first_matching(ranking, 10, |id| {
         counts[brand(id)] += 1;

@@ -15,7 +15,7 @@ pub(super) struct QueryFlags {
     /// Start from the settings of this scenario
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
-    /// Multiply the scores of some items, as in '1.5:on_sale'; may be repeated
+    /// Multiply the odds that some items are chosen, as in '1.5:on_sale'; may be repeated
     #[arg(long, value_name = "FACTOR:EXPRESSION", value_parser = parse_number_prefix::<f64>)]
     boost: Vec<(f64, String)>,
     /// Put an item in a position, as in 1:kettle; may be repeated

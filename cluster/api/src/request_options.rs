@@ -29,7 +29,7 @@ macro_rules! struct_with_rule_fields {
                 #[schema(schema_with = crate::request_options::schemas::$name)]
                 pub $name: Option<$type>,
             )+
-            /// Factors for the scores of some items; at most 6.
+            /// Factors for the odds that some items are chosen; at most 6.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
             pub boost: Option<Vec<Boost>>,
             /// Items in fixed positions; at most 50.

@@ -28,13 +28,13 @@ with_request_options! {
     }
 }
 
-/// Multiplies the scores of the items that match a filter. The factors of several boosts multiply.
+/// Multiplies the odds that the items that match a filter are chosen. The factors of several boosts multiply.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Boost {
     /// Expression in the language of `filter`.
     pub filter: String,
-    /// 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them. A negative score is divided by it.
+    /// 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them.
     pub factor: f64,
 }
 

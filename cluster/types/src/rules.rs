@@ -29,11 +29,11 @@ pub const MAX_CAP_POSITIONS: u32 = 100;
 /// The maximum number of scenarios in a cluster. Every member keeps all of them in memory.
 pub const MAX_SCENARIOS: usize = 100;
 
-/// Multiplies the scores of the items that a filter allows.
+/// Multiplies the odds that the items that a filter allows are chosen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Boost {
     pub filter: String,
-    /// The factor on the scores, from 0.001 to 1,000.
+    /// The factor on the odds, from 0.001 to 1,000.
     pub factor: f64,
 }
 

@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+pub use docent_steering::boost::ScoreScale;
+
 /// An algorithm whose model versions can be served.
 pub trait ServableAlgorithm: AlgorithmSpec {
     /// Loads a model version from the bytes of its global part. Fails with `Corrupt` if they are invalid.
@@ -131,6 +133,12 @@ pub trait ServingModel: Debug + Send + Sync {
 pub trait Retriever: Debug + Send + Sync {
     /// Returns the best `n` items for each search. The results must equal those of running the searches one by one.
     fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>>;
+
+    /// Returns how the scores for a query relate to the odds that an item is chosen, which boosts multiply. The result
+    /// must be the same on every shard. By default, scores are logits.
+    fn score_scale(&self, _query: &EncodedQuery) -> Result<ScoreScale> {
+        Ok(ScoreScale::LOGITS)
+    }
 
     /// Returns the query for items similar to this one, or `None` if the version lacks the item or cannot judge
     /// similarity by `evidence` alone.

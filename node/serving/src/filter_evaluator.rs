@@ -8,8 +8,9 @@ use crate::popularity::PopularityIndex;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset};
 use docent_proto::internal::query::EncodedQuery;
 use docent_runtime::Deadline;
+use docent_steering::boost::ScoreScale;
 use docent_steering::field::{ItemField, NumericValue};
-use docent_steering::filter::{FilterClause, ItemFilter, ScanFilter, apply_boost};
+use docent_steering::filter::{FilterClause, ItemFilter, ScanFilter};
 use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::{Error, ErrorKind, Result};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -77,11 +78,18 @@ impl EvaluatedFilter {
         self.boost_tiers.len()
     }
 
-    /// Returns the best `n` items by boosted score, given the best `n` of each tier.
-    pub(crate) fn merge_tiers(&self, tier_lists: Vec<Vec<ScoredItem>>, n: usize) -> Vec<ScoredItem> {
+    /// Returns true if a boost applies to any item of the shard.
+    pub(crate) fn has_boosted_items(&self) -> bool {
+        self.boost_tiers.iter().any(|(_, factor)| *factor != 1.0)
+    }
+
+    /// Returns the best `n` items by boosted score, given the best `n` of each tier and the scale of their scores.
+    pub(crate) fn merge_tiers(&self, tier_lists: Vec<Vec<ScoredItem>>, scale: ScoreScale, n: usize) -> Vec<ScoredItem> {
         let mut merged = Vec::new();
         for (list, (_, factor)) in tier_lists.into_iter().zip(&self.boost_tiers) {
-            merged.extend(list.into_iter().map(|item| ScoredItem { score: apply_boost(item.score, *factor), ..item }));
+            for item in list {
+                merged.push(ScoredItem { score: scale.apply_boost(item.score, *factor), ..item });
+            }
         }
         merged.sort_by(compare_by_rank);
         merged.truncate(n);

@@ -1,7 +1,7 @@
 //! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
 //! The indexes that rank by live counts also follow the popularity counts.
 
-use crate::algorithm::{PartBytes, RetrievalRequest, ServingModel, ShardItems};
+use crate::algorithm::{PartBytes, RetrievalRequest, ScoreScale, ServingModel, ShardItems};
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
 use crate::index::ModelIndex;
@@ -65,6 +65,9 @@ const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
 /// The number of boost tiers searched between two checks of the deadline. An index searches them in one pass over its
 /// items.
 const SEARCHES_PER_PASS: usize = 8;
+
+/// The odds of a popular item are its likes plus a tenth of a like, so that a boost also raises items without likes.
+const POPULARITY_SCALE: ScoreScale = ScoreScale::Odds { smoothing: 0.1 };
 
 /// A guard that keeps committed changes from being applied to the table while it is held.
 pub type EffectsPauseGuard<'a> = MutexGuard<'a, AvailabilityTracker>;
@@ -396,12 +399,18 @@ impl ItemTable {
 
         let mut remaining_results = tier_results.into_iter().map(|hits| to_scored_items(hits?));
         let mut results = Vec::with_capacity(searches.len());
-        for (_, evaluated) in searches {
+        for (search, evaluated) in searches {
             // All tiers of a search are consumed even if one has failed, or the next search would receive the rest.
             let tier_count = tier_subsets(*evaluated).count();
             let search_results: Vec<_> = remaining_results.by_ref().take(tier_count).collect();
             let tier_lists: Result<Vec<_>> = search_results.into_iter().collect();
-            results.push(tier_lists.map(|tier_lists| merge_tier_results(*evaluated, tier_lists, n)));
+            // Finding the scale may decode the query, which a search without boosts should not pay for.
+            let scale = if evaluated.is_some_and(EvaluatedFilter::has_boosted_items) {
+                index.retriever().score_scale(search.query)
+            } else {
+                Ok(ScoreScale::LOGITS)
+            };
+            results.push(tier_lists.and_then(|tier_lists| Ok(merge_tier_results(*evaluated, tier_lists, scale?, n))));
         }
         Ok((results, index.retriever().len() as u64))
     }
@@ -441,7 +450,7 @@ impl ItemTable {
             tier_lists.push(top_items);
         }
 
-        let items = merge_tier_results(evaluated, tier_lists, n);
+        let items = merge_tier_results(evaluated, tier_lists, POPULARITY_SCALE, n);
         Ok((items, self.popularity().visible_count()))
     }
 
@@ -585,10 +594,11 @@ fn tier_subsets(evaluated: Option<&EvaluatedFilter>) -> impl Iterator<Item = Opt
 fn merge_tier_results(
     evaluated: Option<&EvaluatedFilter>,
     mut tier_lists: Vec<Vec<ScoredItem>>,
+    scale: ScoreScale,
     n: usize,
 ) -> Vec<ScoredItem> {
     match evaluated {
-        Some(evaluated) => evaluated.merge_tiers(tier_lists, n),
+        Some(evaluated) => evaluated.merge_tiers(tier_lists, scale, n),
         None => tier_lists.pop().unwrap_or_default(),
     }
 }

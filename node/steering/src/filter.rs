@@ -121,6 +121,12 @@ impl ItemFilter {
         ItemFilter::new(FieldOperand { field: ItemField::Id, is_tags: false }, Predicate::TextIn(ids))
     }
 
+    /// Creates a filter that allows the items with more likes than dislikes.
+    pub fn positive_popularity() -> ItemFilter {
+        let popularity = FieldOperand { field: ItemField::Popularity, is_tags: false };
+        ItemFilter::new(popularity, Predicate::Compare(ComparisonOperator::Greater, 0.0))
+    }
+
     /// Returns true if the filter has no clause, and so allows every item.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -242,7 +248,7 @@ impl Not for ItemFilter {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ScanFilter {
     pub filter: ItemFilter,
-    /// Each boost's filter, and the factor for the scores of the items that it allows.
+    /// Each boost's filter, and the factor for the odds of the items that it allows.
     pub boosts: Vec<(ItemFilter, f32)>,
 }
 
@@ -256,10 +262,4 @@ impl ScanFilter {
     pub fn with_additional_filter(&self, filter: ItemFilter) -> ScanFilter {
         ScanFilter { filter: self.filter.clone() & filter, boosts: self.boosts.clone() }
     }
-}
-
-/// Applies a boost. A negative score is divided, so that a factor above 1 never lowers an item.
-pub fn apply_boost(score: f32, factor: f32) -> f32 {
-    let boosted = if score < 0.0 { score / factor } else { score * factor };
-    boosted.clamp(f32::MIN, f32::MAX)
 }

@@ -10,9 +10,11 @@
 //! | [`grammar`] | the parser of the filter language |
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
+//! | [`boost`] | the effect of a boost on each kind of score |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`cursor`] | the state that a client carries from page to page |
 
+pub mod boost;
 pub mod cursor;
 pub mod field;
 pub mod filter;

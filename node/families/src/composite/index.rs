@@ -14,7 +14,7 @@ use docent_index::{Exclusions, ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    ItemPayloadKind, RetrievalRequest, Retriever, RowsByItem, ShardItems, UserFeedback, excluded_item_ids,
+    ItemPayloadKind, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ShardItems, UserFeedback, excluded_item_ids,
     to_index_exclusions,
 };
 use docent_shard::Interaction;
@@ -337,6 +337,10 @@ impl Retriever for CompositeIndex {
         let ids = excluded_item_ids(searches);
         let with_exclusions = searches.iter().zip(to_index_exclusions(searches, &ids));
         with_exclusions.map(|(search, exclusions)| self.top_items(search.query, exclusions, limit)).collect()
+    }
+
+    fn score_scale(&self, encoded: &EncodedQuery) -> Result<ScoreScale> {
+        Ok(self.model.ranker.score_scale(&encoded.decode()?))
     }
 
     /// Returns the query of a user whose history is this one item.

@@ -10,7 +10,7 @@ use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, T
 use docent_model::parallel;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, RankingExample};
 use docent_model::reduction_tree::TreeSum;
-use docent_serving::algorithm::Contributions;
+use docent_serving::algorithm::{Contributions, ScoreScale};
 use docent_train::TrainError;
 use docent_types::training::AlgorithmSettings;
 use std::collections::BTreeMap;
@@ -18,6 +18,10 @@ use std::collections::BTreeMap;
 /// The names of the blended scores, in the order in which they start a feature vector.
 const SCORE_NAMES: [&str; 3] = ["graph", "embeddings", "popularity"];
 const SCORE_COUNT: usize = SCORE_NAMES.len();
+/// The number of scores that come from a model. Popularity follows them.
+const MODEL_COUNT: usize = 2;
+/// The smallest unit of a blend's scores, so that boosts also work where popularity has nearly all the weight.
+const MIN_SCORE_UNIT: f32 = 0.5;
 /// The weights are fitted to maximize NDCG at this cutoff.
 const CUTOFF: usize = 20;
 const FULL_WEIGHT: ChannelWeights = ChannelWeights { base: 1.0, slope: 0.0 };
@@ -38,6 +42,16 @@ pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
 pub(super) fn scores(blend: &Blend, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
     let user = blend.for_user(history_len as usize);
     candidates.iter().map(|features| user.score(&features[..SCORE_COUNT]).unwrap_or(0.0)).collect()
+}
+
+/// Returns the scale of the scores of a user with `history_len` likes.
+///
+/// Both models estimate the same log-probability, and the search for their weights fixes only the ratio between them.
+/// A score is therefore that log-probability times the sum of the two weights.
+pub(super) fn score_scale(blend: &Blend, history_len: u32) -> ScoreScale {
+    let user = blend.for_user(history_len as usize);
+    let weight_sum: f64 = user.weights().iter().take(MODEL_COUNT).map(|weight| weight.max(0.0)).sum();
+    ScoreScale::LogOdds { unit: (weight_sum as f32).max(MIN_SCORE_UNIT) }
 }
 
 pub(super) fn is_valid(blend: &Blend) -> bool {

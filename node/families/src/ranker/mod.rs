@@ -19,6 +19,7 @@ pub use learned::LearnedScorer;
 use crate::composite::CompositeQuery;
 use docent_model::blend::Blend;
 use docent_model::ranker::FeatureVector;
+use docent_serving::algorithm::ScoreScale;
 use docent_train::message::AlgorithmMessage;
 use features::FeatureInput;
 use features::windows::FeatureWindows;
@@ -73,6 +74,14 @@ impl ModelRanker {
         match self {
             ModelRanker::Learned(fitted) => Some(scorer_for(fitted, query).contributions(query.history_len, features)),
             ModelRanker::Blend(_) => None,
+        }
+    }
+
+    /// Returns how the scores for a query relate to odds.
+    pub(crate) fn score_scale(&self, query: &CompositeQuery) -> ScoreScale {
+        match self {
+            ModelRanker::Learned(_) => ScoreScale::LOGITS,
+            ModelRanker::Blend(weights) => blend::score_scale(weights, query.history_len),
         }
     }
 

@@ -143,6 +143,12 @@ pub struct UserBlend<'a> {
 }
 
 impl UserBlend<'_> {
+    /// Returns the user's weight of each channel.
+    #[must_use]
+    pub fn weights(&self) -> &[f64] {
+        &self.weights
+    }
+
     /// Blends one item's scores, which are given in the order of the channels.
     ///
     /// # Errors

@@ -88,16 +88,19 @@ async fn scan_channels(
             break;
         }
         let excluded = query.excluded.with_items(skipped_ids.iter().chain(item_ids(&candidates)));
+        // A boost can move a score across 0, so the scan itself must then leave out the items without likes.
+        let only_liked = (channel.requires_positive_score && !scan_filter.boosts.is_empty())
+            .then(|| scan_filter.with_additional_filter(ItemFilter::positive_popularity()));
         let scan = ScanRequest {
             retrieval_source: &channel.retrieval_source,
             limit: missing_count,
             excluded: &excluded,
-            scan_filter: &scan_filter,
+            scan_filter: only_liked.as_ref().unwrap_or(&scan_filter),
         };
         // A model's scan gets an earlier deadline, because a scan for backfill may have to follow it.
         let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
         let mut hits = scan_item_shards(context.backend, scan, &mut report.coverage, deadline).await;
-        if channel.requires_positive_score {
+        if channel.requires_positive_score && only_liked.is_none() {
             hits.retain(|hit| hit.score > 0.0);
         }
 

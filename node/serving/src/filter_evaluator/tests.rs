@@ -188,12 +188,12 @@ proptest! {
                 let applied_boosts = boosts.iter().filter(|(boost, _)| boost.holds_for(product));
                 let factor: f32 = applied_boosts.map(|(_, factor)| *factor).product();
                 let base_score = score(product.id);
-                let boosted_score = base_score * factor.powi(base_score.signum() as i32);
+                let boosted_score = (f64::from(base_score) + f64::from(factor).ln()) as f32;
                 expected.push(ScoredItem { item_id: id(product.id), score: boosted_score });
             }
             expected.sort_by(compare_by_rank);
             expected.truncate(n);
-            prop_assert_eq!(evaluated.merge_tiers(tier_lists.collect(), n), expected);
+            prop_assert_eq!(evaluated.merge_tiers(tier_lists.collect(), ScoreScale::LOGITS, n), expected);
         }
     }
 }

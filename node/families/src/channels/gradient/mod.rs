@@ -37,7 +37,7 @@ use docent_model::{
     settings::MAX_DIM,
     softmax::{self, LossKind},
 };
-use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
+use docent_serving::algorithm::{ScoreScale, ServableAlgorithm, ServingModel};
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::memory::{MemoryEstimate, WorkerShare};
@@ -185,7 +185,8 @@ impl VectorAlgorithm for SoftmaxAlgorithm {
 
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError> {
         let SoftmaxGlobal { settings, means, .. } = SoftmaxGlobal::decode(global)?;
-        Ok(VectorParameters { encoder: UserEncoder::sum(settings.dim, means.all.len()), means })
+        let score_scale = ScoreScale::LogOdds { unit: settings.temperature };
+        Ok(VectorParameters { encoder: UserEncoder::sum(settings.dim, means.all.len()), means, score_scale })
     }
 
     /// The channel starts with weight 0, so it is used only if it significantly improves the holdout metric.

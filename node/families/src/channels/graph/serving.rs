@@ -7,8 +7,8 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    Contributions, ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, RowsByItem, ServingModel, ShardItems,
-    UserFeedback, excluded_item_ids, index_build_error, to_index_exclusions, unsupported_payload_error,
+    Contributions, ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ServingModel,
+    ShardItems, UserFeedback, excluded_item_ids, index_build_error, to_index_exclusions, unsupported_payload_error,
 };
 use docent_shard::Interaction;
 use docent_types::anonymity::SimilarityEvidence;
@@ -166,6 +166,12 @@ impl<Q: NeighbourQuery> Retriever for NeighbourRetriever<Q> {
             Ok(query.score_items(&self.index).top_items(limit, exclude))
         });
         results.collect()
+    }
+
+    /// A sum of edge weights is proportional to the probability that a walk from the history reaches the item.
+    fn score_scale(&self, _: &EncodedQuery) -> Result<ScoreScale> {
+        // Only items with edges have a score, so the smoothing is negligible.
+        Ok(ScoreScale::Odds { smoothing: 1e-9 })
     }
 
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {

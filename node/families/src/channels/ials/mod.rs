@@ -30,7 +30,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::blend::{BlendChannel, ChannelWeights, ScoreTransform};
 use docent_model::{FoldInSolver, IalsHyperparameters, TrainingKernel, gramian};
-use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
+use docent_serving::algorithm::{ScoreScale, ServableAlgorithm, ServingModel};
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
@@ -216,7 +216,9 @@ impl VectorAlgorithm for IalsAlgorithm {
     fn load_parameters(&self, global: &[u8]) -> Result<VectorParameters, part::PartFormatError> {
         let IalsGlobal { settings, item_gramian, items, means, .. } = IalsGlobal::decode(global)?;
         let solver = FoldInSolver::new(settings, TrainingKernel::detect(), &item_gramian, items)?;
-        Ok(VectorParameters { encoder: UserEncoder::ridge(solver, means.all.len()), means })
+        // A score estimates the probability of a like.
+        let score_scale = ScoreScale::Odds { smoothing: BLEND_SCORE_UNIT };
+        Ok(VectorParameters { encoder: UserEncoder::ridge(solver, means.all.len()), means, score_scale })
     }
 
     /// iALS starts with a non-zero weight. It helps on nearly all datasets, but small ones have too few users to show

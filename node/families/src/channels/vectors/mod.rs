@@ -19,7 +19,8 @@ use crate::part;
 use docent_model::blend::BlendChannel;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
+    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ScoreScale, ServingModel, ShardItems,
+    UserFeedback,
 };
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
@@ -64,6 +65,8 @@ pub(crate) trait VectorAlgorithm: TrainableAlgorithm {
 pub(crate) struct VectorParameters {
     pub(crate) means: MeanVectors,
     pub(crate) encoder: UserEncoder,
+    /// How the inner products relate to odds.
+    pub(crate) score_scale: ScoreScale,
 }
 
 /// History items with their rows and confidences, in the order that the solver sums.

@@ -10,7 +10,7 @@ use docent_index::{Exclusions, ItemIndex, ScoredItem, VectorQuery};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    ItemPayloadKind, RetrievalRequest, Retriever, ShardItems, excluded_item_ids, index_build_error,
+    ItemPayloadKind, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids, index_build_error,
     to_index_exclusions, unsupported_payload_error,
 };
 use docent_types::anonymity::SimilarityEvidence;
@@ -169,6 +169,10 @@ impl Retriever for VectorRetriever {
         vectors.into_iter().zip(results).map(|(decoded, result)| decoded.and(result)).collect()
     }
 
+    fn score_scale(&self, _: &EncodedQuery) -> Result<ScoreScale> {
+        Ok(self.vectors.score_scale)
+    }
+
     /// Uses only the item's direction, so that popularity does not count as similarity.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
         if evidence != SimilarityEvidence::All {
@@ -277,8 +281,12 @@ mod tests {
     fn version() -> Box<dyn ServingModel> {
         let category = |name: &str, mean| CategoryMean { name: name.into(), items: 3, mean };
         let categories = vec![category("film", vec![1.0, 0.0]), category("song", vec![0.0, 1.0])];
-        VectorParameters { means: MeanVectors { all: vec![0.5, 0.5], categories }, encoder: UserEncoder::sum(2, 2) }
-            .into_model()
+        VectorParameters {
+            score_scale: ScoreScale::LOGITS,
+            means: MeanVectors { all: vec![0.5, 0.5], categories },
+            encoder: UserEncoder::sum(2, 2),
+        }
+        .into_model()
     }
 
     fn parts(trained: u32) -> Vec<PartBytes> {

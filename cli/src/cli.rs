@@ -102,7 +102,7 @@ enum CliCommand {
     /// Inspect the inputs of the ranker
     #[command(subcommand)]
     Features(features::FeaturesCommand),
-    /// Store filters, boosts, pins and caps under a name
+    /// Store filters, boosts, pins, reserves and caps under a name
     #[command(subcommand)]
     Scenario(scenario::ScenarioCommand),
     /// Train a model and make it live

@@ -212,6 +212,7 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
         ("scenario", Value::Null, 403),
         ("filter", json!("margin > 3"), 403),
         ("boost", json!([]), 403),
+        ("reserve", json!([{ "filter": "user.income > 5", "count": 1 }]), 403),
         ("pins", json!([]), 403),
         ("caps", json!([{ "by": "margin", "max": 1 }]), 403),
         ("exclude_own", json!("seller"), 403),

@@ -371,6 +371,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ("place", &["1 ┆ chai", "only 1 of 10"], &[]),
     ("boost", &["1 ┆ kettle"], &[]),
     ("pin", &["1 ┆ mug", "┆ pinned"], &[]),
+    ("reserve", &["2 ┆ espresso", "is short by 1"], &[]),
     ("cap", &["only 3 of 10"], &[]),
     ("own", &["┆ sencha"], &["┆ cosy"]),
     ("backfill", &["3 filled in by popularity", "only 0 of 3"], &[]),

@@ -18,9 +18,12 @@ pub(super) struct QueryFlags {
     /// Multiply the odds that some items are chosen, as in '1.5:on_sale'; may be repeated
     #[arg(long, value_name = "FACTOR:EXPRESSION", value_parser = parse_number_prefix::<f64>)]
     boost: Vec<(f64, String)>,
-    /// Put an item in a position, as in 1:kettle; may be repeated
+    /// Put an item in a position, as in 1:kettle; may be repeated. For the items of a filter, use --reserve
     #[arg(long, value_name = "POSITION:ITEM", value_parser = parse_number_prefix::<u32>)]
     pin: Vec<(u32, String)>,
+    /// Give positions of each page to the best items that match, as in '2:on_sale' or '20%:on_sale'; may be repeated
+    #[arg(long, value_name = "POSITIONS:EXPRESSION", value_parser = parse_reserve)]
+    reserve: Vec<v1::Reserve>,
     /// Limit the items of a page that share a value, as in 2:brand; may be repeated
     #[arg(long, value_name = "MAX:FIELD", value_parser = parse_number_prefix::<u32>)]
     cap: Vec<(u32, String)>,
@@ -131,6 +134,18 @@ fn parse_number_prefix<T: FromStr>(text: &str) -> Result<(T, String), &'static s
     Ok((number.trim().parse().map_err(|_| EXPECTED)?, suffix.to_owned()))
 }
 
+/// Parses `2:on_sale` into a reserve with a count, and `20%:on_sale` into one with a share.
+fn parse_reserve(text: &str) -> Result<v1::Reserve, &'static str> {
+    const EXPECTED: &str = "it must begin with a whole number or a percentage, and a colon";
+    let (size, filter) = text.split_once(':').ok_or(EXPECTED)?;
+    let mut reserve = v1::Reserve { filter: filter.to_owned(), count: None, share: None };
+    match size.trim().strip_suffix('%') {
+        Some(percent) => reserve.share = Some(percent.trim().parse::<f64>().map_err(|_| EXPECTED)? / 100.0),
+        None => reserve.count = Some(size.trim().parse().map_err(|_| EXPECTED)?),
+    }
+    Ok(reserve)
+}
+
 impl QueryFlags {
     /// Builds a request from the flags. The caller sets the user or the items.
     pub(super) fn to_request(&self) -> v1::RecommendRequest {
@@ -142,6 +157,7 @@ impl QueryFlags {
         let ranking_options = v1::RankingOptions {
             boost: self.boost.iter().cloned().map(|(factor, filter)| v1::Boost { filter, factor }).collect(),
             pins: self.pin.iter().cloned().map(|(position, item_id)| v1::Pin { item_id, position }).collect(),
+            reserve: self.reserve.clone(),
             caps: self.cap.iter().cloned().map(|(max, by)| v1::Cap { by, max, within: None }).collect(),
             ..ranking_options.unwrap_or_default()
         };

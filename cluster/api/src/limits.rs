@@ -13,7 +13,8 @@ use docent_types::limits::{
 };
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
-    BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_FILTER_BYTES, MAX_PINS, MAX_SCENARIOS,
+    BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_FILTER_BYTES, MAX_PINS, MAX_RESERVES, MAX_SCENARIOS,
+    RESERVE_SHARES,
 };
 use docent_types::schema::MAX_TYPES;
 use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
@@ -94,13 +95,18 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendRequest", "exclude_ids", Entries(0, MAX_EXCLUDED_ITEMS)),
     ("RecommendRequest", "boost", Entries(0, MAX_BOOSTS)),
     ("RecommendRequest", "pins", Entries(0, MAX_PINS)),
+    ("RecommendRequest", "reserve", Entries(0, MAX_RESERVES)),
     ("RecommendRequest", "caps", Entries(0, MAX_CAPS)),
     ("Scenario", "boost", Entries(0, MAX_BOOSTS)),
     ("Scenario", "pins", Entries(0, MAX_PINS)),
+    ("Scenario", "reserve", Entries(0, MAX_RESERVES)),
     ("Scenario", "caps", Entries(0, MAX_CAPS)),
     ("Boost", "filter", Text(0, MAX_FILTER_BYTES)),
     ("Boost", "factor", Number(*BOOST_FACTORS.start(), *BOOST_FACTORS.end())),
     ("Pin", "position", Integer(1, MAX_RESPONSE_ITEMS)),
+    ("Reserve", "filter", Text(0, MAX_FILTER_BYTES)),
+    ("Reserve", "count", Integer(1, MAX_RESPONSE_ITEMS)),
+    ("Reserve", "share", Number(*RESERVE_SHARES.start(), *RESERVE_SHARES.end())),
     ("Cap", "by", Text(1, MAX_NAME_BYTES)),
     ("Cap", "max", Integer(1, MAX_RESPONSE_ITEMS)),
     ("Cap", "within", Integer(1, MAX_CAP_POSITIONS)),

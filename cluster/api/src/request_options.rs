@@ -11,7 +11,7 @@ use utoipa::openapi::{RefOr, Schema};
 
 /// Declares a JSON struct that has the fields of `BusinessRules` after its own. Pass it to `with_request_options!`.
 ///
-/// `Boost`, `Pin` and `Cap` from [`crate::rules`] must be in scope.
+/// `Boost`, `Pin`, `Reserve` and `Cap` from [`crate::rules`] must be in scope.
 ///
 /// `#[serde(flatten)]` cannot do this. It buffers values without a limit, and its errors do not name the field.
 macro_rules! struct_with_rule_fields {
@@ -35,6 +35,9 @@ macro_rules! struct_with_rule_fields {
             /// Items in fixed positions; at most 50.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
             pub pins: Option<Vec<Pin>>,
+            /// Parts of each page for the best items that match a filter; at most 4.
+            #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
+            pub reserve: Option<Vec<Reserve>>,
             /// Limits on items that share a value; at most 4.
             #[serde(default, deserialize_with = "crate::list::optional", skip_serializing_if = "Option::is_none")]
             pub caps: Option<Vec<Cap>>,
@@ -47,6 +50,7 @@ macro_rules! struct_with_rule_fields {
                     $($name: self.$name.take(),)+
                     boost: crate::request_options::convert_list(self.boost.take()),
                     pins: crate::request_options::convert_list(self.pins.take()),
+                    reserve: crate::request_options::convert_list(self.reserve.take()),
                     caps: crate::request_options::convert_list(self.caps.take()),
                 }
             }
@@ -56,6 +60,7 @@ macro_rules! struct_with_rule_fields {
                 $(self.$name = rules.$name;)+
                 self.boost = crate::request_options::convert_list(rules.boost);
                 self.pins = crate::request_options::convert_list(rules.pins);
+                self.reserve = crate::request_options::convert_list(rules.reserve);
                 self.caps = crate::request_options::convert_list(rules.caps);
             }
         }

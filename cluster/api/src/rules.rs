@@ -1,4 +1,4 @@
-//! Business rules (boosts, pins and caps) and the scenarios that store them under a name.
+//! Business rules (boosts, pins, reserves and caps) and the scenarios that store them under a name.
 
 use crate::ids;
 use crate::request_options::struct_with_rule_fields;
@@ -48,6 +48,21 @@ pub struct Pin {
     pub item_id: ItemId,
     /// Position from 1 to 1,000, counted across pages.
     pub position: u32,
+}
+
+/// Gives a fixed part of each page to the best items that match a filter, and the rest to other items. Set either
+/// `count` or `share`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Reserve {
+    /// Expression in the language of `filter`.
+    pub filter: String,
+    /// Number of positions on each page, 1 to 1,000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub count: Option<u32>,
+    /// Fraction of all positions, 0.001 to 1, counted across pages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<f64>,
 }
 
 /// Limits the number of items that have the same value of an attribute.
@@ -105,6 +120,18 @@ impl From<Pin> for rules::Pin {
 impl From<rules::Pin> for Pin {
     fn from(rules::Pin { item_id, position }: rules::Pin) -> Pin {
         Pin { item_id, position }
+    }
+}
+
+impl From<Reserve> for rules::Reserve {
+    fn from(Reserve { filter, count, share }: Reserve) -> rules::Reserve {
+        rules::Reserve { filter, count, share }
+    }
+}
+
+impl From<rules::Reserve> for Reserve {
+    fn from(rules::Reserve { filter, count, share }: rules::Reserve) -> Reserve {
+        Reserve { filter, count, share }
     }
 }
 

@@ -15,7 +15,7 @@
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
-//! | [`rules`] | business rules: filters, boosts, pins, caps and scenarios |
+//! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
 //! | [`outcomes`] | click and purchase rates with confidence intervals |
 //! | [`audience`] | the limits of an item's audience |

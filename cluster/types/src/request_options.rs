@@ -12,7 +12,7 @@
 use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::{MAX_NAME_BYTES, MAX_RESPONSE_ITEMS};
-use crate::rules::{Boost, Cap, MAX_FILTER_BYTES, Pin, check_filter_size, check_range};
+use crate::rules::{Boost, Cap, MAX_FILTER_BYTES, Pin, Reserve, check_filter_size, check_range};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -65,6 +65,7 @@ macro_rules! declare_business_rules {
             $($(#[doc = $doc])+ pub $name: Option<$type>,)+
             pub boost: Option<Vec<Boost>>,
             pub pins: Option<Vec<Pin>>,
+            pub reserve: Option<Vec<Reserve>>,
             pub caps: Option<Vec<Cap>>,
         }
 
@@ -75,6 +76,7 @@ macro_rules! declare_business_rules {
                     $($name: self.$name.as_ref().or(defaults.$name.as_ref()).cloned(),)+
                     boost: self.boost.as_ref().or(defaults.boost.as_ref()).cloned(),
                     pins: self.pins.as_ref().or(defaults.pins.as_ref()).cloned(),
+                    reserve: self.reserve.as_ref().or(defaults.reserve.as_ref()).cloned(),
                     caps: self.caps.as_ref().or(defaults.caps.as_ref()).cloned(),
                 }
             }

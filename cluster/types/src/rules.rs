@@ -21,6 +21,10 @@ pub const MAX_BOOSTS: usize = 6;
 pub const BOOST_FACTORS: RangeInclusive<f64> = 0.001..=1_000.0;
 /// The maximum number of pins in a query.
 pub const MAX_PINS: usize = 50;
+/// The maximum number of reserves in a query. Each costs one more search.
+pub const MAX_RESERVES: usize = 4;
+/// The shares of a list that a reserve may have.
+pub const RESERVE_SHARES: RangeInclusive<f64> = 0.001..=1.0;
 /// The maximum number of caps in a query.
 pub const MAX_CAPS: usize = 4;
 /// The maximum number of positions that a cap may span. Each page must work out again which values have reached their
@@ -43,6 +47,36 @@ pub struct Pin {
     pub item_id: ItemId,
     /// The position, from 1 to 1,000, counted across pages.
     pub position: u32,
+}
+
+/// A rule that gives a fixed part of each page to the best items that a filter allows, and the rest to other items.
+/// Exactly one of `count` and `share` must be set.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Reserve {
+    pub filter: String,
+    /// The number of positions on each page, 1 to 1,000.
+    pub count: Option<u32>,
+    /// The fraction of all positions, 0.001 to 1, counted across pages.
+    pub share: Option<f64>,
+}
+
+impl Reserve {
+    fn validate(&self, earlier: &[Reserve]) -> Result<()> {
+        check_filter_size("filter", &self.filter)?;
+        match (self.count, self.share) {
+            (Some(count), None) => check_range("count", count, 1..=MAX_RESPONSE_ITEMS),
+            (None, Some(share)) => {
+                check_range("share", share, RESERVE_SHARES)?;
+                let total = share + earlier.iter().filter_map(|reserve| reserve.share).sum::<f64>();
+                // The margin allows for rounding, as in 0.1 + 0.2 + 0.7.
+                if total > 1.0 + 1e-9 {
+                    return Err(Error::invalid("share", format!("the shares add up to {total:.3}; at most 1")));
+                }
+                Ok(())
+            }
+            _ => Err(Error::invalid("count", "a reserve needs either count or share, but not both")),
+        }
+    }
 }
 
 /// A rule that limits how many items in a list may share a category or an attribute value.
@@ -82,6 +116,7 @@ impl BusinessRules {
             check_filter_size("filter", &boost.filter)?;
             check_range("factor", boost.factor, BOOST_FACTORS)
         })?;
+        validate_list("reserve", self.reserve.as_deref(), MAX_RESERVES, Reserve::validate)?;
         validate_list("caps", self.caps.as_deref(), MAX_CAPS, |cap, _| {
             event::validate_name("by", &cap.by)?;
             check_range("max", cap.max, 1..=MAX_RESPONSE_ITEMS)?;

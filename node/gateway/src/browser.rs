@@ -115,7 +115,12 @@ fn first_business_rule(rules: &BusinessRules) -> Option<&'static str> {
     if let Some(option) = options.find(|option| option.get(rules).is_some()) {
         return Some(option.name);
     }
-    let lists = [("boost", rules.boost.is_some()), ("pins", rules.pins.is_some()), ("caps", rules.caps.is_some())];
+    let lists = [
+        ("boost", rules.boost.is_some()),
+        ("pins", rules.pins.is_some()),
+        ("reserve", rules.reserve.is_some()),
+        ("caps", rules.caps.is_some()),
+    ];
     lists.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
 }
 
@@ -143,7 +148,7 @@ pub(crate) fn permission_denied(field: &str, message: impl Into<String>) -> Erro
 /// addresses, or quote a scenario's filter that no longer compiles.
 pub(crate) fn redact_error(error: Error) -> Error {
     let field = error.field.as_deref().unwrap_or_default();
-    let is_about_scenario = ["filter", "boost", "caps"].iter().any(|rule| field.starts_with(rule));
+    let is_about_scenario = ["filter", "boost", "reserve", "caps"].iter().any(|rule| field.starts_with(rule));
     let message = match error.kind {
         ErrorKind::Invalid if is_about_scenario => "the scenario is invalid; request it with a secret key to see why",
         ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => {

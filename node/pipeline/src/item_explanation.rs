@@ -15,6 +15,7 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::PageBuilder;
+use docent_steering::rules::CompiledRules;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::{
@@ -62,6 +63,7 @@ pub async fn explain_item(
         None => explain_eligible_item(context, &query, &state.item, &mut report).await?,
     };
     if finding.scored.is_some() {
+        finding.message.extend(reserve_note(&context.rules, &state.item, popularity));
         finding.message.extend(rerank_note(context, item_id));
     }
     add_reasons(context, &query, finding.scored.as_mut_slice()).await;
@@ -82,13 +84,14 @@ pub async fn explain_item(
     })
 }
 
-/// Returns the item's popularity if the request's filter reads it, and otherwise 0 without calling a shard.
+/// Returns the item's popularity if the request's filter or a reserve reads it, and otherwise 0 without calling a shard.
 async fn fetch_popularity_if_filtered(
     context: &QueryContext<'_, impl PipelineBackend>,
     item_id: &ItemId,
     report: &mut QueryReport,
 ) -> Result<f32> {
-    if !context.rules.scan_filter.filter.reads_popularity() {
+    let reserve_filters = context.rules.reserves.iter().map(|(filter, _)| filter);
+    if !reserve_filters.chain([&context.rules.scan_filter.filter]).any(ItemFilter::reads_popularity) {
         return Ok(0.0);
     }
     let scan = ScanRequest {
@@ -260,6 +263,17 @@ impl<'a> RetrievalOrder<'a> {
 fn fatigue_message(query: &PreparedQuery, item_id: &ItemId) -> Option<String> {
     let impressions = query.user.fatigue_impressions(item_id)?;
     Some(format!("it was shown {impressions} times without a positive event, so other items come first"))
+}
+
+/// Returns a note about the positions for which the item competes, if some are reserved.
+fn reserve_note(rules: &CompiledRules, item: &Item, popularity: f32) -> Option<String> {
+    if rules.reserves.is_empty() || rules.pins.iter().any(|pin| pin.item_id == item.item_id) {
+        return None;
+    }
+    Some(match rules.reserves.iter().find(|(filter, _)| filter.allows(item, popularity)) {
+        Some((_, reserve)) => format!("; it competes for the positions that are reserved for {}", reserve.filter),
+        None => "; some positions are reserved for other items".to_owned(),
+    })
 }
 
 /// Returns a note that the item's score was not the only criterion, if the item went through re-ranking.

@@ -6,6 +6,7 @@
 //! | build the query | `build_query.rs` | the candidate channels and the exclusions |
 //! | retrieve and rank | `retrieve.rs` | the best candidates of all item shards, ordered by score |
 //! | apply business rules | `business_rules.rs` | pinned items, fatigued items, and a page that respects the caps |
+//! | fill reserves | `reserves.rs` | the items of the positions that are reserved for a filter |
 //! | re-rank | `rerank.rs` | the candidate for each position, as chosen by the [`rerankers`] |
 //! | hydrate | `hydrate.rs` | item metadata |
 //! | explain | `explain.rs` | the history items that contributed most to each score |

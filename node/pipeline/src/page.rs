@@ -1,9 +1,30 @@
 //! The page of results, as the stages pass it to each other.
 
+use docent_runtime::Deadline;
 use docent_steering::cursor::PageCursor;
 use docent_steering::page::PageBuilder;
 use docent_types::ItemId;
 use docent_types::query::RecommendedItem;
+
+/// What the fetch rounds of one page share.
+pub(crate) struct FetchState {
+    /// The time after which no round is repeated.
+    pub(crate) deadline: Deadline,
+    /// The items not to retrieve again: those that are pinned or reserved, and those that hydration has dropped.
+    pub(crate) skipped_ids: Vec<ItemId>,
+}
+
+/// The reason why the fetch rounds ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FillOutcome {
+    Full {
+        /// True if it is known that no eligible item is left.
+        is_exhausted: bool,
+    },
+    OutOfCandidates,
+    /// The deadline has passed, or the maximum number of rounds was reached.
+    OutOfTime,
+}
 
 /// A page whose items have been chosen, before their reasons and the cursor are added.
 pub(crate) struct FilledPage {

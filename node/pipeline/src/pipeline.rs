@@ -2,11 +2,12 @@
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
-use crate::page::{FilledPage, FinishedPage, item_ids};
+use crate::page::{FetchState, FillOutcome, FilledPage, FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
-use crate::stages::{business_rules, explain, hydrate, load_user, record, rerank, respond, retrieve};
-use docent_steering::page::FillProgress;
+use crate::stages::{business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
+use docent_steering::filter::ItemFilter;
+use docent_steering::page::{FillProgress, PageBuilder};
 use docent_types::query::RecommendResponse;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeMap;
@@ -54,10 +55,7 @@ pub async fn probe(context: &QueryContext<'_, impl PipelineBackend>) -> Result<(
     Ok(())
 }
 
-/// Fills a page with its pinned items and with rounds of candidates.
-///
-/// One round is nearly always enough. More are needed when caps exclude candidates, or when many candidates turn out to
-/// have been taken down since the scan.
+/// Fills a page with its pinned items, its reserved items and other candidates.
 pub(crate) async fn fill_page<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
     query: &PreparedQuery,
@@ -72,25 +70,53 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
         return Ok(FilledPage { page: business_rules::new_page(context, BTreeMap::new()), is_exhausted: false });
     }
 
-    let fetch_deadline = context.partial_deadline(70);
+    let deadline = context.partial_deadline(70);
     let pins = business_rules::fetch_pinned_items(context, query, report).await?;
-    let pinned_count = pins.len();
-    let mut skipped_ids: Vec<ItemId> = pins.values().map(|pin| pin.item_id.clone()).collect();
+    let mut fetch = FetchState { deadline, skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect() };
     let mut page = business_rules::new_page(context, pins);
 
+    let outcome = if context.rules.reserves.is_empty() {
+        fill_positions(context, query, &ItemFilter::default(), &mut page, &mut fetch, report).await?
+    } else {
+        // The future is boxed so that the future of a request without reserves stays small.
+        Box::pin(reserves::fill_with_reserves(context, query, &mut page, &mut fetch, report)).await?
+    };
+    match outcome {
+        FillOutcome::Full { is_exhausted } => Ok(FilledPage { page, is_exhausted }),
+        FillOutcome::OutOfCandidates => Ok(business_rules::close_short_page(context, page, report)),
+        FillOutcome::OutOfTime => {
+            report.warn("the page is short because too many candidates were filtered out; use the cursor to get more");
+            Ok(FilledPage { page, is_exhausted: false })
+        }
+    }
+}
+
+/// Fills the open positions of a page, or of a section of it, with rounds of candidates that pass `filter`.
+///
+/// One round is nearly always enough. More are needed when caps exclude candidates, or when many candidates turn out to
+/// have been taken down since the scan.
+pub(crate) async fn fill_positions<B: PipelineBackend>(
+    context: &QueryContext<'_, B>,
+    query: &PreparedQuery,
+    filter: &ItemFilter,
+    page: &mut PageBuilder,
+    fetch: &mut FetchState,
+    report: &mut QueryReport,
+) -> Result<FillOutcome> {
+    let pinned_count = fetch.skipped_ids.len();
     for round in 0..MAX_FETCH_ROUNDS {
         let is_first_round = round == 0;
-        if !is_first_round && fetch_deadline.has_passed() {
+        if !is_first_round && fetch.deadline.has_passed() {
             break;
         }
 
         // Retrieve and rank. The scans skip the items that a cap is known to exclude.
         let limit = retrieve::candidate_limit(context, page.remaining_positions(), round);
-        let cap_filter = page.uncapped_filter();
-        let scans_all_items = is_first_round && cap_filter.is_empty();
-        let used_ids: Vec<ItemId> = skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
+        let round_filter = filter.clone() & page.uncapped_filter();
+        let scans_all_items = is_first_round && round_filter.is_empty();
+        let used_ids: Vec<ItemId> = fetch.skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
         let mut candidates =
-            retrieve::retrieve_candidates(context, query, cap_filter, &used_ids, limit, report).await?;
+            retrieve::retrieve_candidates(context, query, round_filter, &used_ids, limit, report).await?;
         let retrieved_count = candidates.len();
         let is_last_batch = retrieved_count < limit as usize;
 
@@ -99,32 +125,28 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
         let (progress, mut hydration) = match context.rerank_requirements {
             // The future is boxed so that the future of a request without re-ranking stays small.
             Some(requirements) => {
-                Box::pin(rerank::rerank(context, query, requirements, candidates, &mut page, report)).await?
+                Box::pin(rerank::rerank(context, query, requirements, candidates, page, report)).await?
             }
             None => {
                 let hydration = hydrate::hydrate_candidates(context, query, &mut candidates, report).await?;
-                (business_rules::place_in_rank_order(&mut page, candidates), hydration)
+                (business_rules::place_in_rank_order(page, candidates), hydration)
             }
         };
         hydration.retain_memory_for(context, &page.items()[placed_before..]);
         let dropped_count = hydration.dropped_ids.len();
-        skipped_ids.extend(hydration.dropped_ids);
+        fetch.skipped_ids.extend(hydration.dropped_ids);
 
         match progress {
             FillProgress::Full => {
                 let has_placed_all = retrieved_count + pinned_count <= context.page_size as usize + dropped_count;
                 let is_exhausted = scans_all_items && is_last_batch && has_placed_all && report.coverage.is_complete();
-                return Ok(FilledPage { page, is_exhausted });
+                return Ok(FillOutcome::Full { is_exhausted });
             }
-            FillProgress::NeedsCandidates if is_last_batch => {
-                return Ok(business_rules::close_short_page(context, page, report));
-            }
+            FillProgress::NeedsCandidates if is_last_batch => return Ok(FillOutcome::OutOfCandidates),
             FillProgress::NeedsCandidates | FillProgress::CapExpired => {}
         }
     }
-
-    report.warn("the page is short because too many candidates were filtered out; use the cursor to get more");
-    Ok(FilledPage { page, is_exhausted: false })
+    Ok(FillOutcome::OutOfTime)
 }
 
 impl FilledPage {

@@ -7,5 +7,6 @@ pub(crate) mod hydrate;
 pub(crate) mod load_user;
 pub(crate) mod record;
 pub(crate) mod rerank;
+pub(crate) mod reserves;
 pub(crate) mod respond;
 pub(crate) mod retrieve;

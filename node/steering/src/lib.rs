@@ -1,4 +1,4 @@
-//! Business rules: filters, boosts, pins and caps, with which a product team controls the contents of a list.
+//! Business rules: filters, boosts, pins, reserves and caps, with which a product team controls the contents of a list.
 //!
 //! The crate does no I/O. `docent-pipeline` uses it to compile a request's rules and to fill a page, and
 //! `docent-serving` to evaluate filters inside a shard's scan.
@@ -12,6 +12,7 @@
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
 //! | [`boost`] | the effect of a boost on each kind of score |
 //! | [`page`] | the filling of a page under pins and caps |
+//! | [`reserve`] | the positions of a page that are reserved for a filter |
 //! | [`cursor`] | the state that a client carries from page to page |
 
 pub mod boost;
@@ -20,5 +21,6 @@ pub mod field;
 pub mod filter;
 pub mod grammar;
 pub mod page;
+pub mod reserve;
 pub mod rules;
 pub mod value_kinds;

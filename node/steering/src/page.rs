@@ -3,6 +3,9 @@
 //!
 //! Candidates arrive in batches. If one brand fills a batch, [`PageBuilder::uncapped_filter`] excludes that brand from
 //! the next batch, so the result is the same as that of a walk down the whole ranking.
+//!
+//! Reserved positions are filled first, each reserve's in a [section](PageBuilder::section) of its own. Their items
+//! then wait for their positions as pinned items do, so no other item can use up a cap that they need.
 
 use crate::cursor::{FingerprintBytes, PageCursor};
 use crate::field::FieldOperand;
@@ -19,7 +22,9 @@ use std::ops::BitAnd;
 pub struct PageBuilder {
     previous_cursor: PageCursor,
     page_size: usize,
-    /// The pinned items that have not been placed yet, by position.
+    /// The ascending positions of a section, or `None` for a whole page.
+    section_positions: Option<Vec<usize>>,
+    /// The pinned and reserved items that have not been placed yet, by position.
     pins: BTreeMap<usize, RecommendedItem>,
     cap_counters: Vec<CapCounter>,
     items: Vec<RecommendedItem>,
@@ -122,7 +127,42 @@ impl PageBuilder {
             }
             cap_counters.push(counter);
         }
-        PageBuilder { previous_cursor, page_size, pins, cap_counters, items: Vec::with_capacity(page_size) }
+        let items = Vec::with_capacity(page_size);
+        PageBuilder { previous_cursor, page_size, section_positions: None, pins, cap_counters, items }
+    }
+
+    /// Returns the pinned and reserved items that are due on this page and have not been placed yet.
+    pub fn pending_items(&self) -> impl Iterator<Item = &RecommendedItem> {
+        let end = self.next_position() + self.remaining_positions();
+        self.pins.range(..end).map(|(_, item)| item)
+    }
+
+    /// Returns the open positions that no pinned or reserved item will take, in ascending order.
+    pub fn free_positions(&self) -> Vec<usize> {
+        let first = self.next_position();
+        // A pin whose position has passed takes the first position that it can.
+        let overdue_count = self.pins.range(..first).count();
+        let open = first..first + self.remaining_positions();
+        open.filter(|position| !self.pins.contains_key(position)).skip(overdue_count).collect()
+    }
+
+    /// Returns a builder for some of the [free positions](PageBuilder::free_positions), which must be ascending. Fill
+    /// it like a page, and pass it to [`PageBuilder::add_section`] before this page changes.
+    pub fn section(&self, positions: Vec<usize>) -> PageBuilder {
+        PageBuilder {
+            previous_cursor: PageCursor::default(),
+            page_size: positions.len(),
+            section_positions: Some(positions),
+            pins: BTreeMap::new(),
+            cap_counters: self.cap_counters.clone(),
+            items: Vec::new(),
+        }
+    }
+
+    /// Keeps the items of a section for their positions. The positions that it did not fill stay free.
+    pub fn add_section(&mut self, section: PageBuilder) {
+        self.pins.extend(section.section_positions.into_iter().flatten().zip(section.items));
+        self.cap_counters = section.cap_counters;
     }
 
     /// Returns the items placed so far.
@@ -141,7 +181,10 @@ impl PageBuilder {
     }
 
     fn next_position(&self) -> usize {
-        self.previous_cursor.delivered.len() + self.items.len() + 1
+        match &self.section_positions {
+            Some(positions) => positions.get(self.items.len()).or(positions.last()).copied().unwrap_or(1),
+            None => self.previous_cursor.delivered.len() + self.items.len() + 1,
+        }
     }
 
     /// Returns the caps that are known to exclude some value from the next position.
@@ -186,9 +229,12 @@ impl PageBuilder {
         let mut batch = VecDeque::from(batch);
         // The candidates before this index are excluded by a cap.
         let mut next_index = 0;
+        let mut previous_position = self.next_position();
         while self.remaining_positions() > 0 {
             let position = self.next_position();
-            let has_cap_just_ended = self.cap_counters.iter().any(|counter| counter.last_position + 1 == position);
+            let has_cap_just_ended =
+                self.cap_counters.iter().any(|counter| counter.covers(previous_position) && !counter.covers(position));
+            previous_position = position;
             if has_cap_just_ended {
                 next_index = 0;
             }
@@ -372,6 +418,21 @@ mod tests {
             }
         }
         true
+    }
+
+    #[test]
+    fn a_reserved_item_keeps_its_position_although_better_items_would_use_up_its_cap() {
+        let all: Vec<_> = [[0, 0], [0, 0], [1, 0], [2, 0], [0, 1], [3, 0]].iter().enumerate().map(candidate).collect();
+        let cap = Cap { by: "brand".into(), max: 1, within: None };
+        let caps = [(FieldOperand::from_name("brand", &BTreeMap::new()), cap)];
+        let mut page = PageBuilder::new(4, PageCursor::default(), &caps, [(2, all[5].clone())].into());
+        assert_eq!(page.free_positions(), [1, 3, 4]);
+
+        let mut section = page.section(vec![3, 4]);
+        assert_eq!(section.fill_from_ranked(vec![all[4].clone()]), FillProgress::NeedsCandidates);
+        page.add_section(section);
+        assert_eq!(page.fill_from_ranked(all[..4].to_vec()), FillProgress::Full);
+        assert_eq!(page.items(), [2, 5, 4, 3].map(|rank| all[rank].clone()));
     }
 
     proptest! {

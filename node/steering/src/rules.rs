@@ -4,10 +4,10 @@
 //! request replaces the scenario's.
 
 use crate::field::{FieldOperand, ItemField};
-use crate::filter::ScanFilter;
+use crate::filter::{ItemFilter, ScanFilter};
 use crate::grammar::{FilterConjunct, ParseContext, combine_conjuncts, parse};
 use crate::value_kinds::AttributeComparison;
-use docent_types::rules::{BusinessRules, Cap, Pin};
+use docent_types::rules::{BusinessRules, Cap, Pin, Reserve};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{Error, Result};
@@ -25,6 +25,7 @@ pub struct CompiledRules {
     /// The comparisons of attributes in the filters and boosts, to be checked against the values that shards hold.
     pub comparisons: Vec<AttributeComparison>,
     pub pins: Vec<Pin>,
+    pub reserves: Vec<(ItemFilter, Reserve)>,
     pub caps: Vec<(FieldOperand, Cap)>,
     /// The attribute that names an item's owner.
     pub owner_attribute: Option<FieldOperand>,
@@ -59,6 +60,14 @@ impl CompiledRules {
                 .parse_filter(&boost.filter, boost_origin, context)
                 .map_err(|error| error.with_field_prefix(&format!("boost[{index}]")))?;
             rules.scan_filter.boosts.push((combine_conjuncts(&conjuncts), boost.factor as f32));
+        }
+
+        let reserve_origin = if request.reserve.is_some() { RuleOrigin::Request } else { RuleOrigin::Scenario };
+        for (index, reserve) in options.reserve.iter().flatten().enumerate() {
+            let conjuncts = rules
+                .parse_filter(&reserve.filter, reserve_origin, context)
+                .map_err(|error| error.with_field_prefix(&format!("reserve[{index}]")))?;
+            rules.reserves.push((combine_conjuncts(&conjuncts), reserve.clone()));
         }
 
         for (index, cap) in options.caps.iter().flatten().enumerate() {
@@ -96,7 +105,7 @@ impl CompiledRules {
         Err(Error::invalid("exclude_own", message))
     }
 
-    /// Passes each text with which a filter or a boost compares an attribute of the type `user` through `replace`.
+    /// Passes each text with which a rule compares an attribute of the type `user` through `replace`.
     ///
     /// # Errors
     /// The first error of `replace`, for the field `filter`.
@@ -107,7 +116,8 @@ impl CompiledRules {
     ) -> Result<()> {
         let conjuncts = self.conjuncts.iter_mut().map(|conjunct| &mut conjunct.filter);
         let boosts = self.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
-        for filter in conjuncts.chain(boosts).chain([&mut self.scan_filter.filter]) {
+        let reserves = self.reserves.iter_mut().map(|(filter, _)| filter);
+        for filter in conjuncts.chain(boosts).chain(reserves).chain([&mut self.scan_filter.filter]) {
             filter.replace_user_ids(declared, &replace).map_err(|error| Error::invalid("filter", error.message))?;
         }
         Ok(())

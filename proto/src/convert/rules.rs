@@ -3,7 +3,7 @@
 
 use super::absent_if_empty;
 use crate::v1;
-use docent_types::rules::{Boost, BusinessRules, Cap, Pin, Scenario, ScenarioChanges};
+use docent_types::rules::{Boost, BusinessRules, Cap, Pin, Reserve, Scenario, ScenarioChanges};
 use docent_types::{Error, ItemId, Result, with_request_options};
 
 /// Maps the empty list to `None`.
@@ -33,6 +33,14 @@ fn pins_from_proto(messages: Vec<v1::Pin>) -> Result<Vec<Pin>> {
 
 fn pin_to_proto(pin: Pin) -> v1::Pin {
     v1::Pin { item_id: pin.item_id.into(), position: pin.position }
+}
+
+fn reserve_from_proto(v1::Reserve { filter, count, share }: v1::Reserve) -> Reserve {
+    Reserve { filter, count, share }
+}
+
+fn reserve_to_proto(Reserve { filter, count, share }: Reserve) -> v1::Reserve {
+    v1::Reserve { filter, count, share }
 }
 
 /// A field of a message that holds a request option of type `T`.
@@ -100,10 +108,11 @@ impl TryFrom<v1::Scenario> for BusinessRules {
         let mut rules = BusinessRules::default();
         move_options_from_proto(&mut message, &mut rules);
 
-        let v1::RankingOptions { boost, pins, caps, .. } = message.ranking_options.unwrap_or_default();
+        let v1::RankingOptions { boost, pins, reserve, caps, .. } = message.ranking_options.unwrap_or_default();
         rules.boost =
             non_empty(boost.into_iter().map(|v1::Boost { filter, factor }| Boost { filter, factor }).collect());
         rules.pins = non_empty(pins_from_proto(pins)?);
+        rules.reserve = non_empty(reserve.into_iter().map(reserve_from_proto).collect());
         rules.caps = non_empty(caps.into_iter().map(|v1::Cap { by, max, within }| Cap { by, max, within }).collect());
         rules.validate()?;
         Ok(rules)
@@ -115,11 +124,12 @@ impl From<Scenario> for v1::Scenario {
         let mut message = v1::Scenario { revision, ..v1::Scenario::default() };
         move_options_to_proto(&mut rules, &mut message);
 
-        let BusinessRules { boost, pins, caps, .. } = rules;
+        let BusinessRules { boost, pins, reserve, caps, .. } = rules;
         let lists = message.ranking_options.get_or_insert_default();
         lists.boost =
             boost.into_iter().flatten().map(|Boost { filter, factor }| v1::Boost { filter, factor }).collect();
         lists.pins = pins.into_iter().flatten().map(pin_to_proto).collect();
+        lists.reserve = reserve.into_iter().flatten().map(reserve_to_proto).collect();
         lists.caps = caps.into_iter().flatten().map(|Cap { by, max, within }| v1::Cap { by, max, within }).collect();
         message
     }

@@ -59,6 +59,8 @@ const CASES: &[HttpTestCase] = &[
     ("PUT", "/v1/scenarios/a", r#"{"boost":[{"filter":"(","factor":2}]}"#, 400, "invalid", "a.boost[0].filter"),
     ("PUT", "/v1/scenarios/a", r#"{"boost":[{"filter":"x","factor":0}]}"#, 400, "invalid", "a.boost[0].factor"),
     ("PUT", "/v1/scenarios/a", r#"{"pins":[{"item_id":"x","position":0}]}"#, 400, "invalid", "a.pins[0].position"),
+    ("PUT", "/v1/scenarios/a", r#"{"reserve":[{"filter":"a"}]}"#, 400, "invalid", "a.reserve[0].count"),
+    ("PUT", "/v1/scenarios/a", r#"{"reserve":[{"filter":"(","count":1}]}"#, 400, "invalid", "a.reserve[0].filter"),
     ("PUT", "/v1/scenarios/a", r#"{"caps":[{"by":"popularity","max":1}]}"#, 400, "invalid", "a.caps[0].by"),
     ("POST", "/v1/recommend", r#"{"user_id":"ann","min_coverage":0.5}"#, 501, "unsupported", "min_coverage"),
     ("GET", "/v1/users/ann/recommendations?n=0", "", 400, "invalid", "n"),

@@ -19,6 +19,7 @@ use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject};
 use docent_types::{ItemId, Result};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// The output of this stage. It does not change between fetch rounds.
+#[derive(Clone)]
 pub(crate) struct PreparedQuery {
     pub(crate) user: UserContext,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
@@ -38,6 +40,7 @@ pub(crate) struct PreparedQuery {
 }
 
 /// A source of candidates.
+#[derive(Clone)]
 pub(crate) struct CandidateChannel {
     /// The source of the scores by which the item shards rank their items.
     pub(crate) retrieval_source: RetrievalSource,
@@ -52,9 +55,32 @@ impl CandidateChannel {
     fn new(retrieval_source: RetrievalSource, item_source: ItemSource) -> CandidateChannel {
         CandidateChannel { retrieval_source, item_source, is_backfill: false, requires_positive_score: false }
     }
+
+    /// Returns the channel that offers every item that a list for `subject` may have.
+    fn backfill(subject: &QuerySubject) -> CandidateChannel {
+        CandidateChannel {
+            retrieval_source: all_items_source(subject),
+            item_source: ItemSource::Popular,
+            is_backfill: true,
+            requires_positive_score: false,
+        }
+    }
 }
 
 impl PreparedQuery {
+    pub(crate) fn has_backfill(&self) -> bool {
+        self.channels.iter().any(|channel| channel.is_backfill)
+    }
+
+    /// Returns this query with backfill turned on.
+    pub(crate) fn with_backfill(&self, context: &QueryContext<'_, impl PipelineBackend>) -> Cow<'_, PreparedQuery> {
+        let mut query = Cow::Borrowed(self);
+        if !self.has_backfill() {
+            query.to_mut().channels.push(CandidateChannel::backfill(&context.request.subject));
+        }
+        query
+    }
+
     /// Returns the filter and boosts for a scan: the request's rules, `exclude_own`, the subject's filter and
     /// `additional_filter`.
     pub(crate) fn scan_filter(
@@ -158,13 +184,7 @@ pub(crate) async fn build_query(
     // By default only recommendations are backfilled. No popular item can be added to the items to buy again.
     let is_backfilled = context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model);
     if is_backfilled && !matches!(request.subject, QuerySubject::BuyAgain(..)) {
-        let retrieval_source = all_items_source(&request.subject);
-        channels.push(CandidateChannel {
-            retrieval_source,
-            item_source: ItemSource::Popular,
-            is_backfill: true,
-            requires_positive_score: false,
-        });
+        channels.push(CandidateChannel::backfill(&request.subject));
     }
 
     if request.explain || matches!(request.subject, QuerySubject::Similar(_)) {

@@ -5,6 +5,7 @@
 //! | filters, boosts | inside the shards' scans, so that they see all items and not only the best |
 //! | fatigue | retrieval ranks fatigued items after all others |
 //! | pins | [`fetch_pinned_items`] runs before the first fetch round |
+//! | reserves | [`reserves`](super::reserves) fills their positions before all others |
 //! | caps | the [`PageBuilder`] skips capped candidates, and narrows the scans of the next round |
 
 use crate::backend::PipelineBackend;
@@ -16,8 +17,8 @@ use crate::stages::hydrate;
 use crate::stages::retrieve::{ScanRequest, scan_item_shards, to_candidate};
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::{FillProgress, PageBuilder};
-use docent_types::Result;
-use docent_types::query::{ItemSource, RecommendedItem};
+use docent_types::query::{ItemSource, RecommendedItem, ScoredItem};
+use docent_types::{ItemId, Result};
 use std::collections::BTreeMap;
 
 /// Returns the eligible pinned items by their position, which counts from 1, and warns about the others.
@@ -34,16 +35,8 @@ pub(crate) async fn fetch_pinned_items(
         return Ok(BTreeMap::new());
     }
 
-    let only_pinned = ItemFilter::from_item_ids(pins.iter().map(|pin| &pin.item_id));
-    let scan_filter = ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, only_pinned) };
-    let scan = ScanRequest {
-        retrieval_source: &all_items_source(&context.request.subject),
-        limit: pins.len() as u32,
-        excluded: &query.excluded,
-        scan_filter: &scan_filter,
-    };
-    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
-    report.record_stage_time(context, "retrieval");
+    let pinned_ids: Vec<ItemId> = pins.iter().map(|pin| pin.item_id.clone()).collect();
+    let hits = scan_listed_items(context, query, &pinned_ids, ItemFilter::default(), report).await;
 
     // If the other items report the probability with which they were chosen, a pinned item reports 1.
     let probability = context.is_randomized().then_some(1.0);
@@ -64,6 +57,30 @@ pub(crate) async fn fetch_pinned_items(
         }
     }
     Ok(items_by_position)
+}
+
+/// Returns those of `item_ids` that are eligible for the list and also pass `filter`.
+pub(crate) async fn scan_listed_items(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_ids: &[ItemId],
+    filter: ItemFilter,
+    report: &mut QueryReport,
+) -> Vec<ScoredItem> {
+    if item_ids.is_empty() {
+        return Vec::new();
+    }
+    let only_listed = ItemFilter::from_item_ids(item_ids) & filter;
+    let scan_filter = ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, only_listed) };
+    let scan = ScanRequest {
+        retrieval_source: &all_items_source(&context.request.subject),
+        limit: item_ids.len() as u32,
+        excluded: &query.excluded,
+        scan_filter: &scan_filter,
+    };
+    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
+    report.record_stage_time(context, "retrieval");
+    hits
 }
 
 /// Starts an empty page that enforces the request's caps and reserves the positions of `pins`.

@@ -22,6 +22,7 @@ pub(crate) const MAX_HISTORY_SAMPLE: usize = 24;
 const MAX_ONBOARDING_INTERACTIONS: u32 = 1_000;
 
 /// What all later stages know about the user. A request without a user also has a `UserContext`.
+#[derive(Clone)]
 pub(crate) struct UserContext {
     /// The model version that serves the request, or 0 if no model is live. A traffic split makes it depend on the
     /// user.
@@ -36,6 +37,7 @@ pub(crate) struct UserContext {
 }
 
 /// The user of a request, after following merges.
+#[derive(Clone)]
 pub(crate) struct ResolvedUser {
     pub(crate) shard: ShardId,
     pub(crate) id: UserId,

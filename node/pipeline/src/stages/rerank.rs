@@ -48,7 +48,7 @@ pub(crate) async fn rerank<B: PipelineBackend>(
 
     let mut reference_ids = BTreeSet::new();
     if needs_category_vectors {
-        reference_ids.extend(reference_items(context, query, page).cloned());
+        reference_ids.extend(reference_items(query, page).cloned());
     }
     // This reservation is dropped before the pool's is made, or the request could wait for memory that it holds itself.
     let references = context.backend.fetch_items(&reference_ids, context.partial_deadline(40)).await?.states;
@@ -118,14 +118,11 @@ fn has_any_vector(similarity: &ItemSimilarity, candidates: &[RecommendedItem]) -
     item_ids(candidates).any(|item_id| similarity.has_vector(item_id))
 }
 
-/// Returns the items outside the pool that candidates are compared with: the history, the pins and the page so far.
-fn reference_items<'a>(
-    context: &'a QueryContext<'_, impl PipelineBackend>,
-    query: &'a PreparedQuery,
-    page: &'a PageBuilder,
-) -> impl Iterator<Item = &'a ItemId> {
-    let pinned_ids = context.rules.pins.iter().map(|pin| &pin.item_id);
-    query.history_sample.iter().chain(pinned_ids).chain(item_ids(page.items()))
+/// Returns the items outside the pool that candidates are compared with: the history, the pinned and reserved
+/// items, and the page so far.
+fn reference_items<'a>(query: &'a PreparedQuery, page: &'a PageBuilder) -> impl Iterator<Item = &'a ItemId> {
+    let pending_ids = page.pending_items().map(|item| &item.item_id);
+    query.history_sample.iter().chain(pending_ids).chain(item_ids(page.items()))
 }
 
 /// Reads the model vectors and event counts of the candidates and the reference items, in one scatter.
@@ -138,8 +135,7 @@ async fn fetch_item_similarity(
 ) -> Result<ItemSimilarity> {
     let backend = context.backend;
     let version = query.user.model_version;
-    let mut ids_by_shard =
-        group_by_shard(backend, item_ids(candidates).chain(reference_items(context, query, page)).cloned())?;
+    let mut ids_by_shard = group_by_shard(backend, item_ids(candidates).chain(reference_items(query, page)).cloned())?;
     let read = ReplicaRead {
         shards: ids_by_shard.keys().copied().collect(),
         build_request: &|shards| {

@@ -9,7 +9,7 @@ use docent_model::TrainingKernel;
 use docent_model::sequence::{EncodedSequence, SequenceEncoder};
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
+    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ScoreScale, ServingModel, ShardItems, UserFeedback,
 };
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::{ItemId, Result};
@@ -35,7 +35,9 @@ struct EncodedHistory<'a> {
 impl SequenceModel {
     pub(crate) fn new(global: &SequenceGlobal) -> Result<Self, PartFormatError> {
         let means = global.means.clone();
-        let vectors = VectorParameters { encoder: UserEncoder::sum(global.settings.base.dim, means.all.len()), means };
+        let encoder = UserEncoder::sum(global.settings.base.dim, means.all.len());
+        let score_scale = ScoreScale::LogOdds { unit: global.settings.base.temperature };
+        let vectors = VectorParameters { encoder, means, score_scale };
         Ok(Self { encoder: global.encoder()?, length: global.settings.length, vectors: Arc::new(vectors) })
     }
 

@@ -16,6 +16,7 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
 use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, TenantId, UserId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -48,12 +49,19 @@ pub struct UserRestrictions {
     pub merged_into: Option<UserId>,
     /// Blocked items, sorted.
     pub blocks: Vec<ItemId>,
+    /// The attributes that filters can name. They are shared, because most queries read none of them.
+    pub attributes: Arc<BTreeMap<String, String>>,
 }
 
 impl UserRestrictions {
     fn from_history(history: &UserHistoryView) -> UserRestrictions {
-        let UserHistoryView { consent, merged_into, blocks, .. } = history;
-        UserRestrictions { consent: *consent, merged_into: merged_into.clone(), blocks: blocks.clone() }
+        let UserHistoryView { consent, merged_into, blocks, attributes, .. } = history;
+        UserRestrictions {
+            consent: *consent,
+            merged_into: merged_into.clone(),
+            blocks: blocks.clone(),
+            attributes: Arc::new(attributes.clone()),
+        }
     }
 }
 
@@ -66,7 +74,11 @@ impl HeapSize for HistorySummary {
             interactions.map(|interaction| size_of::<Interaction>() + id_heap_bytes(&interaction.item_id)).sum();
         let block_bytes: usize =
             self.restrictions.blocks.iter().map(|item_id| size_of::<ItemId>() + id_heap_bytes(item_id)).sum();
+        let attributes = self.restrictions.attributes.iter();
+        let attribute_bytes: usize =
+            attributes.map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum();
         size_of::<HistorySummary>()
+            + attribute_bytes
             + size_of_val(&*self.feedback.attribute_features)
             + hidden_bytes
             + interaction_bytes

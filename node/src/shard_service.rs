@@ -156,6 +156,7 @@ impl ShardService {
                 tenant,
                 user_id,
                 max_history_sample,
+                attribute_names,
                 version,
                 schema_revision,
                 context,
@@ -165,7 +166,16 @@ impl ShardService {
                 let requested = CacheVersion { schema_revision, model_version: version };
                 let state = self
                     .user_queries
-                    .user_state(&replica, &users, &tenant, &user_id, max_history_sample, requested, deadline)
+                    .user_state(
+                        &replica,
+                        &users,
+                        &tenant,
+                        &user_id,
+                        max_history_sample,
+                        &attribute_names,
+                        requested,
+                        deadline,
+                    )
                     .await?;
                 Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
             }

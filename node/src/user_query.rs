@@ -34,8 +34,10 @@ impl UserQueryService {
     /// Reads the user state that a query needs, and builds the user's retrieval query for `requested.model_version` (0
     /// for none).
     ///
-    /// If the user opted out of recommendations, no personal data leaves the shard except blocks, which protect the
-    /// user. If the history or the query cannot be computed in time, the state is returned with `has_fold_in_failed`
+    /// If the user opted out of recommendations, no personal data leaves the shard except blocks and the attributes
+    /// in `attribute_names`, with which the user keeps items out of lists.
+    ///
+    /// If the history or the query cannot be computed in time, the state is returned with `has_fold_in_failed`
     /// set, so that consent and blocks still apply.
     pub async fn user_state(
         &self,
@@ -44,6 +46,7 @@ impl UserQueryService {
         tenant: &TenantId,
         user_id: &UserId,
         max_history_sample: u32,
+        attribute_names: &[String],
         requested: CacheVersion,
         deadline: Deadline,
     ) -> Result<UserState> {
@@ -58,6 +61,7 @@ impl UserQueryService {
             Some(user) => (user.restrictions, Some(user.history)),
             None => (UserRestrictions::default(), None),
         };
+        let attributes = attribute_names.iter().filter_map(|name| restrictions.attributes.get_key_value(name));
         let mut state = UserState {
             is_known,
             consent: restrictions.consent,
@@ -65,6 +69,7 @@ impl UserQueryService {
             hidden: Vec::new(),
             history_sample: Vec::new(),
             blocks: restrictions.blocks,
+            attributes: attributes.map(|(name, value)| (name.clone(), value.clone())).collect(),
             position: LogPosition { shard: replica.shard_id, index: log_index },
             merged_into: restrictions.merged_into,
             has_fold_in_failed: false,

@@ -369,6 +369,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ("filter", &["┆ oolong", "┆ similar", "┆ popular"], &["┆ matcha", "┆ kettle"]),
     ("mistake", &["column 21: expected"], &[]),
     ("place", &["1 ┆ chai", "only 1 of 10"], &[]),
+    ("user", &["┆ mug", "┆ cosy", "only 2 of 10"], &["┆ espresso", "┆ kettle"]),
     ("boost", &["1 ┆ kettle"], &[]),
     ("pin", &["1 ┆ mug", "┆ pinned"], &[]),
     ("reserve", &["2 ┆ espresso", "is short by 1"], &[]),

@@ -93,6 +93,7 @@ fn layout<T: Deserialize<'static>>() -> String {
     inner!(FieldName, FieldValue, PriorState);
     inner!(docent_types::api_key::ApiKeyKind);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
+    inner!(docent_steering::filter::UserComparison);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     format!("{root:?} {:?}\n", tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}")))

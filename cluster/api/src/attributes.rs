@@ -3,7 +3,7 @@
 //! A value of any scalar or list type is stored as text: `9.5`, `true`, `red|blue`, `52.5,13.4`. In a response, an
 //! attribute gets the JSON type that corresponds to its declaration in the schema.
 
-use docent_types::limits::{MAX_TEXT_BYTES, MAX_VECTOR_BYTES};
+use docent_types::limits::{MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{AttributeType, NUMBER_SEPARATOR, TAG_SEPARATOR, parse_number};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
@@ -108,8 +108,9 @@ impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
         let description = format!(
             "A string, a number, true or false, or a list of strings or of numbers. It is stored as text (`9.5`, \
-             `true`, `red|blue`, `52.5,13.4`) of at most {MAX_TEXT_BYTES} bytes, or {MAX_VECTOR_BYTES} for an item's \
-             list of numbers. Responses give an attribute in the type that the schema declares. They give the stored \
+             `true`, `red|blue`, `52.5,13.4`) of at most {MAX_TEXT_BYTES} bytes, {MAX_VECTOR_BYTES} for an item's \
+             list of numbers, or {MAX_USER_LIST_BYTES} for a user's list of strings. \
+             Responses give an attribute in the type that the schema declares. They give the stored \
              text for a context, an undeclared attribute, a value that does not match its type, and an integer that \
              has leading zeros or exceeds 64 bits."
         );
@@ -227,7 +228,7 @@ impl<'de> Visitor<'de> for AttributeTextVisitor {
                 Some(_) => joined.push(if is_text { '|' } else { ',' }),
             }
             joined.push_str(&text);
-            let max_bytes = if is_text { MAX_TEXT_BYTES } else { MAX_VECTOR_BYTES };
+            let max_bytes = if is_text { MAX_USER_LIST_BYTES } else { MAX_VECTOR_BYTES };
             if joined.len() > max_bytes {
                 return Err(A::Error::custom(format!("the list is longer than {max_bytes} bytes as text")));
             }
@@ -333,7 +334,7 @@ mod tests {
         for wrong in ["null", "{\"a\": 1}", "[1, \"a\"]", "[[1]]", "[\"a|b\"]"] {
             assert!(text(wrong).is_err(), "{wrong}");
         }
-        assert!(text(&format!("[{}\"a\"]", "\"a\",".repeat(2_000))).unwrap_err().contains("2048 bytes"));
+        assert!(text(&format!("[{}\"a\"]", "\"a\",".repeat(20_000))).unwrap_err().contains("32768 bytes"));
         assert!(text(&format!("[{}1]", "1,".repeat(20_000))).unwrap_err().contains("38400 bytes"));
     }
 }

@@ -117,6 +117,17 @@ pub fn validate_attributes(field: &str, map: &BTreeMap<String, String>) -> Resul
     validate_attributes_with_limit(field, map, |_| limits::MAX_TEXT_BYTES)
 }
 
+/// Checks the size of all attribute values of an item or a user together.
+pub(crate) fn validate_total_size(attributes: &BTreeMap<String, String>) -> Result<()> {
+    let bytes: usize = attributes.values().map(String::len).sum();
+    let max = limits::MAX_TOTAL_ATTRIBUTE_BYTES;
+    if bytes > max {
+        let message = format!("the attribute values have {bytes} bytes in total; at most {max} are allowed");
+        return Err(Error::invalid("attributes", message));
+    }
+    Ok(())
+}
+
 /// Like [`validate_attributes`], but `max_bytes` gives the length limit of each value.
 pub(crate) fn validate_attributes_with_limit(
     field: &str,

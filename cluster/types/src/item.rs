@@ -1,7 +1,7 @@
 //! Items, with their metadata, take-down status and event counts.
 
 use crate::error::{Error, Result};
-use crate::event::{validate_attributes_with_limit, validate_name};
+use crate::event::{validate_attributes_with_limit, validate_name, validate_total_size};
 use crate::id::ItemId;
 use crate::limits;
 use serde::{Deserialize, Serialize};
@@ -90,20 +90,9 @@ impl Item {
         }
         self.categories.iter().try_for_each(|category| validate_name("categories", category))?;
         validate_attributes_with_limit("attributes", &self.attributes, max_value_bytes)?;
-        match self.attributes.values().map(String::len).sum::<usize>() {
-            ..=MAX_TOTAL_ATTRIBUTE_BYTES => Ok(()),
-            bytes => Err(Error::invalid(
-                "attributes",
-                format!(
-                    "the attribute values have {bytes} bytes in total; at most {MAX_TOTAL_ATTRIBUTE_BYTES} are allowed"
-                ),
-            )),
-        }
+        validate_total_size(&self.attributes)
     }
 }
-
-/// The limit on all attribute values together. Vectors count towards it, so they do not raise an item's maximum size.
-const MAX_TOTAL_ATTRIBUTE_BYTES: usize = limits::MAX_ATTRIBUTES * limits::MAX_TEXT_BYTES;
 
 /// Returns the length limit of an attribute value, which is higher for a list of numbers. The value's characters
 /// decide, because a shard has no schema when it applies a command.

@@ -13,6 +13,11 @@ pub const MAX_TEXT_BYTES: usize = 2_048;
 /// The maximum length of an item attribute that is a list of numbers. It fits the longest vector at full `f64`
 /// precision.
 pub const MAX_VECTOR_BYTES: usize = 25 * crate::schema::attribute::MAX_VECTOR_LENGTH as usize;
+/// The maximum length of a user attribute that is a list of tags, such as muted channels.
+pub const MAX_USER_LIST_BYTES: usize = 32 << 10;
+/// The limit on all attribute values of an item or a user together. Vectors and long lists count towards it, so they do
+/// not raise a record's maximum size.
+pub const MAX_TOTAL_ATTRIBUTE_BYTES: usize = MAX_ATTRIBUTES * MAX_TEXT_BYTES;
 /// The maximum length of an item's description.
 pub const MAX_DESCRIPTION_BYTES: usize = 16_384;
 /// The maximum number of categories of an item.

@@ -1,9 +1,10 @@
 //! Users, with their attributes, consent flags and block lists.
 
 use crate::error::{Error, Result};
-use crate::event::validate_attributes;
+use crate::event::{validate_attributes_with_limit, validate_total_size};
 use crate::id::{ItemId, UserId};
 use crate::limits;
+use crate::schema::attribute::TAG_SEPARATOR;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -60,7 +61,7 @@ pub struct User {
 impl User {
     /// Checks the attributes and the number of blocks.
     pub fn validate(&self) -> Result<()> {
-        validate_attributes("attributes", &self.attributes)?;
+        validate_user_attributes(&self.attributes)?;
         validate_blocks(&self.blocks)
     }
 }
@@ -76,7 +77,7 @@ pub struct UserProfile {
 impl UserProfile {
     /// Checks the attributes.
     pub fn validate(&self) -> Result<()> {
-        validate_attributes("attributes", &self.attributes)
+        validate_user_attributes(&self.attributes)
     }
 }
 
@@ -101,7 +102,7 @@ impl UserChange {
     /// `Invalid`, with the field.
     pub fn validate(&self) -> Result<()> {
         let texts = self.attributes.iter().map(|(key, value)| (key.clone(), value.clone().unwrap_or_default()));
-        validate_attributes("attributes", &texts.collect())?;
+        validate_user_attributes(&texts.collect())?;
         for (field, items) in [("block", &self.block), ("unblock", &self.unblock)] {
             validate_blocks(items).map_err(|error| Error { field: Some(field.to_owned()), ..error })?;
         }
@@ -121,6 +122,19 @@ impl UserChange {
         consent.recommend = self.recommend.unwrap_or(consent.recommend);
         consent.train = self.train.unwrap_or(consent.train);
     }
+}
+
+/// Checks the number and the sizes of a user's attributes. A list of tags may be longer than other values.
+///
+/// # Errors
+/// `Invalid` for the field `attributes`, or for one of its entries.
+pub fn validate_user_attributes(attributes: &BTreeMap<String, String>) -> Result<()> {
+    validate_attributes_with_limit("attributes", attributes, max_value_bytes)?;
+    validate_total_size(attributes)
+}
+
+fn max_value_bytes(value: &str) -> usize {
+    if value.contains(TAG_SEPARATOR) { limits::MAX_USER_LIST_BYTES } else { limits::MAX_TEXT_BYTES }
 }
 
 /// Checks the size of a block list.

@@ -42,6 +42,7 @@ pub struct QueryContext<'a, B> {
     pub(crate) now_ms: i64,
     pub(crate) scenario: Option<&'a Scenario>,
     /// The request's rules merged with the scenario's. The filter also limits a list to the request's `candidates`.
+    /// To evaluate a filter, use `PreparedQuery::rules`, which has the values of the user's attributes.
     pub(crate) rules: CompiledRules,
     pub(crate) page_size: u32,
     /// The items and cap counts of earlier pages.

@@ -63,7 +63,7 @@ pub async fn explain_item(
         None => explain_eligible_item(context, &query, &state.item, &mut report).await?,
     };
     if finding.scored.is_some() {
-        finding.message.extend(reserve_note(&context.rules, &state.item, popularity));
+        finding.message.extend(reserve_note(query.rules(context), &state.item, popularity));
         finding.message.extend(rerank_note(context, item_id));
     }
     add_reasons(context, &query, finding.scored.as_mut_slice()).await;
@@ -139,7 +139,8 @@ fn find_exclusion(
     } else if !query.user.exclude_own_filter.allows(item, popularity) {
         Finding::new(ExplainVerdict::Own, "it is the user's own")
     } else {
-        let failed = context.rules.conjuncts.iter().find(|conjunct| !conjunct.filter.allows(item, popularity))?;
+        let failed =
+            query.rules(context).conjuncts.iter().find(|conjunct| !conjunct.filter.allows(item, popularity))?;
         let message = format!("it fails {}", failed.text);
         Finding { clause: Some(failed.text.clone()), ..Finding::new(ExplainVerdict::Filtered, message) }
     };

@@ -30,6 +30,7 @@
 //! | [`session`] | the session token |
 //! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
 //! | `page` | the results, as the stages pass them to each other |
+//! | `user_rules` | the business rules with the values of the user's attributes |
 //! | `basket`, `exclusions` | the meaning of a basket's events, and the items that a scan must skip |
 
 pub mod backend;
@@ -45,6 +46,7 @@ pub mod rerankers;
 pub mod session;
 pub mod similarity;
 mod stages;
+mod user_rules;
 
 pub use backend::PipelineBackend;
 pub use context::{QueryContext, ResponseDetail};

@@ -69,6 +69,9 @@ const SEARCHES_PER_PASS: usize = 8;
 /// The odds of a popular item are its likes plus a tenth of a like, so that a boost also raises items without likes.
 const POPULARITY_SCALE: ScoreScale = ScoreScale::Odds { smoothing: 0.1 };
 
+/// Scores that come with a search are counts of purchases or similarities of about 1, which boosts multiply.
+const GIVEN_SCORES_SCALE: ScoreScale = ScoreScale::Odds { smoothing: 0.01 };
+
 /// A guard that keeps committed changes from being applied to the table while it is held.
 pub type EffectsPauseGuard<'a> = MutexGuard<'a, AvailabilityTracker>;
 
@@ -473,7 +476,7 @@ impl ItemTable {
             tier_list.truncate(n);
             tier_lists.push(tier_list);
         }
-        (merge_tier_results(evaluated, tier_lists, n), popularity.visible_count())
+        (merge_tier_results(evaluated, tier_lists, GIVEN_SCORES_SCALE, n), popularity.visible_count())
     }
 
     /// Returns the ids in `subset` if it is so sparse that looking them up is cheaper than walking down the popularity

@@ -15,6 +15,7 @@ use docent_types::event::Event;
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
 use docent_types::{EventId, ItemId, Slot, SlotRange, TenantId, UserId};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// The aggregate of a user's events on one item.
@@ -41,7 +42,9 @@ pub struct UserHistoryView {
     /// When the first of the `hidden` items becomes visible again, in milliseconds since the Unix epoch; `i64::MAX` if
     /// never.
     pub hidden_until_ms: i64,
-    /// The user's attributes.
+    /// The user's attributes as they are stored.
+    pub attributes: BTreeMap<String, String>,
+    /// The user's attributes as models use them.
     pub attribute_features: Vec<ContextFeature>,
     /// Likes, sorted by item.
     pub positives: Vec<Interaction>,
@@ -59,6 +62,7 @@ impl Default for UserHistoryView {
             blocks: Vec::new(),
             hidden: Vec::new(),
             hidden_until_ms: i64::MAX,
+            attributes: BTreeMap::new(),
             attribute_features: Vec::new(),
             positives: Vec::new(),
             negatives: Vec::new(),
@@ -195,6 +199,7 @@ impl UserShard {
             merged_into: record.merged_into().cloned(),
             blocks: self.blocks(view, tenant, user_id)?,
             attribute_features: attribute_features(&record.attributes, interpretation.schema),
+            attributes: record.attributes,
             is_complete,
             ..interactions
         }))

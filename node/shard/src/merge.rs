@@ -13,7 +13,9 @@ use crate::view::{StateView, Transaction};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::event::Event;
-use docent_types::limits::{MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES};
+use docent_types::limits::{
+    MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES, MAX_TOTAL_ATTRIBUTE_BYTES,
+};
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
 use docent_types::user::{Consent, User};
 use docent_types::{Error, ErrorKind, EventId, TenantId, UserId};
@@ -217,7 +219,8 @@ impl UserShard {
             if account.attributes.contains_key(&name) {
                 continue;
             }
-            if account.attributes.len() < MAX_ATTRIBUTES {
+            let total_bytes = value.len() + account.attributes.values().map(String::len).sum::<usize>();
+            if account.attributes.len() < MAX_ATTRIBUTES && total_bytes <= MAX_TOTAL_ATTRIBUTE_BYTES {
                 account.attributes.insert(name, value);
             } else {
                 progress.counts.attributes_dropped += 1;

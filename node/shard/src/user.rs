@@ -9,9 +9,9 @@ use crate::{ApplyEffects, idempotency, purge, restore, split};
 use docent_placement::SlotHasher;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
-use docent_types::event::{EventOutcome, validate_attributes};
+use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
-use docent_types::user::{User, UserChange, UserProfile, validate_blocks};
+use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
 use docent_types::{ItemId, Keyspace, Slot, TenantId, UserId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -464,7 +464,7 @@ impl UserShard {
         blocks.sort();
         blocks.dedup();
 
-        let validation = validate_attributes("attributes", &user.attributes).and_then(|()| validate_blocks(&blocks));
+        let validation = validate_user_attributes(&user.attributes).and_then(|()| validate_blocks(&blocks));
         if let Err(error) = validation {
             return Ok((UserOutcome::Rejected(error), ApplyEffects::for_tenant(tenant)));
         }

@@ -23,11 +23,19 @@ pub enum ItemField {
     /// The item's score in the `popular` list: the number of users who like it, with older likes counting less.
     Popularity,
     Attribute(String),
+    /// An attribute of the request's user, written `user.NAME`. No item has a value for it. A clause on it becomes true
+    /// or false for all items once the [user is known](crate::user_attributes).
+    UserAttribute(String),
 }
 
 impl ItemField {
     /// Returns the built-in field of this name, or else the attribute. A name in backticks is always an attribute.
     pub fn from_name(name: &str) -> ItemField {
+        if let Some(attribute) = name.strip_prefix("user.")
+            && !attribute.is_empty()
+        {
+            return ItemField::UserAttribute(attribute.trim_matches('`').to_owned());
+        }
         match name {
             "id" | "item_id" => ItemField::Id,
             "category" | "categories" => ItemField::Category,
@@ -52,6 +60,7 @@ impl ItemField {
             ItemField::Published | ItemField::AvailableFrom | ItemField::ExpiresAt => Some(AttributeType::Time),
             ItemField::Popularity => Some(AttributeType::Number),
             ItemField::Attribute(name) => declared.get(name).copied(),
+            ItemField::UserAttribute(_) => None,
         }
     }
 
@@ -64,7 +73,7 @@ impl ItemField {
             ItemField::Published => time_values(item.published_ms),
             ItemField::AvailableFrom => time_values(item.available_from_ms),
             ItemField::ExpiresAt => time_values(item.expires_ms),
-            ItemField::Popularity => Vec::new(),
+            ItemField::Popularity | ItemField::UserAttribute(_) => Vec::new(),
             ItemField::Attribute(name) => {
                 item.attributes.get(name).map(|text| truncate_value(text).into()).into_iter().collect()
             }

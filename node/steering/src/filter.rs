@@ -27,10 +27,25 @@ pub enum Predicate {
     /// Compares the great-circle distance from a latitude and longitude with a number of kilometres.
     Distance([f64; 2], ComparisonOperator, f64),
     StartsWith(String),
+    /// A comparison with the user attribute of this name. It is false until the user's value
+    /// [replaces it](crate::user_attributes).
+    User(String, UserComparison),
+}
+
+/// How a value is compared with an attribute of the user.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum UserComparison {
+    /// The value equals the user's text, or one of the tags in it.
+    TextIn,
+    /// The value equals one of the user's numbers or times.
+    NumberIn,
+    Compare(ComparisonOperator),
+    /// Compares the distance from the user's location with a number of kilometres.
+    Distance(ComparisonOperator, f64),
 }
 
 impl Predicate {
-    fn matches(&self, text: &str, numeric_value: NumericValue) -> bool {
+    pub(crate) fn matches(&self, text: &str, numeric_value: NumericValue) -> bool {
         match (self, numeric_value) {
             (Predicate::Exists, _) => true,
             (Predicate::TextIn(texts), _) => texts.contains(text),
@@ -42,7 +57,9 @@ impl Predicate {
             (Predicate::Distance(from, operator, km), NumericValue::Location(to)) => {
                 operator.evaluate(distance_km(*from, to), *km)
             }
-            (Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..), _) => false,
+            (Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..) | Predicate::User(..), _) => {
+                false
+            }
         }
     }
 }
@@ -134,10 +151,29 @@ impl ItemFilter {
 
     /// Returns the field of each clause.
     pub fn fields(&self) -> impl Iterator<Item = &ItemField> {
+        self.clauses().map(|clause| &clause.operand.field)
+    }
+
+    pub(crate) fn clauses(&self) -> impl Iterator<Item = &FilterClause> {
         self.0.iter().filter_map(|step| match step {
-            PostfixStep::Clause(clause) => Some(&clause.operand.field),
+            PostfixStep::Clause(clause) => Some(clause),
             PostfixStep::Not | PostfixStep::And | PostfixStep::Or => None,
         })
+    }
+
+    /// Returns this filter with each clause replaced by the result of `replace`, which must have a clause.
+    pub(crate) fn replace_clauses<E>(
+        &self,
+        replace: impl Fn(&FilterClause) -> Result<ItemFilter, E>,
+    ) -> Result<ItemFilter, E> {
+        let mut steps = Vec::with_capacity(self.0.len());
+        for step in &self.0 {
+            match step {
+                PostfixStep::Clause(clause) => steps.extend(replace(clause)?.0),
+                operator => steps.push(operator.clone()),
+            }
+        }
+        Ok(ItemFilter(steps))
     }
 
     /// Passes each text with which an attribute of the type `user` is compared through `replace`.

@@ -1,7 +1,7 @@
 //! Parses the filter language that the guide to business rules describes.
 
 use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES};
-use crate::filter::{ComparisonOperator, ItemFilter, Predicate};
+use crate::filter::{ComparisonOperator, ItemFilter, Predicate, UserComparison};
 use crate::value_kinds::AttributeComparison;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
@@ -114,6 +114,20 @@ impl ParserState<'_> {
         ItemFilter::new(operand, predicate)
     }
 
+    /// Builds a clause that compares a field with an attribute of the user, whose value is read as the field's type.
+    fn build_user_clause(&self, name: FieldName<'_>, attribute: String, comparison: UserComparison) -> ItemFilter {
+        let field_type = ItemField::from_name(name.0).value_type(self.context.attribute_types);
+        let (value_type, comparison) = match (comparison, field_type) {
+            (UserComparison::TextIn, Some(numeric @ (Number | Time))) => (numeric, UserComparison::NumberIn),
+            (UserComparison::TextIn, Some(Flag)) => (Flag, comparison),
+            (UserComparison::TextIn, _) => (Text, comparison),
+            (UserComparison::Compare(_), Some(Time)) => (Time, comparison),
+            (UserComparison::Compare(_) | UserComparison::NumberIn, _) => (Number, comparison),
+            (UserComparison::Distance(..), _) => (Place, comparison),
+        };
+        self.build_clause(name, (value_type, Predicate::User(attribute, comparison)))
+    }
+
     /// Builds a conjunct whose text is the byte range `start..end` of the filter.
     fn build_conjunct(&self, start: usize, end: usize, filter: ItemFilter) -> FilterConjunct {
         FilterConjunct { text: self.text[start..end].trim_end().to_owned(), filter }
@@ -187,6 +201,18 @@ peg::parser! {
             / word("distance") "(" _ name:name() "," _ from:place() ")" _ operator:operator() km:kilometres() {
                 state.build_clause(name, (Place, Predicate::Distance(from, operator, km)))
             }
+            / word("distance") "(" _ name:name() "," _ from:user_attribute() ")" _ operator:operator() km:kilometres() {
+                state.build_user_clause(name, from, UserComparison::Distance(operator, km))
+            }
+            / name:name() ("==" _ / word("in")) attribute:user_attribute() {
+                state.build_user_clause(name, attribute, UserComparison::TextIn)
+            }
+            / name:name() ("!=" _ / word("not") word("in")) attribute:user_attribute() {
+                !state.build_user_clause(name, attribute, UserComparison::TextIn)
+            }
+            / name:name() operator:operator() attribute:user_attribute() {
+                state.build_user_clause(name, attribute, UserComparison::Compare(operator))
+            }
             / name:name() predicate:predicate() { state.build_clause(name, predicate) }
             / name:name() "!=" _ predicate:value() { !state.build_clause(name, predicate) }
             / name:name() word("not") word("in") predicate:list() { !state.build_clause(name, predicate) }
@@ -259,9 +285,18 @@ peg::parser! {
         rule name() -> FieldName<'input>
             = quiet!{
                 !(word("and") / word("or") / word("not") / word("in") / word("true") / word("false") / ['0'..='9' | '.'])
-                offset:position!() name:$([c if is_name_char(c)]+ / "`" [^'`']+ "`") _ { (name, offset) }
+                offset:position!() name:$("user."? "`" [^'`']+ "`" / [c if is_name_char(c)]+) _ { (name, offset) }
             }
             / expected!("a field")
+
+        rule user_attribute() -> String
+            = quiet!{ name:name() {?
+                match ItemField::from_name(name.0) {
+                    ItemField::UserAttribute(attribute) => Ok(attribute),
+                    _ => Err(""),
+                }
+            } }
+            / expected!("user.NAME")
 
         rule word(keyword: &'static str)
             = quiet!{ found:$([c if is_name_char(c)]+) _ {? found.eq_ignore_ascii_case(keyword).then_some(()).ok_or("") } }

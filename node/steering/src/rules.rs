@@ -84,6 +84,7 @@ impl CompiledRules {
             }
             rules.owner_attribute = Some(operand);
         }
+        rules.check_user_clause_count()?;
         rules.options = options;
         Ok(rules)
     }
@@ -156,6 +157,10 @@ fn metadata_operand(name: &str, request_field: &str, context: ParseContext<'_>) 
     let operand = FieldOperand::from_name(name, context.attribute_types);
     if operand.field == ItemField::Popularity {
         return Err(Error::invalid(request_field, "popularity can only be filtered by"));
+    }
+    if matches!(operand.field, ItemField::UserAttribute(_)) {
+        let message = format!("{name} is an attribute of the user; write `{name}` in backticks for an item attribute");
+        return Err(Error::invalid(request_field, message));
     }
     Ok(operand)
 }

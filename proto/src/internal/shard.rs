@@ -53,6 +53,8 @@ pub enum ShardRequest {
         user_id: UserId,
         /// The maximum number of entries of [`UserState::history_sample`] to return.
         max_history_sample: u32,
+        /// The user attributes that the business rules name.
+        attribute_names: Vec<String>,
         /// The model version for which to build the user's query, or 0 to build none.
         version: u64,
         /// The newest schema revision that the caller has seen.
@@ -471,6 +473,8 @@ pub struct UserState {
     pub history_sample: Vec<(ItemId, bool)>,
     /// The user's blocked items, sorted by id. They apply regardless of consent.
     pub blocks: Vec<ItemId>,
+    /// Those of the requested attributes that the user has. Filters use them regardless of consent.
+    pub attributes: BTreeMap<String, String>,
     /// The log position at which this state was read.
     pub position: LogPosition,
     /// The user to query instead. If set, all other fields are those of an unknown user.

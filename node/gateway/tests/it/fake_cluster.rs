@@ -181,6 +181,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         hidden: Vec::new(),
         history_sample: Vec::new(),
         blocks: Vec::new(),
+        attributes: BTreeMap::new(),
         position,
         merged_into: None,
         has_fold_in_failed: false,

@@ -11,11 +11,13 @@ use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
 use crate::report::QueryReport;
 use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
+use crate::user_rules::rules_for_user;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
     FoldInRequest, FoldInResponse, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
 };
 use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_steering::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject};
 use docent_types::{ItemId, Result};
@@ -30,6 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 #[derive(Clone)]
 pub(crate) struct PreparedQuery {
     pub(crate) user: UserContext,
+    /// The rules with the values of the user's attributes, if they name any.
+    user_rules: Option<Box<CompiledRules>>,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
     pub(crate) excluded: ExcludedItems,
@@ -68,6 +72,11 @@ impl CandidateChannel {
 }
 
 impl PreparedQuery {
+    /// Returns the request's rules with the values of the user's attributes.
+    pub(crate) fn rules<'a>(&'a self, context: &'a QueryContext<'_, impl PipelineBackend>) -> &'a CompiledRules {
+        self.user_rules.as_deref().unwrap_or(&context.rules)
+    }
+
     pub(crate) fn has_backfill(&self) -> bool {
         self.channels.iter().any(|channel| channel.is_backfill)
     }
@@ -88,7 +97,7 @@ impl PreparedQuery {
         context: &QueryContext<'_, impl PipelineBackend>,
         additional_filter: ItemFilter,
     ) -> ScanFilter {
-        let ScanFilter { filter, boosts } = context.rules.scan_filter.clone();
+        let ScanFilter { filter, boosts } = self.rules(context).scan_filter.clone();
         let filter = filter & self.subject_filter.clone();
         ScanFilter { filter: filter & self.user.exclude_own_filter.clone() & additional_filter, boosts }
     }
@@ -105,6 +114,7 @@ pub(crate) async fn build_query(
     let request = context.request;
     let LoadedUser { context: user, history } = loaded_user;
     let version = user.model_version;
+    let user_rules = rules_for_user(context, &user, report)?.map(Box::new);
 
     let mut excluded = ExcludedItems::default();
     excluded.add(backend, request.exclude_ids.iter().cloned())?;
@@ -197,7 +207,7 @@ pub(crate) async fn build_query(
         report.warn("explain has no effect: only items that the model ranks for a user or a basket have reasons");
     }
 
-    let mut query = PreparedQuery { user, channels, excluded, subject_filter, history_sample };
+    let mut query = PreparedQuery { user, user_rules, channels, excluded, subject_filter, history_sample };
     if let Some(taste) = &user_source
         && let Some(similar) = query.channels.first().filter(|channel| channel.item_source == ItemSource::Similar)
         && let Some(channel) =

@@ -97,7 +97,7 @@ fn clear_ineligible(
     states: &mut BTreeMap<ItemId, Option<ItemState>>,
 ) {
     // Popularity is not part of the metadata, so filters that read it cannot be checked here.
-    let rule_filters = context.rules.conjuncts.iter().map(|conjunct| &conjunct.filter);
+    let rule_filters = query.rules(context).conjuncts.iter().map(|conjunct| &conjunct.filter);
     let filters = rule_filters.chain([&query.user.exclude_own_filter]).filter(|filter| !filter.reads_popularity());
     let clause_count = filters.clone().flat_map(ItemFilter::fields).count();
     let now_ms = context.backend.clock().now_ms();

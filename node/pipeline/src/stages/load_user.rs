@@ -47,6 +47,10 @@ pub(crate) struct ResolvedUser {
     pub(crate) should_store_recommendations: bool,
     /// The items that were shown too often without a positive event, each with its number of impressions.
     pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
+    /// The attributes that the business rules name and that the user has.
+    pub(crate) attributes: BTreeMap<String, String>,
+    /// True if the user consents to personalized lists.
+    pub(crate) allows_personalization: bool,
 }
 
 /// The part of a user's state from which the next stage builds the query.
@@ -121,6 +125,8 @@ pub(crate) async fn load_user(
         log_position: state.position,
         should_store_recommendations: state.is_known && state.consent.collect && state.consent.recommend,
         fatigued_items: state.fatigued,
+        attributes: state.attributes,
+        allows_personalization: state.consent.recommend,
     };
     let should_exclude_seen = state.consent.recommend && context.rules.options.include_seen != Some(true);
     let history = UserHistory {
@@ -180,6 +186,7 @@ async fn read_state_following_merges(
             tenant: context.backend.tenant(),
             user_id: route.user_id.clone(),
             max_history_sample: required_interaction_count(context),
+            attribute_names: context.rules.user_attribute_names().into_iter().map(str::to_owned).collect(),
             version: route.model_version,
             schema_revision: context.schema().revision,
             context: context.request.context.clone(),
@@ -190,7 +197,13 @@ async fn read_state_following_merges(
         match &state.merged_into {
             Some(account_id) if context.backend.follows_merges() => *route = route_user(context, account_id.clone())?,
             Some(_) => {
-                return Ok(UserState { is_known: false, consent: Consent::default(), blocks: Vec::new(), ..state });
+                return Ok(UserState {
+                    is_known: false,
+                    consent: Consent::default(),
+                    blocks: Vec::new(),
+                    attributes: BTreeMap::new(),
+                    ..state
+                });
             }
             None => return Ok(state),
         }

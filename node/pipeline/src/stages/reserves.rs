@@ -25,7 +25,7 @@ pub(crate) async fn fill_with_reserves<B: PipelineBackend>(
     fetch: &mut FetchState,
     report: &mut QueryReport,
 ) -> Result<FillOutcome> {
-    let reserves = &context.rules.reserves;
+    let reserves = &query.rules(context).reserves;
     let pinned_ids: Vec<ItemId> = page.pending_items().map(|pin| pin.item_id.clone()).collect();
     let mut unreserved = ItemFilter::default();
     let mut group_filters = Vec::with_capacity(reserves.len());

@@ -23,7 +23,7 @@ pub(super) async fn add_to_model(cluster: &ClusterClient, model: &mut v1::Model,
         return Err(CliError::failed("the version is not live"));
     }
     let largest_cutoff = cutoffs.last().copied().map_or(0, u32::from);
-    let request = v1::ExportRecommendationsRequest { n: largest_cutoff, pseudonymous: false };
+    let request = v1::ExportRecommendationsRequest { n: largest_cutoff, ..v1::ExportRecommendationsRequest::default() };
     let mut pages = cluster.call_idempotent(GrpcClient::export_recommendations, request).await?;
     let lists = match next_page(&mut pages).await? {
         Some(page) if page.version == model.version => page.users,

@@ -13,6 +13,7 @@ use crate::snapshot::with_snapshot;
 use crate::{erasures, omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use tonic::Streaming;
 
@@ -69,12 +70,27 @@ enum ExportCommand {
         version: u64,
     },
     /// Export the top n items for every user in the model, one user per line: user<TAB>item item ...
-    Recommendations {
-        /// Items per user, 1 to 1000
-        #[arg(short, default_value_t = 20)]
-        n: u32,
-    },
+    Recommendations(RecommendationsArgs),
 }
+
+/// Flags of `docent export recommendations`.
+#[derive(Debug, clap::Args)]
+struct RecommendationsArgs {
+    /// Items per user, 1 to 1000 [default: 20, or what a query with the scenario returns]
+    #[arg(short)]
+    n: Option<u32>,
+    /// Expression that every item must satisfy, such as `in_stock and language == user.language`
+    #[arg(long, value_name = "EXPRESSION")]
+    filter: Option<String>,
+    /// Apply the rules of this scenario
+    #[arg(long, value_name = "NAME")]
+    scenario: Option<String>,
+}
+
+/// The number of recommendations for each user if neither a flag nor a scenario is given.
+const DEFAULT_RECOMMENDATIONS_PER_USER: u32 = 20;
+/// The maximum number of distinct warnings that an export of recommendations prints.
+const MAX_PRINTED_WARNINGS: usize = 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum VectorKeyspace {
@@ -124,7 +140,7 @@ pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
         ExportCommand::Vectors { keyspace, version } => {
             export_vectors(source, *keyspace, *version, &mut target).await?
         }
-        ExportCommand::Recommendations { n } => export_recommendations(source, *n, &mut target).await?,
+        ExportCommand::Recommendations(lists) => export_recommendations(source, lists, &mut target).await?,
     };
     finish_output(target, lines)
 }
@@ -304,15 +320,27 @@ fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<f32>> {
     Ok(values.iter().map(|value| f32::from_le_bytes(*value)).collect())
 }
 
-async fn export_recommendations(source: ExportSource<'_>, n: u32, target: &mut OutputFile) -> Result<u64> {
-    let stream = source
-        .cluster
-        .call_idempotent(
-            GrpcClient::export_recommendations,
-            v1::ExportRecommendationsRequest { n, pseudonymous: source.is_pseudonymous },
-        )
-        .await?;
+async fn export_recommendations(
+    source: ExportSource<'_>,
+    args: &RecommendationsArgs,
+    target: &mut OutputFile,
+) -> Result<u64> {
+    let default_n = if args.scenario.is_some() { 0 } else { DEFAULT_RECOMMENDATIONS_PER_USER };
+    let request = v1::ExportRecommendationsRequest {
+        n: args.n.unwrap_or(default_n),
+        pseudonymous: source.is_pseudonymous,
+        filter: args.filter.clone().unwrap_or_default(),
+        scenario: args.scenario.clone().unwrap_or_default(),
+    };
+    let has_rules = args.filter.is_some() || args.scenario.is_some();
+    let stream = source.cluster.call_idempotent(GrpcClient::export_recommendations, request).await?;
+    let mut printed_warnings = BTreeSet::new();
     for_each_page(stream, |page: v1::RecommendationPage| {
+        for warning in page.warnings {
+            if has_rules && printed_warnings.len() < MAX_PRINTED_WARNINGS && printed_warnings.insert(warning.clone()) {
+                output::print_note(format!("warning for some users: {warning}"));
+            }
+        }
         for user in &page.users {
             let line = format_recommendation_line(user)?;
             target.write(|out| writeln!(out, "{line}"))?;

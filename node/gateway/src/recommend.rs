@@ -165,6 +165,13 @@ impl Gateway {
         self.repeat_if_split(&backend, result, request, ResponseDetail::IdsOnly, deadline).await
     }
 
+    /// Compiles a request's rules without running it. Returns the revision of its scenario, if it names one.
+    pub(crate) async fn check_rules(&self, request: &RecommendRequest) -> Result<Option<u64>> {
+        let deadline = self.query_deadline(request.deadline_ms);
+        let backend = self.backend_for_requests(&[request], deadline).await?;
+        Ok(QueryContext::new(&backend, request, ResponseDetail::IdsOnly, deadline)?.scenario_revision())
+    }
+
     /// Returns `result`, unless an item shard was split while `backend` computed it. The request is then run again on
     /// the new shards.
     async fn repeat_if_split(

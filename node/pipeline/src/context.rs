@@ -128,6 +128,16 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         self.at_ms().unwrap_or(self.now_ms)
     }
 
+    /// Returns the revision of the request's scenario, if it names one.
+    pub fn scenario_revision(&self) -> Option<u64> {
+        self.scenario.map(|scenario| scenario.revision)
+    }
+
+    /// Returns true if candidates must be hydrated. An export needs their metadata only to enforce caps.
+    pub(crate) fn needs_metadata(&self) -> bool {
+        self.detail == ResponseDetail::Full || !self.rules.caps.is_empty()
+    }
+
     /// Returns a deadline for one step that allows it `percent` of the remaining time. The rest is kept for later
     /// steps, so that one slow shard degrades the response and does not fail it.
     pub(crate) fn partial_deadline(&self, percent: u32) -> Deadline {

@@ -12,6 +12,7 @@ use docent_types::event::Event;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
 use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::rules::BusinessRules;
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId, codec};
 use futures::future::BoxFuture;
@@ -50,8 +51,38 @@ pub struct RecommendationPage {
     pub version: u64,
     /// Each user's items, best first.
     pub users: Vec<(UserId, Vec<ItemId>)>,
+    /// The first few distinct warnings about the lists, including those of users who were skipped.
+    pub warnings: Vec<String>,
 }
 
+/// One user's list in an export of recommendations.
+struct ExportedList {
+    user_id: UserId,
+    /// True if any item came from the model.
+    is_personalized: bool,
+    item_ids: Vec<ItemId>,
+    warnings: Vec<String>,
+}
+
+impl RecommendationPage {
+    fn from_lists(version: u64, lists: Vec<ExportedList>) -> RecommendationPage {
+        let mut page = RecommendationPage { version, users: Vec::new(), warnings: Vec::new() };
+        for list in lists {
+            for warning in list.warnings {
+                if page.warnings.len() < MAX_WARNINGS_PER_PAGE && !page.warnings.contains(&warning) {
+                    page.warnings.push(warning);
+                }
+            }
+            if list.is_personalized {
+                page.users.push((list.user_id, list.item_ids));
+            }
+        }
+        page
+    }
+}
+
+/// The maximum number of warnings in one page of recommendations.
+const MAX_WARNINGS_PER_PAGE: usize = 10;
 /// Number of users in one page of recommendations.
 const USERS_PER_PAGE: usize = 256;
 /// Deadline for one user's recommendations in an export. It is generous, because no end user is waiting.
@@ -148,17 +179,30 @@ impl Gateway {
         Ok(vectors.boxed())
     }
 
-    /// Streams the top `n` items of every user, ordered by shard and pseudonym. Users who are unknown to the live model
-    /// or have opted out are skipped.
+    /// Streams every user's list under `rules` and a scenario, ordered by shard and pseudonym. A user is skipped if no
+    /// item of the list came from the model, as for users who are unknown to it or have opted out.
     ///
     /// # Errors
-    /// `NotFound` if no model is live. The stream ends with `Unavailable` if a recommendation is degraded, and with
-    /// `Conflict` if another version goes live during the export.
-    pub async fn export_recommendations(&self, n: u32) -> Result<PageStream<RecommendationPage>> {
+    /// `Invalid` for the rules; `NotFound` if no model is live or the scenario is unknown. The stream ends with
+    /// `Unavailable` if a recommendation is degraded, and with `Conflict` if the live version or the scenario changes.
+    pub async fn export_recommendations(
+        &self,
+        rules: BusinessRules,
+        scenario: Option<String>,
+    ) -> Result<PageStream<RecommendationPage>> {
         let version = self.live_version()?;
         let operation = Operation::ExportRecommendations;
         let id_pages =
             self.export_keyspace(operation, Keyspace::Users, ExportKind::UserIds, ExportReadPoint::Latest).await?;
+        // Each user replaces the template's subject.
+        let template = Arc::new(RecommendRequest {
+            rules,
+            scenario,
+            deadline_ms: RECOMMEND_DEADLINE_MS,
+            ..RecommendRequest::new(QuerySubject::Basket(Vec::new(), None))
+        });
+        let scenario_revision = self.check_rules(&template).await?;
+
         let user_ids = id_pages.map_ok(|page| match page {
             ExportPage::UserIds(user_ids) => futures::stream::iter(user_ids.into_iter().map(Ok)).boxed(),
             _ => futures::stream::iter([Err(unexpected_page_error())]).boxed(),
@@ -167,26 +211,27 @@ impl Gateway {
         let gateway = self.clone();
         let requests = user_ids.try_flatten().map(move |user_id| {
             let gateway = gateway.clone();
-            async move { gateway.recommend_for_export(user_id?, n, version).await }
+            let template = template.clone();
+            async move { gateway.recommend_for_export(user_id?, &template, version, scenario_revision).await }
         });
         let pages = requests
             .buffered(self.settings().export_concurrency.clamp(1, 256))
-            .try_filter_map(|user_with_items| std::future::ready(Ok(user_with_items)))
             .try_chunks(USERS_PER_PAGE)
             .map_err(|TryChunksError(_partial_page, error)| error)
-            .map_ok(move |users| RecommendationPage { version, users });
+            .map_ok(move |lists| RecommendationPage::from_lists(version, lists));
         Ok(pages.boxed())
     }
 
-    /// Returns a user's top items, or `None` if none of them came from the model.
+    /// Computes one user's list with the rules of `template`.
     async fn recommend_for_export(
         &self,
         user_id: UserId,
-        n: u32,
+        template: &RecommendRequest,
         version: u64,
-    ) -> Result<Option<(UserId, Vec<ItemId>)>> {
-        let request = RecommendRequest::new(QuerySubject::User(user_id.clone())).with_page_size(n);
-        let response = self.recommend_ids(&RecommendRequest { deadline_ms: RECOMMEND_DEADLINE_MS, ..request }).await?;
+        scenario_revision: Option<u64>,
+    ) -> Result<ExportedList> {
+        let request = RecommendRequest { subject: QuerySubject::User(user_id.clone()), ..template.clone() };
+        let response = self.recommend_ids(&request).await?;
         if response.model.version != version {
             let message = format!(
                 "version {} went live during the export of version {version}; export again",
@@ -194,11 +239,16 @@ impl Gateway {
             );
             return Err(Error::new(ErrorKind::Conflict, message));
         }
+        if response.scenario.as_ref().map(|(_, revision)| *revision) != scenario_revision {
+            return Err(Error::new(ErrorKind::Conflict, "the scenario changed during the export; export again"));
+        }
         check_complete(&response)?;
-        let is_personalized = response.items.iter().any(|item| item.source == ItemSource::Model);
-        let ids = response.items.into_iter().map(|item| item.item_id).collect();
-        let user_id = self.id_translator().present_user_id(&user_id)?;
-        Ok(is_personalized.then_some((user_id, ids)))
+        Ok(ExportedList {
+            user_id: self.id_translator().present_user_id(&user_id)?,
+            is_personalized: response.items.iter().any(|item| item.source == ItemSource::Model),
+            item_ids: response.items.into_iter().map(|item| item.item_id).collect(),
+            warnings: response.warnings,
+        })
     }
 
     pub(crate) fn live_version(&self) -> Result<u64> {

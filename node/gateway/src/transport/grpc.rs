@@ -13,13 +13,14 @@ use crate::data::export::PageStream;
 use crate::gateway::Gateway;
 use convert::{decode_event, decode_list, encode_list, parse_item_id, parse_user_id};
 use docent_proto::convert::error::to_status;
-use docent_proto::convert::query::{page_size_or_default, with_list};
+use docent_proto::convert::query::with_list;
 use docent_proto::convert::{absent_if_empty, metadata, parse_item_ids, parse_keyspace, study};
 use docent_proto::v1;
 use docent_proto::v1::docent_server::Docent;
 use docent_types::command::EventSelector;
 use docent_types::import::UpdateOptions;
 use docent_types::query::RecommendRequest;
+use docent_types::rules::BusinessRules;
 use docent_types::user::UserChange;
 use docent_types::{Error, EventId, NodeId};
 use futures::stream::BoxStream;
@@ -591,8 +592,13 @@ impl Docent for GrpcService {
         request: Request<v1::ExportRecommendationsRequest>,
     ) -> GrpcResult<Self::ExportRecommendationsStream> {
         let request = request.into_inner();
-        let page_size = page_size_or_default(request.n).map_err(to_status)?;
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_recommendations(page_size).await;
+        let rules = BusinessRules {
+            n: (request.n > 0).then_some(request.n),
+            filter: (!request.filter.is_empty()).then_some(request.filter),
+            ..BusinessRules::default()
+        };
+        let scenario = (!request.scenario.is_empty()).then_some(request.scenario);
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_recommendations(rules, scenario).await;
         to_grpc_stream(result, convert::encode_recommendation_page)
     }
 

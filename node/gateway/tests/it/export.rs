@@ -2,8 +2,13 @@
 
 use crate::fake_cluster::*;
 use docent_gateway::data::events::EventInput;
+use docent_types::rules::BusinessRules;
 use docent_types::*;
 use futures::TryStreamExt;
+
+fn five_items() -> BusinessRules {
+    BusinessRules { n: Some(5), ..BusinessRules::default() }
+}
 
 #[tokio::test]
 async fn every_item_and_vector_is_exported_once() {
@@ -21,7 +26,7 @@ async fn exported_recommendations_equal_those_of_online_queries() {
     fake.state().users.extend((0..700).map(|i| user(&format!("u{i}"), Some(vec![1.0, i as f32]))));
     fake.state().users.extend([user("blank", None)]);
     let gateway = fake.gateway();
-    let pages: Vec<_> = gateway.export_recommendations(5).await.unwrap().try_collect().await.unwrap();
+    let pages: Vec<_> = gateway.export_recommendations(five_items(), None).await.unwrap().try_collect().await.unwrap();
     let users: Vec<_> = pages.into_iter().flat_map(|page| page.users).collect();
     assert_eq!(users.len(), 701, "expected ann and 700 other users, without the one that the model does not know");
     for (user_id, ids) in users.iter().step_by(97) {
@@ -34,7 +39,7 @@ async fn exported_recommendations_equal_those_of_online_queries() {
 async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
     let fake = FakeCluster::new();
     fake.state().unavailable_shards.insert(shard_for_id(Keyspace::Items, "i0"));
-    let pages = fake.gateway().export_recommendations(5).await.unwrap().try_collect::<Vec<_>>().await;
+    let pages = fake.gateway().export_recommendations(five_items(), None).await.unwrap().try_collect::<Vec<_>>().await;
     assert_eq!(pages.unwrap_err().kind, ErrorKind::Unavailable);
 }
 
@@ -42,7 +47,7 @@ async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
 async fn without_a_live_model_there_are_no_recommendations_to_export() {
     let fake = FakeCluster::new();
     fake.state().metadata.live = None;
-    let error = fake.gateway().export_recommendations(5).await.err().unwrap();
+    let error = fake.gateway().export_recommendations(five_items(), None).await.err().unwrap();
     assert_eq!(error.kind, ErrorKind::NotFound);
 }
 

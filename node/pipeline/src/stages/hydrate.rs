@@ -30,7 +30,10 @@ impl<B: PipelineBackend> Hydration<B> {
     /// Keeps the memory of the items that went onto the page until the response is sent, and releases the rest. A batch
     /// of requests would use up the memory budget if it held on to the memory of all its candidates.
     pub(crate) fn retain_memory_for(&mut self, context: &QueryContext<'_, B>, placed_items: &[RecommendedItem]) {
-        if let Some(reservation) = self.reservation.take() {
+        // An export sends no metadata, and its response lasts for all of its lists.
+        if let Some(reservation) = self.reservation.take()
+            && context.detail == ResponseDetail::Full
+        {
             context.backend.retain_reservation(reservation, placed_items);
         }
     }
@@ -51,7 +54,7 @@ pub(crate) fn hydrate_candidates<B: PipelineBackend>(
     hydrate(context, query, candidates, context.partial_deadline(90), report)
 }
 
-/// Adds metadata to `items` and removes the ineligible ones, keeping the order. Does nothing for an export.
+/// Adds metadata to `items` and removes the ineligible ones, keeping the order. Most exports skip this.
 #[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn hydrate<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
@@ -61,7 +64,7 @@ pub(crate) async fn hydrate<B: PipelineBackend>(
     report: &mut QueryReport,
 ) -> Result<Hydration<B>> {
     let mut dropped_ids = Vec::new();
-    if context.detail == ResponseDetail::IdsOnly {
+    if !context.needs_metadata() {
         return Ok(Hydration { dropped_ids, reservation: None });
     }
 

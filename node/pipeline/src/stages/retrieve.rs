@@ -6,7 +6,7 @@
 mod merge;
 
 use crate::backend::{PipelineBackend, ReplicaRead};
-use crate::context::{QueryContext, ResponseDetail};
+use crate::context::QueryContext;
 use crate::coverage::CoverageTracker;
 use crate::exclusions::ExcludedItems;
 use crate::page::item_ids;
@@ -31,16 +31,13 @@ pub(crate) fn candidate_limit(
 ) -> u32 {
     match context.rerank_requirements {
         Some(requirements) => requirements.pool_size(open_positions),
-        None => limit_without_reranking(open_positions, round, context.detail),
+        None => limit_without_reranking(open_positions, round, context.needs_metadata()),
     }
 }
 
-fn limit_without_reranking(open_positions: usize, round: u32, detail: ResponseDetail) -> u32 {
-    let extra_candidates = match detail {
-        ResponseDetail::Full => EXTRA_CANDIDATES << round.min(3),
-        // Only hydration drops candidates, and an export skips it.
-        ResponseDetail::IdsOnly => 0,
-    };
+fn limit_without_reranking(open_positions: usize, round: u32, is_hydrated: bool) -> u32 {
+    // Without metadata, no candidate is dropped or capped.
+    let extra_candidates = if is_hydrated { EXTRA_CANDIDATES << round.min(3) } else { 0 };
     ((open_positions + extra_candidates) as u32).min(MAX_RESPONSE_ITEMS)
 }
 
@@ -201,7 +198,7 @@ mod tests {
 
     #[test]
     fn extra_candidates_never_exceed_what_a_shard_returns() {
-        let limits = [1, 995, 1_000].map(|positions| limit_without_reranking(positions, 0, ResponseDetail::Full));
+        let limits = [1, 995, 1_000].map(|positions| limit_without_reranking(positions, 0, true));
         assert_eq!(limits, [9, 1_000, 1_000]);
     }
 }

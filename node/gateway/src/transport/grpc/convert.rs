@@ -187,5 +187,5 @@ pub(super) fn encode_recommendation_page(page: RecommendationPage) -> v1::Recomm
         user_id: user_id.into(),
         item_ids: encode_list(item_ids),
     });
-    v1::RecommendationPage { version: page.version, users: users.collect() }
+    v1::RecommendationPage { version: page.version, users: users.collect(), warnings: page.warnings }
 }

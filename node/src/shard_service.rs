@@ -445,6 +445,9 @@ impl ShardService {
             RetrievalSource::Scored(scored) => {
                 self.scan_pool.run(priority, move || service.search_scored(&scored, &search, deadline)).await
             }
+            RetrievalSource::Unliked { seed } => {
+                self.scan_pool.run(priority, move || service.sample_unliked(seed, &search, deadline)).await
+            }
             // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
             // sooner than a batch would form.
             RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
@@ -475,7 +478,7 @@ impl ShardService {
             RetrievalSource::Popular(PopularityScope { window_days: None, .. }) => ScanPriority::Normal,
             // Popularity within a window of days is not precomputed, so all items must be examined.
             RetrievalSource::Popular(_) => ScanPriority::Low,
-            RetrievalSource::Scored(_) => ScanPriority::Normal,
+            RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => ScanPriority::Normal,
             RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
             RetrievalSource::Model { version, query } => {
                 let indexes =
@@ -569,6 +572,34 @@ impl ShardService {
         let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
         let (hits, template) = self.search_shard(exclusions.shard, |items| {
             Ok(items.serving.top_scored_items(search.n as usize, scored, &not_excluded, filter.as_deref()))
+        })?;
+        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
+    }
+
+    /// Draws a random sample of the items without likes from each shard.
+    fn sample_unliked(&self, seed: u64, search: &SearchRequest, deadline: Deadline) -> PerShard<ShardHits> {
+        let shards = search.shards.iter();
+        shards
+            .map(|exclusions| (exclusions.shard, self.sample_unliked_in_shard(seed, search, exclusions, deadline)))
+            .collect()
+    }
+
+    fn sample_unliked_in_shard(
+        &self,
+        seed: u64,
+        search: &SearchRequest,
+        exclusions: &ShardExclusions,
+        deadline: Deadline,
+    ) -> Result<ShardHits> {
+        let excluded = popularity::PopularityFilter {
+            exclude: &exclusions.exclude,
+            seen_fingerprints: exclusions.seen.as_slice(),
+            ..Default::default()
+        };
+        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
+        let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
+        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+            items.serving.sample_unliked_items(limit, &excluded, filter.as_deref(), seed)
         })?;
         Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
     }

@@ -36,7 +36,7 @@ enumerations! {
     /// `user_id`, which is optional for those two and for `popular`.
     ListKind: list_kind::ListKind;
     /// Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own
-    /// purchases, or a pin.
+    /// purchases, a pin, or exploration.
     ItemSource: query::ItemSource;
     /// Why an item is or is not in a list. The first reason that applies is given.
     ExplainVerdict: query::ExplainVerdict;

@@ -201,6 +201,8 @@ pub enum ItemSource {
     History,
     /// A pin placed the item in its position.
     Pinned,
+    /// Exploration drew the item from those that have no likes yet.
+    Explored,
 }
 
 /// The contribution of one history item to a recommendation.

@@ -35,7 +35,8 @@ macro_rules! with_request_options {
                 /// Prefers items that differ from those above them in the page. Default: 0.
                 diversity: f64 { allowed: Number { min: 0.0, max: 1.0 }, scope: AllLists }
 
-                /// Fraction of positions that are drawn at random from the best candidates. Default: 0.
+                /// Fraction of positions that are drawn at random from the best candidates and from items without
+                /// likes. Default: 0.
                 exploration: f64 { allowed: Number { min: 0.0, max: 1.0 }, scope: AllLists }
 
                 /// Prefers items that differ from the history and are less popular. Default: 0.

@@ -189,6 +189,7 @@ fn find_with_rank(
 fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, position: u32) -> Finding {
     let cause = match scored.source {
         ItemSource::Pinned => "by a pin",
+        ItemSource::Explored => "by exploration",
         ItemSource::Popular => "by its popularity",
         ItemSource::History => "by the user's earlier purchases",
         ItemSource::Model | ItemSource::Similar | ItemSource::BoughtTogether => "by the model's score",

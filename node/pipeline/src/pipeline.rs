@@ -116,9 +116,23 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
         let scans_all_items = is_first_round && round_filter.is_empty();
         let used_ids: Vec<ItemId> = fetch.skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
         let mut candidates =
-            retrieve::retrieve_candidates(context, query, round_filter, &used_ids, limit, report).await?;
+            retrieve::retrieve_candidates(context, query, round_filter.clone(), &used_ids, limit, report).await?;
         let retrieved_count = candidates.len();
         let is_last_batch = retrieved_count < limit as usize;
+        report.unliked_item_count = 0;
+        if context.is_randomized() && !is_last_batch {
+            let open_positions = page.remaining_positions();
+            let sample = retrieve::add_unliked_sample(
+                context,
+                query,
+                round_filter,
+                &used_ids,
+                open_positions,
+                &mut candidates,
+                report,
+            );
+            report.unliked_item_count = Box::pin(sample).await;
+        }
 
         // Re-rank, hydrate, and place the candidates under the caps.
         let placed_before = page.items().len();

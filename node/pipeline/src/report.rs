@@ -13,6 +13,8 @@ pub(crate) struct QueryReport {
     pub(crate) coverage: CoverageTracker,
     /// The candidates that the backfill channel has returned in any round.
     pub(crate) backfilled_items: BTreeSet<ItemId>,
+    /// The number of items without likes from which the current round has drawn a sample for exploration.
+    pub(crate) unliked_item_count: u64,
     /// Milliseconds by stage name, in order of first use. Empty unless the request sets `profile`.
     pub(crate) stage_times_ms: Vec<(&'static str, f32)>,
     last_stage_ended_at: Duration,
@@ -25,6 +27,7 @@ impl QueryReport {
             warnings: context.rules.warnings.clone(),
             coverage: CoverageTracker::default(),
             backfilled_items: BTreeSet::new(),
+            unliked_item_count: 0,
             stage_times_ms: Vec::new(),
             last_stage_ended_at: context.started_at,
         }

@@ -91,7 +91,8 @@ pub trait Reranker {
     /// its relevance, which falls from 1 for the best candidate of the pool towards 0 for the worst.
     fn rescore(&mut self, _pool: &RerankPool<'_>, _position: OpenPosition<'_>, _scores: &mut [f32]) {}
 
-    /// Confirms or replaces the choice for one position. The result must be one of `position.eligible`.
+    /// Confirms or replaces the choice for one position. The result must be one of `position.explorable` or
+    /// `position.sampled`.
     fn choose(&mut self, _pool: &RerankPool<'_>, _position: OpenPosition<'_>, choice: Choice) -> Choice {
         choice
     }
@@ -160,7 +161,7 @@ impl RerankRequirements {
 #[derive(Debug)]
 pub struct RerankPool<'a> {
     pub options: RerankOptions<'a>,
-    /// The candidates in the order of retrieval, best first.
+    /// The candidates in the order of retrieval, best first, followed by any sample for exploration.
     pub candidates: &'a [RecommendedItem],
     /// The vector of each candidate. The dot product of two vectors is their cosine similarity.
     pub vectors: Vec<&'a [f32]>,
@@ -192,6 +193,23 @@ pub struct OpenPosition<'a> {
     pub items_above: &'a [RecommendedItem],
     /// The pool indices of the candidates that may take the position, in ascending order. Never empty.
     pub eligible: &'a [usize],
+    /// The candidates in `eligible`, and the backfill that no cap excludes.
+    pub explorable: &'a [usize],
+    /// A uniform sample of the items without likes that are not among the ranked candidates and may take the position.
+    pub sampled: &'a [usize],
+    /// The number of items that `sampled` stands for. It is an estimate if a cap excludes a part of the sample.
+    pub sampled_population: f32,
+}
+
+/// The consecutive parts of a pool: the preferred candidates, backfill, fatigued items, and the sample of items without
+/// likes. Each count includes the parts before it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PoolLayout {
+    pub(crate) preferred_count: usize,
+    pub(crate) unfatigued_count: usize,
+    pub(crate) ranked_count: usize,
+    /// The number of items that the sample was drawn from.
+    pub(crate) unliked_item_count: u64,
 }
 
 /// One entry of the list of re-rankers.
@@ -220,20 +238,29 @@ pub(crate) fn enabled_names(options: RerankOptions<'_>) -> Vec<&'static str> {
 
 /// Fills the open positions of `page` from `pool`.
 ///
-/// The candidates from `preferred_count` on are backfill or fatigued. They are eligible for a position only if none of
-/// the earlier ones is.
-pub(crate) fn fill_page(page: &mut PageBuilder, pool: &RerankPool<'_>, preferred_count: usize) -> FillProgress {
+/// Backfill and fatigued items are eligible for a position only if none of the preferred candidates is.
+pub(crate) fn fill_page(page: &mut PageBuilder, pool: &RerankPool<'_>, layout: PoolLayout) -> FillProgress {
     let mut rerankers: Vec<_> = enabled_rerankers(pool.options).map(|reranker| (reranker.create)(pool)).collect();
-    let relevance = relevance_by_rank(pool.candidates.len());
-    let mut scores = Vec::with_capacity(pool.candidates.len());
+    let relevance = relevance_by_rank(layout.ranked_count);
+    let mut scores = Vec::with_capacity(layout.ranked_count);
+    let mut unused_sample_size = pool.candidates.len() - layout.ranked_count;
+    let mut unused_population = layout.unliked_item_count;
 
     page.fill_by_choice(pool.candidates, |items_above, uncapped| {
-        if uncapped.is_empty() {
+        let (ranked, sampled) =
+            uncapped.split_at(uncapped.partition_point(|candidate| *candidate < layout.ranked_count));
+        if ranked.is_empty() {
             return None;
         }
-        let preferred = &uncapped[..uncapped.partition_point(|candidate| *candidate < preferred_count)];
-        let eligible = if preferred.is_empty() { uncapped } else { preferred };
-        let position = OpenPosition { items_above, eligible };
+        let explorable = first_part_or_all(ranked, layout.unfatigued_count);
+        let position = OpenPosition {
+            items_above,
+            eligible: first_part_or_all(explorable, layout.preferred_count),
+            explorable,
+            sampled,
+            sampled_population: unused_population as f32 * sampled.len() as f32 / unused_sample_size.max(1) as f32,
+        };
+        let eligible = position.eligible;
 
         scores.clear();
         scores.extend(eligible.iter().map(|candidate| relevance[*candidate]));
@@ -245,8 +272,18 @@ pub(crate) fn fill_page(page: &mut PageBuilder, pool: &RerankPool<'_>, preferred
         for reranker in &mut rerankers {
             choice = reranker.choose(pool, position, choice);
         }
+        if choice.candidate >= layout.ranked_count {
+            unused_sample_size -= 1;
+            unused_population = unused_population.saturating_sub(1);
+        }
         Some(choice)
     })
+}
+
+/// Returns those of the ascending `candidates` that are below `end`, or all of them if there are none.
+fn first_part_or_all(candidates: &[usize], end: usize) -> &[usize] {
+    let first_part = &candidates[..candidates.partition_point(|candidate| *candidate < end)];
+    if first_part.is_empty() { candidates } else { first_part }
 }
 
 /// Returns the relevance of each candidate of a pool, which falls logarithmically from 1 towards 0.

@@ -7,7 +7,9 @@ use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
 use crate::index::ModelIndex;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
 use crate::received_counts::ReceivedCounts;
+use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
+use docent_placement::hash::fingerprint;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
@@ -33,6 +35,8 @@ pub struct ItemTable {
     engine: SearchEngineKind,
     popularity: RwLock<PopularityIndex>,
     filter_evaluator: FilterEvaluator,
+    /// Follows `popularity`. To avoid deadlocks, always lock it before popularity and the facets.
+    unliked: RwLock<UnlikedItems>,
     received_counts: Mutex<ReceivedCounts>,
     /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
     /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.
@@ -89,6 +93,7 @@ impl ItemTable {
             engine,
             popularity: RwLock::default(),
             filter_evaluator: FilterEvaluator::default(),
+            unliked: RwLock::default(),
             received_counts: Mutex::default(),
             unpublished_counts: Mutex::default(),
             count_fetch_rounds: AtomicU32::new(0),
@@ -145,6 +150,8 @@ impl ItemTable {
         let effects = availability.advance_to(now_ms);
         self.apply_adjusted_effects(&[Cow::Owned(effects)]);
         self.popularity.write().set_time(now_ms);
+        drop(availability);
+        self.update_unliked();
     }
 
     /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as
@@ -433,12 +440,7 @@ impl ItemTable {
         evaluated: Option<&EvaluatedFilter>,
         deadline: Deadline,
     ) -> Result<(Vec<ScoredItem>, u64)> {
-        if !self.has_popularity_counts() {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "this replica is still loading its popularity counts; try again shortly",
-            ));
-        }
+        self.check_popularity_counts()?;
 
         // The lock is taken for each tier separately, so that applying writes is not delayed.
         let mut tier_lists = Vec::new();
@@ -477,6 +479,56 @@ impl ItemTable {
             tier_lists.push(tier_list);
         }
         (merge_tier_results(evaluated, tier_lists, GIVEN_SCORES_SCALE, n), popularity.visible_count())
+    }
+
+    /// Draws up to `n` items whose popularity is 0 and that pass `evaluated`, which must have no boosts. Of `filter`,
+    /// only the exclusions apply. Returns the sample and the number of items that it was drawn from.
+    ///
+    /// # Errors
+    /// `Unavailable` until this replica has received the popularity counts.
+    pub fn sample_unliked_items(
+        &self,
+        n: usize,
+        filter: &PopularityFilter<'_>,
+        evaluated: Option<&EvaluatedFilter>,
+        seed: u64,
+    ) -> Result<(Vec<ScoredItem>, u64)> {
+        self.check_popularity_counts()?;
+        self.update_unliked();
+
+        let allowed = tier_subsets(evaluated).next().flatten().map(ItemSubset::members);
+        let excluded_ids = filter.exclude.iter().map(|id| fingerprint(id.as_str()));
+        let excluded = excluded_ids.chain(filter.seen_fingerprints.iter().copied());
+        let shard_seed = seed.wrapping_add(self.slots.first.into());
+        let sample = self.unliked.read().sample(n, allowed, excluded, shard_seed);
+
+        let facets = self.filter_evaluator.facets();
+        let items = sample.items.into_iter();
+        let items = items.map(|(number, score)| ScoredItem { item_id: facets.item_id(number).clone(), score });
+        Ok((items.collect(), sample.population as u64))
+    }
+
+    /// Applies the changes of popularity to the set of items without likes.
+    fn update_unliked(&self) {
+        if !self.popularity().has_unliked_changes() {
+            return;
+        }
+        let mut unliked = self.unliked.write();
+        let changes = self.popularity.write().take_unliked_changes();
+        let facets = self.filter_evaluator.facets();
+        for (id, is_unliked) in changes {
+            if let Some(number) = facets.item_number(id.as_str()) {
+                unliked.set(&id, number, is_unliked);
+            }
+        }
+    }
+
+    fn check_popularity_counts(&self) -> Result<()> {
+        if !self.has_popularity_counts() {
+            let message = "this replica is still loading its popularity counts; try again shortly";
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        Ok(())
     }
 
     /// Returns the ids in `subset` if it is so sparse that looking them up is cheaper than walking down the popularity

@@ -9,6 +9,7 @@
 //! | [`popularity`] | a shard's items ranked by popularity |
 //! | [`window_score`] | the scores of popular and trending items within a window of time |
 //! | `received_counts` | the counts that an item shard has from each user shard |
+//! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
 //! | [`availability`] | the periods during which items may be shown |
 //! | [`models`] | the model versions that this node has loaded |
@@ -30,4 +31,5 @@ mod received_counts;
 pub mod scan_pool;
 pub mod search_batcher;
 mod tag_index;
+mod unliked;
 pub mod window_score;

@@ -57,6 +57,8 @@ pub struct PopularityIndex {
     /// See [`PopularityIndex::set_anonymity_threshold`].
     anonymity_threshold: u32,
     revision: u64,
+    /// See [`PopularityIndex::take_unliked_changes`].
+    unliked_changes: Vec<(ItemId, bool)>,
 }
 
 /// An item's place in a ranking. The best item has the smallest key.
@@ -162,6 +164,11 @@ struct PopularityEntry {
 impl PopularityEntry {
     fn is_visible(&self) -> bool {
         self.status == ItemStatus::Visible
+    }
+
+    /// Returns true if the item may be shown and its score is 0.
+    fn is_unliked(&self) -> bool {
+        self.is_visible() && self.score == 0
     }
 
     /// Returns true if the item has events but no record.
@@ -340,8 +347,12 @@ impl PopularityIndex {
     }
 
     fn recompute_scores(&mut self) {
-        for entry in self.items.values_mut() {
+        for (key, entry) in &mut self.items {
+            let was_unliked = entry.is_unliked();
             entry.score = decayed_score(&entry.counts.buckets, self.now, self.anonymity_threshold);
+            if entry.is_unliked() != was_unliked {
+                self.unliked_changes.push((key.id.clone(), entry.is_unliked()));
+            }
         }
         self.ranked =
             self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
@@ -350,7 +361,10 @@ impl PopularityIndex {
 
     /// Resets the record of which items exist, but retains their counts.
     pub fn clear_items_keeping_counts(&mut self) {
-        self.items.retain(|_, entry| {
+        self.items.retain(|key, entry| {
+            if entry.is_unliked() {
+                self.unliked_changes.push((key.id.clone(), false));
+            }
             *entry = PopularityEntry {
                 counts: std::mem::take(&mut entry.counts),
                 score: entry.score,
@@ -379,6 +393,7 @@ impl PopularityIndex {
         };
         let was_visible = occupied.get().is_visible();
         let was_orphan = occupied.get().is_orphan();
+        let was_unliked = occupied.get().is_unliked();
         let old_score = occupied.get().ranking_score();
         let window_rankings = self.window_rankings.get_mut();
         for ranking in window_rankings.iter_mut() {
@@ -398,6 +413,10 @@ impl PopularityIndex {
             }
         }
         self.visible_count = self.visible_count - u64::from(was_visible) + u64::from(entry.is_visible());
+
+        if entry.is_unliked() != was_unliked {
+            self.unliked_changes.push((key.id.clone(), entry.is_unliked()));
+        }
 
         let new_score = entry.ranking_score();
         if old_score != new_score {
@@ -561,6 +580,16 @@ impl PopularityIndex {
     /// Returns a number that increases whenever [`PopularityIndex::scores`] changes.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Returns the items that have become (true) or stopped being (false) visible with a score of 0 since the last
+    /// call, in the order of the changes.
+    pub(crate) fn take_unliked_changes(&mut self) -> Vec<(ItemId, bool)> {
+        std::mem::take(&mut self.unliked_changes)
+    }
+
+    pub(crate) fn has_unliked_changes(&self) -> bool {
+        !self.unliked_changes.is_empty()
     }
 
     /// Returns the number of visible items.

@@ -138,6 +138,12 @@ impl ItemFilter {
         ItemFilter::new(FieldOperand { field: ItemField::Id, is_tags: false }, Predicate::TextIn(ids))
     }
 
+    /// Creates a filter that allows only the items of this category.
+    pub fn from_category(category: &str) -> ItemFilter {
+        let operand = FieldOperand { field: ItemField::Category, is_tags: false };
+        ItemFilter::new(operand, Predicate::TextIn([category.to_owned()].into()))
+    }
+
     /// Creates a filter that allows the items with more likes than dislikes.
     pub fn positive_popularity() -> ItemFilter {
         let popularity = FieldOperand { field: ItemField::Popularity, is_tags: false };

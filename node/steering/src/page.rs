@@ -257,7 +257,7 @@ impl PageBuilder {
     /// Like [`PageBuilder::fill_from_ranked`], but `choose` picks the candidate for each position.
     ///
     /// `choose` gets the items of the page so far, and the ascending indices of the unused candidates in `pool` that no
-    /// cap holds back. It must return `None` if, and only if, there is no such candidate.
+    /// cap holds back. It returns `None` if it can choose none of them.
     pub fn fill_by_choice(
         &mut self,
         pool: &[RecommendedItem],
@@ -279,6 +279,7 @@ impl PageBuilder {
                 unused.iter().copied().filter(|index| !self.is_capped(&cap_keys[*index], position)).collect();
             let Some(Choice { candidate, probability }) = choose(&self.items, &uncapped) else {
                 // This places nothing. It records the values that earlier pages used up, for the next batch's filter.
+                unused.retain(|index| uncapped.binary_search(index).is_err());
                 return self.fill_from_ranked(unused.into_iter().map(|index| pool[index].clone()).collect());
             };
             unused.retain(|index| *index != candidate);

@@ -240,6 +240,7 @@ fn source_name(source: ItemSource) -> &'static str {
         ItemSource::BoughtTogether => "bought_together",
         ItemSource::History => "history",
         ItemSource::Pinned => "pinned",
+        ItemSource::Explored => "explored",
     }
 }
 

@@ -240,6 +240,9 @@ pub enum RetrievalSource {
     Scored(Vec<ScoredItem>),
     /// The most popular items.
     Popular(PopularityScope),
+    /// A uniform random sample of the items whose popularity is 0. The scores are random, such that the best hits of all
+    /// shards are a uniform sample too. [`ShardHits::items`] counts the items that were drawn from, after filtering.
+    Unliked { seed: u64 },
 }
 
 /// A read of some items by id.

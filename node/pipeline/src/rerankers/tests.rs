@@ -38,7 +38,9 @@ fn options(rules: &BusinessRules) -> RerankOptions<'_> {
 /// Fills a page of three. Returns the items' original ranks and the product of their probabilities.
 fn page_of_three(pool: &RerankPool<'_>, preferred_count: usize, caps: &[(FieldOperand, Cap)]) -> (Vec<usize>, f32) {
     let mut page = PageBuilder::new(3, PageCursor::default(), caps, BTreeMap::new());
-    assert_eq!(fill_page(&mut page, pool, preferred_count), FillProgress::Full);
+    let ranked_count = pool.candidates.len();
+    let layout = PoolLayout { preferred_count, unfatigued_count: ranked_count, ranked_count, unliked_item_count: 0 };
+    assert_eq!(fill_page(&mut page, pool, layout), FillProgress::Full);
     let ranks = page.items().iter().map(|item| item.item_id.as_str().parse().unwrap()).collect();
     (ranks, page.items().iter().flat_map(|item| item.probability).product())
 }
@@ -103,6 +105,35 @@ fn a_page_is_drawn_as_often_as_its_reported_probabilities_say_with_and_without_a
             let expected = probability * DRAWS as f32;
             assert!((count - expected).abs() < 5.0 * expected.sqrt(), "{page:?}: {count}, not {expected}");
         }
+    }
+}
+
+#[test]
+fn backfill_and_items_outside_the_pool_are_drawn_as_often_as_their_probabilities_say() {
+    const DRAWS: usize = 20_000;
+    let (items, similarity) = candidates_in("aaaaaaaa");
+    let (ranked, unliked) = items.split_at(3);
+    let rules = BusinessRules { exploration: Some(0.6), ..BusinessRules::default() };
+    let layout = PoolLayout { preferred_count: 2, unfatigued_count: 3, ranked_count: 3, unliked_item_count: 5 };
+
+    let mut pages: BTreeMap<Vec<ItemId>, (f32, f32)> = BTreeMap::new();
+    for seed in 0..DRAWS {
+        // The sample takes turns among all sets of four of the five items without likes.
+        let mut candidates = [ranked, unliked].concat();
+        candidates.remove(ranked.len() + seed % unliked.len());
+        let pool = RerankPool::new(options(&rules), &candidates, &similarity, &[], seed as u64);
+        let mut page = PageBuilder::new(2, PageCursor::default(), &[], BTreeMap::new());
+        assert_eq!(fill_page(&mut page, &pool, layout), FillProgress::Full);
+        let ids = page.items().iter().map(|item| item.item_id.clone()).collect();
+        let probability = page.items().iter().flat_map(|item| item.probability).product();
+        pages.entry(ids).or_insert((probability, 0.0)).1 += 1.0;
+    }
+
+    assert_eq!(pages.len(), 8 * 7);
+    assert!((pages.values().map(|(probability, _)| probability).sum::<f32>() - 1.0).abs() < 1e-4);
+    for (page, (probability, count)) in pages {
+        let expected = probability * DRAWS as f32;
+        assert!((count - expected).abs() < 5.0 * expected.sqrt(), "{page:?}: {count}, not {expected}");
     }
 }
 

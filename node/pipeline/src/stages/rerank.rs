@@ -7,14 +7,14 @@ use crate::backend::{PipelineBackend, ReplicaRead, group_by_shard};
 use crate::context::QueryContext;
 use crate::page::item_ids;
 use crate::report::QueryReport;
-use crate::rerankers::{self, RerankPool, RerankRequirements};
+use crate::rerankers::{self, PoolLayout, RerankPool, RerankRequirements};
 use crate::similarity::ItemSimilarity;
 use crate::stages::build_query::PreparedQuery;
 use crate::stages::hydrate::{Hydration, hydrate_candidates};
 use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, ShardResponse};
 use docent_runtime::threads::block_in_place_if;
 use docent_steering::page::{FillProgress, PageBuilder};
-use docent_types::query::RecommendedItem;
+use docent_types::query::{ItemSource, RecommendedItem};
 use docent_types::{ItemId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,13 +102,20 @@ fn run_rerankers(
     page: &mut PageBuilder,
     report: &mut QueryReport,
 ) -> FillProgress {
-    let preferred_count = item_ids(candidates)
-        .take_while(|id| !report.backfilled_items.contains(*id) && query.user.fatigue_impressions(id).is_none())
-        .count();
+    let ranked = &candidates[..candidates.partition_point(|candidate| candidate.source != ItemSource::Explored)];
+    let unfatigued_count = item_ids(ranked).take_while(|id| query.user.fatigue_impressions(id).is_none()).count();
+    let layout = PoolLayout {
+        preferred_count: item_ids(&ranked[..unfatigued_count])
+            .take_while(|id| !report.backfilled_items.contains(*id))
+            .count(),
+        unfatigued_count,
+        ranked_count: ranked.len(),
+        unliked_item_count: report.unliked_item_count,
+    };
     let progress = block_in_place_if(candidates.len() > MAX_INLINE_POOL_SIZE, || {
         let seed = context.backend.next_seed();
         let pool = RerankPool::new(context.rerank_options(), candidates, similarity, &query.history_sample, seed);
-        rerankers::fill_page(page, &pool, preferred_count)
+        rerankers::fill_page(page, &pool, layout)
     });
     report.record_stage_time(context, "rerank");
     progress

@@ -115,6 +115,39 @@ async fn scan_channels(
     Ok(candidates)
 }
 
+/// Appends to a pool of `candidates` a uniform sample of the other eligible items that have no likes, pass `filter` and
+/// are not among `skipped_ids`, so that exploration can choose them. Returns the number of items that it was drawn from.
+///
+/// The sample is empty for a list without backfill, because such a list may hold only items of its own ranking.
+pub(crate) async fn add_unliked_sample(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    mut filter: ItemFilter,
+    skipped_ids: &[ItemId],
+    open_positions: usize,
+    candidates: &mut Vec<RecommendedItem>,
+    report: &mut QueryReport,
+) -> u64 {
+    let Some(backfill) = query.channels.iter().find(|channel| channel.is_backfill) else { return 0 };
+    if let RetrievalSource::Popular(scope) = &backfill.retrieval_source
+        && let Some(category) = &scope.category
+    {
+        filter = filter & ItemFilter::from_category(category);
+    }
+    let fatigued_ids = fatigued_items(context, query);
+    let excluded = query.excluded.with_items(skipped_ids.iter().chain(&fatigued_ids).chain(item_ids(candidates)));
+    let scan = ScanRequest {
+        retrieval_source: &RetrievalSource::Unliked { seed: context.backend.next_seed() },
+        limit: limit_without_reranking(open_positions, 0, true),
+        excluded: &excluded,
+        scan_filter: &ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, filter) },
+    };
+    let (hits, count) = scan_and_count(context.backend, scan, &mut report.coverage, context.partial_deadline(50)).await;
+    report.record_stage_time(context, "retrieval");
+    candidates.extend(hits.into_iter().map(|hit| to_candidate(ScoredItem { score: 0.0, ..hit }, ItemSource::Explored)));
+    count
+}
+
 pub(crate) fn to_candidate(hit: ScoredItem, source: ItemSource) -> RecommendedItem {
     RecommendedItem {
         item_id: hit.item_id,
@@ -143,6 +176,17 @@ pub(crate) async fn scan_item_shards(
     coverage: &mut CoverageTracker,
     deadline: Deadline,
 ) -> Vec<ScoredItem> {
+    let (hits, _) = scan_and_count(backend, scan, coverage, deadline).await;
+    hits
+}
+
+/// Like [`scan_item_shards`], but also returns the sum of the item counts that the shards report.
+async fn scan_and_count(
+    backend: &impl PipelineBackend,
+    scan: ScanRequest<'_>,
+    coverage: &mut CoverageTracker,
+    deadline: Deadline,
+) -> (Vec<ScoredItem>, u64) {
     let has_filter_or_boosts = *scan.scan_filter != ScanFilter::default();
     let encoded_filter = has_filter_or_boosts.then(|| EncodedQuery::new(scan.scan_filter));
     let read = ReplicaRead {
@@ -163,7 +207,7 @@ pub(crate) async fn scan_item_shards(
         },
         model_version: match scan.retrieval_source {
             RetrievalSource::Model { version, .. } => Some(*version),
-            RetrievalSource::Popular(_) | RetrievalSource::Scored(_) => None,
+            RetrievalSource::Popular(_) | RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => None,
         },
     };
     coverage.record_queried(read.shards.iter().copied());
@@ -176,12 +220,13 @@ pub(crate) async fn scan_item_shards(
     if results.missing.is_empty() {
         coverage.record_absent_attributes(&results.replies);
     }
+    let item_count = results.replies.iter().map(|reply| reply.value.items).sum();
     let mut rankings = Vec::with_capacity(results.replies.len());
     for reply in results.replies {
         coverage.record_response(reply.shard, reply.node, &reply.value);
         rankings.push(reply.value.hits);
     }
-    merge::top_n(scan.limit as usize, rankings)
+    (merge::top_n(scan.limit as usize, rankings), item_count)
 }
 
 /// Returns the items to demote because the user was shown them too often without a positive event.

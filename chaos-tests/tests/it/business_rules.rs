@@ -100,6 +100,7 @@ fn business_rules_match_brute_force_with_every_algorithm() {
         check_filters(&cluster.client(0), &ranking);
         check_boosts(&cluster.client(1), flags.and_then(|flags| flags.split(' ').next()).unwrap_or("ials"));
         check_caps_and_pins(&cluster.client(1), &ranking);
+        check_reserves(&cluster.client(0), &ranking);
         check_baskets_candidates_and_batches(&cluster.client(2), &ranking);
     }
 }
@@ -181,6 +182,36 @@ fn check_caps_and_pins(client: &NodeClient, ranking: &[String]) {
     assert_eq!((item_ids(&all).len(), &all["backfilled"]), (ITEMS, &json!(popular)));
     assert_eq!(recommend(client, json!({ "user_id": "stranger" }))["backfilled"], 10);
     assert_eq!(recommend(client, json!({ "user_id": "stranger", "backfill": false }))["items"], json!([]));
+}
+
+fn check_reserves(client: &NodeClient, ranking: &[String]) {
+    let cheap = first_matching(ranking, 4, |id| price(id) < 20);
+    let others = first_matching(ranking, 16, |id| price(id) >= 20);
+    let mut request = json!({ "reserve": [{ "filter": "price < 20", "share": 0.2 }] });
+    for (cheap, others) in cheap.chunks(2).zip(others.chunks(8)) {
+        let mut expected = others.to_vec();
+        expected.insert(2, cheap[0].clone());
+        expected.insert(7, cheap[1].clone());
+        let page = recommend(client, request.clone());
+        assert_eq!((item_ids(&page), &page["warnings"]), (expected, &json!([])));
+        request["cursor"] = page["cursor"].clone();
+    }
+
+    let steered = recommend(
+        client,
+        json!({
+            "reserve": [{ "filter": "price < 20", "count": 3 }], "pins": [{ "item_id": cheap[3], "position": 1 }],
+            "caps": [{ "by": "brand", "max": 2 }], "diversity": 0.5, "exploration": 0.5,
+        }),
+    );
+    let ids = item_ids(&steered);
+    assert_eq!(ids.iter().filter(|id| price(id) < 20).count(), 3, "{steered}");
+    assert!((0..5).all(|expected| ids.iter().filter(|id| brand(id) == expected).count() == 2), "{steered}");
+
+    for (filter, warning) in [("price < 0", "short by 2"), ("price >= 0", "exceeded by 8")] {
+        let unmet = recommend(client, json!({ "reserve": [{ "filter": filter, "count": 2 }] }));
+        assert!(item_ids(&unmet).len() == 10 && unmet["warnings"].to_string().contains(warning), "{unmet}");
+    }
 }
 
 fn check_baskets_candidates_and_batches(client: &NodeClient, ranking: &[String]) {
@@ -361,6 +392,127 @@ fn no_list_mixes_two_revisions_of_a_scenario_and_exclusions_hold_with_a_node_dea
     assert!(is_gone(&cluster.client(2)));
     must(cluster.client(0).delete("/v1/scenarios/home"));
     assert_eq!(cluster.client(0).get("/v1/popular?scenario=home").unwrap().0, 404);
+}
+
+/// The number of items that arrive after the training, with a title and no events. A pool of candidates cannot hold all.
+const FRESH_ITEMS: usize = 80;
+
+#[test]
+fn boosts_reserves_user_attributes_and_exploration_work_with_the_default_model() {
+    let cluster = start_cluster();
+    let client = &cluster.client(0);
+    load_four_departments(client);
+    cluster.run_cli(&["train", "--wait", "--force"]).unwrap();
+    eventually("the model is live", || recommend(client, json!({}))["items"][0]["source"] == "model");
+
+    let top_five = |boost: Value| item_ids(&recommend(client, json!({ "n": 5, "boost": boost })));
+    let plain = top_five(json!([]));
+    assert!(count_with_prefix(&plain, "tent-") == 0 && count_with_prefix(&plain, "printer-") > 0, "{plain:?}");
+    let promoted = top_five(json!([{ "filter": "category == 'tent'", "factor": 1_000 }]));
+    assert!(count_with_prefix(&promoted, "tent-") > 0, "{promoted:?}");
+    let demoted = top_five(json!([{ "filter": "category == 'printer'", "factor": 0.001 }]));
+    assert!(demoted.len() == 5 && count_with_prefix(&demoted, "printer-") == 0, "{demoted:?}");
+
+    check_user_attributes(&cluster);
+    check_fresh_items(client);
+}
+
+fn count_with_prefix(ids: &[String], prefix: &str) -> usize {
+    ids.iter().filter(|id| id.starts_with(prefix)).count()
+}
+
+/// Loads a shop in which each user looks at five models of one department, and every third buys one with its accessory.
+/// The user `u1` looks at printers.
+fn load_four_departments(client: &NodeClient) {
+    let departments = [("camera", "card"), ("printer", "ink"), ("tent", "pegs"), ("kettle", "descaler")];
+    let mut items = Vec::new();
+    for (product, accessory) in departments {
+        items.push(json!({ "item_id": accessory, "title": accessory, "categories": [accessory] }));
+        for model in 0..8 {
+            let attributes = json!({ "channel": product, "language": if model < 4 { "de" } else { "en" } });
+            items.push(json!({
+                "item_id": format!("{product}-{model}"), "title": format!("{product} model {model}"),
+                "categories": [product], "attributes": attributes,
+            }));
+        }
+    }
+    must(client.put("/v1/items", &json!({ "items": items })));
+
+    let mut events = Vec::new();
+    for user in 0..240 {
+        let (product, accessory) = departments[user % 4];
+        let stride = [1, 3, 5, 7][user / 32 % 4];
+        let viewed: Vec<String> = (0..5).map(|step| format!("{product}-{}", (user / 4 + step * stride) % 8)).collect();
+        let mut actions: Vec<(&str, &str)> = viewed.iter().map(|item| ("view", item.as_str())).collect();
+        if user % 3 == 0 {
+            actions.extend([("purchase", viewed[4].as_str()), ("purchase", accessory)]);
+        }
+        for (minute, (event_type, item)) in actions.into_iter().enumerate() {
+            let timestamp = (1_790_000_000 + user % 19 * 86_400 + minute * 60) * 1_000;
+            events.push(json!({
+                "user_id": format!("u{user}"), "item_id": item, "type": event_type, "timestamp": timestamp,
+                "session_id": format!("s{user}"),
+            }));
+        }
+    }
+    client.ingest(&events).unwrap();
+}
+
+fn check_user_attributes(cluster: &TestCluster) {
+    let client = &cluster.client(0);
+    let mut muted: Vec<String> = (0..1_000).map(|number| format!("{number:024}")).collect();
+    muted.extend(["printer", "tent", "kettle"].map(str::to_owned));
+    must(client.put("/v1/users/u1", &json!({ "attributes": { "language": "de", "muted": muted } })));
+    let filter = "language == user.language and channel not in user.muted";
+    must(client.put("/v1/scenarios/feed", &json!({ "filter": filter, "caps": [{ "by": "channel", "max": 4 }] })));
+    let feed = || BTreeSet::from_iter(item_ids(&recommend(client, json!({ "scenario": "feed" }))));
+    let german_cameras: BTreeSet<String> = (0..4).map(|model| format!("camera-{model}")).collect();
+    assert_eq!(feed(), german_cameras);
+    assert_eq!(must(client.get("/v1/explain/u1/tent-0?scenario=feed"))["clause"], "channel not in user.muted");
+
+    let without_attributes = recommend(client, json!({ "user_id": "u2", "scenario": "feed" }));
+    assert_eq!(without_attributes["items"], json!([]));
+    assert!(without_attributes["warnings"].to_string().contains("user.language equals nothing"), "{without_attributes}");
+
+    let exported = cluster.run_cli(&["export", "recommendations", "--scenario", "feed", "--filter", "id != 'camera-0'"]);
+    let exported = exported.unwrap();
+    let lists: Vec<(&str, &str)> = exported.lines().filter_map(|line| line.split_once('\t')).collect();
+    let [("u1", ids)] = lists[..] else { panic!("only u1 has a language: {exported}") };
+    assert_eq!(BTreeSet::from_iter(ids.split(' ')), ["camera-1", "camera-2", "camera-3"].into());
+
+    must(client.put("/v1/users/u1/consent", &json!({ "collect": true, "recommend": false, "train": true })));
+    assert_eq!(feed(), german_cameras, "a mute must hold after an opt-out");
+}
+
+fn check_fresh_items(client: &NodeClient) {
+    let items: Vec<Value> =
+        (0..FRESH_ITEMS).map(|number| json!({ "item_id": format!("fresh{number}"), "title": "Novelty" })).collect();
+    must(client.put("/v1/items", &json!({ "items": items })));
+
+    // Of the 80 items, 50 are candidates and 30 are in the shards' samples. Each has the same chance.
+    let is_fresh = "id starts_with 'fresh'";
+    eventually("an item that only a sample holds is drawn with the probability 1/80", || {
+        let request = json!({ "user_id": "u2", "n": 1, "exploration": 1, "filter": is_fresh });
+        let drawn = &recommend(client, request)["items"][0];
+        drawn["source"] == "explored" && (drawn["probability"].as_f64().unwrap() - 1.0 / 80.0).abs() < 1e-6
+    });
+
+    let mut shown = BTreeSet::new();
+    for _ in 0..400 {
+        let ids = item_ids(&recommend(client, json!({ "user_id": "u2", "exploration": 1 })));
+        shown.extend(ids.into_iter().filter(|id| id.starts_with("fresh")));
+        if shown.len() == FRESH_ITEMS {
+            break;
+        }
+    }
+    assert_eq!(shown.len(), FRESH_ITEMS, "exploration should reach every new item");
+
+    for user in 0..20 {
+        let reserve = json!([{ "filter": is_fresh, "count": 2 }]);
+        let request = json!({ "user_id": format!("u{user}"), "reserve": reserve, "exploration": 0.3 });
+        let ids = item_ids(&recommend(client, request));
+        assert_eq!((ids.len(), count_with_prefix(&ids, "fresh")), (10, 2), "{ids:?}");
+    }
 }
 
 /// The code blocks of `docs/steering.md`, each with the texts that it must print and those that it must not.

@@ -15,19 +15,6 @@ use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 /// The number of items in a response if neither the request nor its scenario sets `n`.
 pub const DEFAULT_PAGE_SIZE: u32 = 10;
 
-/// Checks that the requested number of items is 1 to 1,000.
-pub fn validate_page_size(n: u32) -> Result<u32> {
-    match n {
-        1..=limits::MAX_RESPONSE_ITEMS => Ok(n),
-        _ => Err(Error::invalid("n", format!("n is {n}; it must be 1 to {}", limits::MAX_RESPONSE_ITEMS))),
-    }
-}
-
-/// Checks the requested number of items. 0 means [`DEFAULT_PAGE_SIZE`], because proto3 cannot tell 0 from absent.
-pub fn page_size_or_default(n: u32) -> Result<u32> {
-    if n == 0 { Ok(DEFAULT_PAGE_SIZE) } else { validate_page_size(n) }
-}
-
 /// The longest time window for popular items: ten years.
 pub const MAX_WINDOW_DAYS: u32 = 3_660;
 

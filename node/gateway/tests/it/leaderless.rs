@@ -61,6 +61,15 @@ async fn the_blocks_of_an_account_hold_for_its_visitor() {
 }
 
 #[tokio::test]
+async fn without_a_leader_a_filter_on_the_users_attributes_fails_rather_than_show_muted_items() {
+    let (fake, _) = leaderless_cluster();
+    let mut request = request_for_user("ann", 5);
+    request.rules.filter = Some("channel not in user.muted".into());
+    let error = fake.gateway().recommend(request).await.unwrap_err();
+    assert!(error.kind == ErrorKind::Unavailable && error.message.contains("user's attributes"), "{error}");
+}
+
+#[tokio::test]
 async fn with_only_one_of_three_replicas_the_list_is_empty_and_says_why() {
     let (fake, nodes) = leaderless_cluster();
     fake.state().down.extend([nodes[0], nodes[2]]);

@@ -472,9 +472,13 @@ fn check_user_attributes(cluster: &TestCluster) {
 
     let without_attributes = recommend(client, json!({ "user_id": "u2", "scenario": "feed" }));
     assert_eq!(without_attributes["items"], json!([]));
-    assert!(without_attributes["warnings"].to_string().contains("user.language equals nothing"), "{without_attributes}");
+    assert!(
+        without_attributes["warnings"].to_string().contains("user.language equals nothing"),
+        "{without_attributes}"
+    );
 
-    let exported = cluster.run_cli(&["export", "recommendations", "--scenario", "feed", "--filter", "id != 'camera-0'"]);
+    let exported =
+        cluster.run_cli(&["export", "recommendations", "--scenario", "feed", "--filter", "id != 'camera-0'"]);
     let exported = exported.unwrap();
     let lists: Vec<(&str, &str)> = exported.lines().filter_map(|line| line.split_once('\t')).collect();
     let [("u1", ids)] = lists[..] else { panic!("only u1 has a language: {exported}") };

@@ -9,7 +9,8 @@ use docent_model::TrainingKernel;
 use docent_model::sequence::{EncodedSequence, SequenceEncoder};
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ScoreScale, ServingModel, ShardItems, UserFeedback,
+    Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ScoreScale, ServingModel, ShardItems,
+    UserFeedback,
 };
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::{ItemId, Result};

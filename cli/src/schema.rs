@@ -146,6 +146,9 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
     if let Some(days) = spec.default_keep_days {
         let _ = writeln!(text, "default_keep_days = {days}\n");
     }
+    if let Some(attribute) = &spec.product_attribute {
+        let _ = writeln!(text, "product_attribute = {}\n", toml_string(attribute));
+    }
     text.push_str("[types]\n");
     let names: Vec<String> = spec.types.keys().map(|name| toml_key(name)).collect();
     let width = names.iter().map(String::len).max().unwrap_or(0).min(MAX_NAME_WIDTH);
@@ -237,6 +240,7 @@ mod tests {
         schema.features.insert("a b".into(), loyalty.try_into().unwrap());
         schema.anonymity_threshold = 5;
         schema.default_keep_days = Some(400);
+        schema.product_attribute = Some("\"brand\"".into());
         schema.recommendations = Some(RecommendationStoreSettings::new(7, Some(0), None));
         let read = parse(Path::new("s.toml"), &to_toml(&SchemaSpec::from(&schema))).unwrap();
         assert_eq!(read.revision, None, "a file that is applied again later must not be refused for its age");
@@ -244,6 +248,7 @@ mod tests {
         assert_eq!((read.types, read.attributes), (schema.types, schema.attributes));
         assert_eq!(read.anonymity_threshold, 5);
         assert_eq!(read.default_keep_days, Some(400));
+        assert_eq!(read.product_attribute, schema.product_attribute);
         assert_eq!((read.features, read.recommendations), (schema.features, schema.recommendations));
     }
 

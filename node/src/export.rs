@@ -305,8 +305,11 @@ fn imported_mark_pages(
 
 fn item_vector_pages(replicas: &LocalReplicas, shard: docent_types::ShardId, version: u64) -> Result<ChunkStream> {
     let (_, items) = replicas.item_replica(shard)?;
-    let vectors = items.serving.index(version)?.retriever().item_vectors()?;
-    let rows = vectors.map(|(id, row)| (id.to_string(), row));
+    let index = items.serving.index(version)?;
+    let rows = index.retriever().item_vectors()?.flat_map(move |(vector_id, row)| {
+        let item_ids = index.retriever().items_with_vector(&vector_id);
+        item_ids.into_iter().map(move |item_id| (item_id, row.clone()))
+    });
     let pages = futures::stream::iter(rows).chunks(ITEMS_PER_PAGE);
     Ok(pages.map(|page| Ok(codec::encode(&ExportPage::Vectors(page)))).boxed())
 }

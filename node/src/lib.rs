@@ -40,6 +40,7 @@
 //! | `readiness` | decides whether this node is ready for requests |
 //! | [`popularity_counter`] | counts likes on user shards |
 //! | `popularity_refresher` | fetches those counts for item shards |
+//! | `product_refresher` | keeps this node's directory of the items' products current |
 //! | [`part_store`] | stores model parts and transfers them between nodes |
 //! | [`staging`] | loads model versions and builds their indexes |
 //! | `recommendation_store` | reads and expires stored recommendations on the leader |
@@ -68,6 +69,7 @@ mod outcomes;
 pub mod part_store;
 pub mod popularity_counter;
 mod popularity_refresher;
+mod product_refresher;
 mod purchases;
 mod purge;
 mod query_tls;

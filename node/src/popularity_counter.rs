@@ -7,6 +7,7 @@
 
 mod chunks;
 mod count;
+mod products;
 
 use crate::local_replica::{LocalReplica, UserReplicaState};
 use crate::state_machine::applied_index;
@@ -14,12 +15,15 @@ use chunks::EncodedCounts;
 use count::CountRules;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
+use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_serving::products::ProductDirectories;
 use docent_shard::StateView;
 use docent_shard::popularity_counts::BucketLayout;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result, SlotRange, UserId};
 use parking_lot::Mutex;
+use products::CountedProducts;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -79,6 +83,8 @@ struct CountInput {
     /// The log index of the last change to a user. Other entries, such as stored recommendations, do not matter.
     change_index: u64,
     schema_revision: u64,
+    /// See [`CountedProducts::generation`].
+    products_generation: u64,
     layout: BucketLayout,
 }
 
@@ -210,6 +216,7 @@ impl ShardPopularity {
         let changed_users = self.changed_users.lock().take(baseline_index, current.applied_index);
         if let (Some(previous), Some(baseline), Some(users)) = (previous_input, baseline, changed_users)
             && previous.schema_revision == input.schema_revision
+            && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
             && users.len() as u64 * UPDATE_COST_FACTOR <= user_count
         {
@@ -250,6 +257,9 @@ impl ShardPopularity {
 pub struct PopularityCounter {
     hasher: SlotHasher,
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    product_directories: Arc<ProductDirectories>,
+    /// The products by which all shards of this node are counted.
+    products: Arc<Mutex<Arc<CountedProducts>>>,
     threads: BlockingExecutor,
     clock: Arc<dyn Clock>,
     /// The monotonic time up to which past counts have used the CPU budget. The lock also serializes counts.
@@ -261,10 +271,19 @@ impl PopularityCounter {
     pub fn new(
         hasher: SlotHasher,
         cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+        product_directories: Arc<ProductDirectories>,
         threads: BlockingExecutor,
         clock: Arc<dyn Clock>,
     ) -> PopularityCounter {
-        PopularityCounter { hasher, cluster_metadata, threads, clock, budget_used_until: Arc::default() }
+        PopularityCounter {
+            hasher,
+            cluster_metadata,
+            product_directories,
+            products: Arc::default(),
+            threads,
+            clock,
+            budget_used_until: Arc::default(),
+        }
     }
 
     /// Counts the shard if that is due, and returns the counts that the caller lacks. `led_shard_count` is the number of
@@ -291,7 +310,13 @@ impl PopularityCounter {
 
         let schema = self.cluster_metadata.borrow().schema.clone();
         let layout = BucketLayout::at(self.clock.now_ms());
-        let input = CountInput { change_index, schema_revision: schema.revision, layout };
+        let products = self.current_products(&mut budget_used_until);
+        let input = CountInput {
+            change_index,
+            schema_revision: schema.revision,
+            products_generation: products.generation,
+            layout,
+        };
         let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
         if let Some(reason) = users.popularity.reason_to_count(input, polled_at, has_budget) {
             let current = self.pin_current_state(replica, &users.popularity, deadline).await?;
@@ -304,7 +329,7 @@ impl PopularityCounter {
                     .threads
                     .run_blocking(move || {
                         let started_at = counter.clock.monotonic();
-                        let rules = CountRules { hasher: counter.hasher, schema: &schema, layout };
+                        let rules = CountRules { hasher: counter.hasher, schema: &schema, layout, products: &products };
                         popularity.count(current, input, &rules, slots)?;
                         let now = counter.clock.monotonic();
                         let elapsed = now.saturating_sub(started_at);
@@ -321,6 +346,31 @@ impl PopularityCounter {
         }
         let counts = users.popularity.latest.lock().counts.clone();
         Ok(counts.changed_chunks(known_digests))
+    }
+
+    /// Returns the products to count by. New ones cost a full scan of every shard, so changes to single items are taken
+    /// up only while half of the burst allowance is unused, which leaves the rest for counting new events.
+    fn current_products(&self, budget_used_until: &mut Duration) -> Arc<CountedProducts> {
+        let metadata = self.cluster_metadata.borrow().clone();
+        let attribute = metadata.served_product_attribute(None);
+        let directory = attribute.and_then(|attribute| self.product_directories.get(attribute).ok());
+        let source = attribute.zip(directory.as_deref());
+
+        let current = self.products.lock().clone();
+        let started_at = self.clock.monotonic();
+        let has_budget = *budget_used_until < started_at + CPU_BURST_ALLOWANCE / 2;
+        let has_other_attribute = current.attribute.as_deref() != source.map(|(attribute, _)| attribute);
+        let has_changed_items = source.is_some_and(|(_, directory)| directory.digest() != current.directory_digest);
+        let should_replace = has_other_attribute || (has_changed_items && has_budget);
+        if !should_replace {
+            return current;
+        }
+
+        let next = Arc::new(block_in_place_if(true, || current.next(source)));
+        let elapsed = self.clock.monotonic().saturating_sub(started_at);
+        *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
+        *self.products.lock() = next.clone();
+        next
     }
 
     /// Pins the replica's state, and waits until the changes that led to it have been recorded.

@@ -1,6 +1,8 @@
 //! Handles the requests that gateways send to the shards on this node. They are defined in
 //! `docent_proto::internal::shard`.
 
+mod product_search;
+
 use crate::audience::AudienceReader;
 use crate::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::digest::Digester;
@@ -13,6 +15,7 @@ use crate::recommendation_store;
 use crate::rejected_events::RejectedEvents;
 use crate::replica_blocks;
 use crate::stubs;
+use crate::training::products::read_variants;
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::user_query::UserQueryService;
 use crate::user_snapshots;
@@ -30,6 +33,7 @@ use docent_serving::cache::CacheVersion;
 use docent_serving::filter_evaluator::{EvaluatedFilter, is_quick_to_evaluate};
 use docent_serving::index::ModelIndex;
 use docent_serving::popularity;
+use docent_serving::products::ProductDirectories;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_serving::window_score::WindowScore;
@@ -75,6 +79,7 @@ pub struct ShardService {
     user_queries: UserQueryService,
     staleness: StalenessLimits,
     training_snapshots: Arc<TrainingSnapshots>,
+    product_directories: Arc<ProductDirectories>,
     digester: Digester,
     threads: BlockingExecutor,
     search_batcher: Arc<SearchBatcher<PendingSearch, PerShard<ShardHits>>>,
@@ -99,6 +104,7 @@ impl ShardService {
         user_queries: UserQueryService,
         staleness: StalenessLimits,
         training_snapshots: Arc<TrainingSnapshots>,
+        product_directories: Arc<ProductDirectories>,
         popularity_counter: PopularityCounter,
         threads: BlockingExecutor,
         clock: Arc<dyn Clock>,
@@ -108,6 +114,7 @@ impl ShardService {
             user_queries,
             staleness,
             training_snapshots,
+            product_directories,
             digester: Digester::new(threads),
             threads,
             search_batcher: Arc::default(),
@@ -244,11 +251,21 @@ impl ShardService {
             }
 
             // Reads of item shards.
-            ShardRequest::Search(search) => {
+            ShardRequest::Search(mut search) => {
                 for exclusions in &search.shards {
                     self.wait_for_activation(exclusions.shard, deadline).await;
                 }
-                self.search(search, deadline).await
+                match search.products.take() {
+                    // The future is boxed so that those of other requests stay small.
+                    Some(grouping) => {
+                        Box::pin(self.search_products(search, grouping, deadline)).await.map(ShardResponse::Hits)
+                    }
+                    None => self.search(search, deadline).await,
+                }
+            }
+            ShardRequest::ReadProducts { shard, attribute, known_digests, first_bucket } => {
+                let buckets = self.read_products(shard, &attribute, &known_digests, first_bucket);
+                Ok(ShardResponse::ProductBuckets(vec![(shard, buckets)]))
             }
             ShardRequest::ReadItems(read) => {
                 for (shard, _) in &read.shards {
@@ -307,6 +324,16 @@ impl ShardService {
                 let pinned = self.training_snapshots.pin(&self.replicas, attempt, &positions, deadline).await?;
                 Ok(ShardResponse::SnapshotPositions(pinned))
             }
+            ShardRequest::ReadTrainingVariants { job, epoch, from } => {
+                let snapshots = self.training_snapshots.clone();
+                let read = self.threads.run_blocking(move || read_variants(&snapshots, job, epoch, from)).await;
+                let (variants, next_page) = read.map_err(internal_error)??;
+                Ok(ShardResponse::TrainingVariants(variants, next_page))
+            }
+            ShardRequest::AddTrainingVariants { job, epoch, variants } => {
+                block_in_place_if(true, || self.training_snapshots.add_variants(job, epoch, variants))?;
+                Ok(ShardResponse::AddedTrainingVariants)
+            }
             ShardRequest::ListPinnedShards { job } => {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
             }
@@ -314,7 +341,12 @@ impl ShardService {
     }
 
     fn audience_reader(&self) -> AudienceReader<'_> {
-        AudienceReader { replicas: &self.replicas, user_queries: &self.user_queries, threads: self.threads }
+        AudienceReader {
+            replicas: &self.replicas,
+            user_queries: &self.user_queries,
+            product_directories: &self.product_directories,
+            threads: self.threads,
+        }
     }
 
     /// Waits briefly if the shard is the child of a split and a gateway has learned of its parent's retirement first.
@@ -748,6 +780,7 @@ impl ShardService {
 
         let template = ShardHits {
             hits: Vec::new(),
+            variant_ranks: Vec::new(),
             items: item_count,
             applied_index,
             is_stale,

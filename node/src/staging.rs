@@ -9,6 +9,7 @@ use docent_rpc::PeerClient;
 use docent_runtime::BlockingExecutor;
 use docent_serving::algorithm::{PartBytes, ServableAlgorithm};
 use docent_serving::models::{LoadedModel, LoadedModels};
+use docent_serving::products::ProductDirectories;
 use docent_types::metadata::{ClusterMetadata, JobState, ModelPart, ModelState, RegisteredModel};
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ pub struct ModelStager {
     pub algorithms: Vec<&'static dyn ServableAlgorithm>,
     pub replicas: Arc<LocalReplicas>,
     pub models: Arc<LoadedModels>,
+    pub product_directories: Arc<ProductDirectories>,
     pub part_store: Arc<PartStore>,
     pub peer_client: Arc<dyn PeerClient>,
     /// Publishes the staged models to the heartbeat.
@@ -115,11 +117,18 @@ impl ModelStager {
     /// Loads a version's global part, builds any missing indexes, and publishes which shards are ready.
     async fn stage(&self, cluster_metadata: &ClusterMetadata, model: &RegisteredModel) -> Result<()> {
         let version = model.version;
+        if let Some(attribute) = &model.product_attribute {
+            // Without the directory, the version could not read any history.
+            self.product_directories.get(attribute)?;
+        }
         if !self.models.contains(version) {
             let bytes = self.fetch_part(cluster_metadata, &model.global).await?;
             let algorithms = self.algorithms.clone();
             let name = model.settings.algorithm.name.clone();
-            let loaded = self.run_blocking(move || LoadedModel::load(&algorithms, &name, version, &bytes)).await?;
+            let mut loaded = self.run_blocking(move || LoadedModel::load(&algorithms, &name, version, &bytes)).await?;
+            if let Some(attribute) = &model.product_attribute {
+                loaded = loaded.for_products(attribute, self.product_directories.clone());
+            }
             self.models.insert(Arc::new(loaded));
         }
         let loaded = self.models.get(version)?;
@@ -150,7 +159,9 @@ impl ModelStager {
         loaded: &Arc<LoadedModel>,
     ) -> Result<()> {
         let mut parts = Vec::new();
-        for part in model.parts.iter().filter(|part| part.slots.overlaps(replica.slots)) {
+        // Any shard may have a variant of any product.
+        let needs_all_parts = model.product_attribute.is_some();
+        for part in model.parts.iter().filter(|part| needs_all_parts || part.slots.overlaps(replica.slots)) {
             let bytes = self.fetch_part(cluster_metadata, part).await?;
             parts.push(PartBytes { name: part_file_name(&part.hash), bytes });
         }
@@ -159,7 +170,7 @@ impl ModelStager {
         let items = items.clone();
         let loaded = loaded.clone();
         self.run_blocking(move || {
-            items.serving.stage_version(loaded.version, &*loaded.model, parts, || replica.view())?;
+            items.serving.stage_version(&loaded, parts, || replica.view())?;
             items.serving.index(loaded.version)?.run_probe_query(loaded.version)
         })
         .await

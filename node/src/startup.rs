@@ -15,6 +15,7 @@ use crate::membership::{
 use crate::part_store::{PartStore, PartsHandler};
 use crate::popularity_counter::PopularityCounter;
 use crate::popularity_refresher::PopularityRefresher;
+use crate::product_refresher::ProductRefresher;
 use crate::purge::{PurgeReadiness, Purger};
 use crate::query_tls;
 use crate::readiness::ReadinessMonitor;
@@ -51,6 +52,7 @@ use docent_runtime::{
 use docent_security::data_key::DataKey;
 use docent_security::server_tls::{self, CertificateFiles};
 use docent_serving::models::LoadedModels;
+use docent_serving::products::ProductDirectories;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_train::algorithm::TrainableAlgorithms;
@@ -132,6 +134,7 @@ struct SharedComponents {
     peer_client: Arc<dyn PeerClient>,
     replicas: Arc<LocalReplicas>,
     models: Arc<LoadedModels>,
+    product_directories: Arc<ProductDirectories>,
     part_store: Arc<PartStore>,
     training_snapshots: Arc<TrainingSnapshots>,
 }
@@ -303,6 +306,7 @@ impl NodeDependencies {
             peer_client: Arc::new(self.peers.clone()),
             replicas: Arc::default(),
             models: Arc::default(),
+            product_directories: Arc::default(),
             part_store: storage.part_store.clone(),
             training_snapshots: Arc::default(),
         };
@@ -416,6 +420,8 @@ impl NodeDependencies {
             live_recommender: Arc::new(ServingRecommender {
                 user_queries: user_queries.clone(),
                 item_rows: shared.item_row_fetcher(),
+                models: shared.models.clone(),
+                product_directories: shared.product_directories.clone(),
                 gateway: gateway.clone(),
                 serving_runtime: tokio::runtime::Handle::current(),
             }),
@@ -464,6 +470,7 @@ impl NodeDependencies {
         let popularity_counter = PopularityCounter::new(
             shared.hasher,
             shared.cluster_metadata.clone(),
+            shared.product_directories.clone(),
             threads,
             self.platform.clock.clone(),
         );
@@ -472,6 +479,7 @@ impl NodeDependencies {
             user_queries.clone(),
             staleness,
             shared.training_snapshots.clone(),
+            shared.product_directories.clone(),
             popularity_counter,
             threads,
             self.platform.clock.clone(),
@@ -535,6 +543,7 @@ impl NodeDependencies {
             algorithms: ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect(),
             replicas: shared.replicas.clone(),
             models: shared.models.clone(),
+            product_directories: shared.product_directories.clone(),
             part_store: shared.part_store.clone(),
             peer_client: shared.peer_client.clone(),
             staged: staged_sender,
@@ -589,6 +598,7 @@ impl NodeDependencies {
         let job_runner = JobRunner {
             algorithms: trainable_algorithms(),
             node: shared.node_id,
+            hasher: shared.hasher,
             gateway: gateway.clone(),
             peer_client: shared.peer_client.clone(),
             coordinators: self.coordinators.clone(),
@@ -676,6 +686,14 @@ impl NodeDependencies {
             interval: Duration::from_millis(self.settings.serving.popularity_interval_ms),
         };
         supervisor.spawn_cancellable("popularity", OnExit::Fatal, refresher.run(supervisor.clone()));
+
+        let products = ProductRefresher {
+            replicas: shared.replicas.clone(),
+            directories: shared.product_directories.clone(),
+            gateway: gateway.clone(),
+            max_lag_ms: self.settings.serving.stale_after_ms,
+        };
+        supervisor.spawn_cancellable("products", OnExit::Fatal, products.run(shared.cluster_metadata.clone()));
 
         let expiry = RecommendationExpiry {
             replicas: shared.replicas.clone(),

@@ -69,3 +69,4 @@ mod training;
 mod transitions;
 mod up;
 mod upgrade;
+mod variants;

@@ -117,6 +117,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "features", Entries(0, MAX_FEATURES)),
     ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
+    ("Schema", "product_attribute", Text(1, MAX_NAME_BYTES)),
     ("EventType", "keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("DeclaredFeature", "days", Integer(1, MAX_WINDOW_DAYS)),
     ("RecommendationStoreSettings", "keep_days", Integer(1, MAX_STORED_DAYS)),

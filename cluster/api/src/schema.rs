@@ -49,6 +49,10 @@ pub struct Schema {
     /// they are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_keep_days: Option<u32>,
+    /// The item attribute whose value makes items, such as sizes and colours, the variants of one product. Lists then
+    /// show one variant of each product, hide whole products, and learn from all variants together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub product_attribute: Option<String>,
     /// Returns the effect of the change without applying it. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -77,6 +81,7 @@ impl From<SchemaSpec> for Schema {
             recommendations,
             anonymity_threshold,
             default_keep_days,
+            product_attribute,
         } = spec;
         let features = features
             .into_iter()
@@ -92,6 +97,7 @@ impl From<SchemaSpec> for Schema {
             recommendations,
             anonymity_threshold,
             default_keep_days,
+            product_attribute,
             dry_run: false,
         }
     }
@@ -108,6 +114,7 @@ impl From<Schema> for SchemaSpec {
             recommendations,
             anonymity_threshold,
             default_keep_days,
+            product_attribute,
             ..
         } = schema;
         let features = features
@@ -123,6 +130,7 @@ impl From<Schema> for SchemaSpec {
             recommendations: recommendations.map(Into::into),
             anonymity_threshold,
             default_keep_days,
+            product_attribute,
         }
     }
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`id`] | external ids (tenant, user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
+//! | [`product`] | products, whose variants are items |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
@@ -61,6 +62,7 @@ pub mod merge;
 pub mod metadata;
 pub mod outcomes;
 pub mod placement;
+pub mod product;
 pub mod pseudonym;
 pub mod purge;
 pub mod quality;

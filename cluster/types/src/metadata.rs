@@ -187,6 +187,8 @@ pub struct RegisteredModel {
     pub schema_revision: u64,
     /// The anonymity threshold of that revision. At least this many users share each item pair that the version counts.
     pub anonymity_threshold: u32,
+    /// The product attribute of that revision. If there is one, the version knows products and not their variants.
+    pub product_attribute: Option<String>,
     /// The time at which the last job that trained from scratch was queued, among this version's and those of its
     /// ancestors. The version holds nothing of the data that was erased before then.
     pub full_run_ms: i64,

@@ -338,6 +338,7 @@ mod tests {
             requested_algorithm: None,
             schema_revision: 0,
             anonymity_threshold: 1,
+            product_attribute: None,
             full_run_ms: 0,
             snapshot_positions: Vec::new(),
             parts: Vec::new(),

@@ -37,6 +37,8 @@ pub const INTERACTION: &str = "interaction";
 pub const RATING: &str = "rating";
 
 const DAY_MS: i64 = 86_400_000;
+/// The fields of items that could be mistaken for the attribute that names a product.
+const BUILT_IN_ITEM_FIELDS: [&str; 6] = ["id", "item_id", "title", "description", "category", "categories"];
 
 /// One revision of the schema.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -55,6 +57,8 @@ pub struct Schema {
     pub anonymity_threshold: u32,
     /// The retention period in days of undeclared types, and of declared ones without a period of their own.
     pub default_keep_days: Option<u32>,
+    /// The item attribute whose value makes items the variants of one product. See [`crate::product`].
+    pub product_attribute: Option<String>,
 }
 
 /// Declared attributes, by name.
@@ -127,6 +131,7 @@ impl Default for Schema {
             recommendations: None,
             anonymity_threshold: NO_ANONYMITY_THRESHOLD,
             default_keep_days: None,
+            product_attribute: None,
         }
     }
 }
@@ -169,7 +174,22 @@ impl Schema {
             let message = "only an attribute of items can have the type user; use text";
             return Err(Error::invalid(format!("user_attributes.{name}"), message));
         }
+        self.validate_product_attribute()?;
         feature::validate(&self.features, items)
+    }
+
+    fn validate_product_attribute(&self) -> Result<()> {
+        let Some(name) = &self.product_attribute else { return Ok(()) };
+        event::validate_name("product_attribute", name)?;
+        let message = match self.attributes.items.get(name) {
+            Some(AttributeType::Text | AttributeType::Number) => return Ok(()),
+            Some(other) => format!("the product attribute {name} has the type {other}; declare it as text or number"),
+            None if BUILT_IN_ITEM_FIELDS.contains(&name.as_str()) => {
+                format!("{name} is a field of items, not an attribute; name the attribute that variants have in common")
+            }
+            None => return Ok(()),
+        };
+        Err(Error::invalid("product_attribute", message))
     }
 
     /// Returns an event's signed weight: positive for a like, negative for a dislike, and otherwise 0.
@@ -204,6 +224,13 @@ impl Schema {
             changes.push(format!(
                 "anonymity_threshold: {} -> {}; train again, because a version keeps the item pairs of its training",
                 self.anonymity_threshold, new.anonymity_threshold
+            ));
+        }
+        if self.product_attribute != new.product_attribute {
+            changes.push(format!(
+                "product_attribute: {} -> {}; train again, because a version keeps the products of its training",
+                self.product_attribute.as_deref().unwrap_or("none"),
+                new.product_attribute.as_deref().unwrap_or("none")
             ));
         }
         if self.default_keep_days != new.default_keep_days {

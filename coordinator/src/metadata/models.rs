@@ -33,6 +33,7 @@ impl CoordinatorState {
             full_run_ms: self.full_run_ms(&finished),
             schema_revision: finished.schema_revision,
             anonymity_threshold: job_schema.map_or(NO_ANONYMITY_THRESHOLD, |schema| schema.anonymity_threshold),
+            product_attribute: job_schema.and_then(|schema| schema.product_attribute.clone()),
             requested_algorithm: finished.requested_algorithm,
             settings: finished.settings,
             snapshot_positions: trained.snapshot_positions,

@@ -14,6 +14,7 @@ mod audience;
 mod backend;
 pub(crate) mod hydrate;
 mod model_search;
+mod product_buckets;
 mod quorum_blocks;
 mod rows;
 

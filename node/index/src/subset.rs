@@ -42,12 +42,14 @@ pub struct ItemSubset {
     numbering: Arc<dyn ItemNumbering>,
     members: Bitmap,
     translations: Mutex<Vec<SegmentBitmap>>,
+    /// The results of [`ItemSubset::derive`], each with its key.
+    derived: Mutex<Vec<(Weak<()>, Arc<ItemSubset>)>>,
 }
 
 impl ItemSubset {
     /// Creates the subset of the items whose numbers are set in `members`.
     pub fn new(numbering: Arc<dyn ItemNumbering>, members: Bitmap) -> ItemSubset {
-        ItemSubset { numbering, members, translations: Mutex::default() }
+        ItemSubset { numbering, members, translations: Mutex::default(), derived: Mutex::default() }
     }
 
     /// Returns the numbers of the subset's items.
@@ -57,6 +59,19 @@ impl ItemSubset {
 
     pub fn contains(&self, id: &str) -> bool {
         self.numbering.number(id).is_some_and(|number| self.members.contains(number))
+    }
+
+    /// Returns a subset that `build` computes from this one, such as that of the groups to which its items belong. The
+    /// result is cached for as long as the allocation of `key` lives, so the caller replaces its key to invalidate it.
+    pub fn derive(&self, key: &Arc<()>, build: impl FnOnce() -> ItemSubset) -> Arc<ItemSubset> {
+        let mut derived = self.derived.lock();
+        if let Some((_, subset)) = derived.iter().find(|(other_key, _)| other_key.as_ptr() == Arc::as_ptr(key)) {
+            return subset.clone();
+        }
+        let subset = Arc::new(build());
+        derived.retain(|(other_key, _)| other_key.strong_count() > 0);
+        derived.push((Arc::downgrade(key), subset.clone()));
+        subset
     }
 
     /// Returns the rows of the subset's items in the segment with these ids.

@@ -102,6 +102,7 @@ mod tests {
     fn hits(items: u64, is_stale: bool) -> ShardHits {
         ShardHits {
             hits: Vec::new(),
+            variant_ranks: Vec::new(),
             items,
             applied_index: 1,
             is_stale,

@@ -55,6 +55,14 @@ impl ExcludedItems {
             || self.broadcast_fingerprints.contains(&item_fingerprint)
     }
 
+    /// Returns the fingerprints of all excluded items, whichever shards they are on.
+    pub(crate) fn all_fingerprints(&self) -> Fingerprints {
+        let mut fingerprints = self.broadcast_fingerprints.clone();
+        fingerprints.extend(self.ids_by_shard.values().flatten().map(|item_id| fingerprint(item_id.as_str())));
+        fingerprints.extend(self.seen_by_shard.values().flat_map(Fingerprints::as_slice));
+        Fingerprints::new(fingerprints)
+    }
+
     /// Returns the exclusions to send to one shard.
     pub(crate) fn for_shard(&self, shard: ShardId) -> ShardExclusions {
         let exclude = self.ids_by_shard.get(&shard).into_iter().flatten().cloned().collect();

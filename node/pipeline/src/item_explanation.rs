@@ -18,6 +18,7 @@ use docent_steering::page::PageBuilder;
 use docent_steering::rules::CompiledRules;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
+use docent_types::product::product_id;
 use docent_types::query::{
     ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef, PopularityScope, RecommendedItem,
 };
@@ -159,6 +160,10 @@ async fn explain_eligible_item(
         return Ok(explain_recommended_item(query, scored, position));
     }
 
+    if let Some(finding) = explain_by_other_variant(context, query, &page, item, report).await {
+        return Ok(finding);
+    }
+
     let ranking = retrieve_candidates(context, query, ItemFilter::default(), &[], MAX_RESPONSE_ITEMS, report).await?;
     let (rank, scored) = match find_with_rank(context, &ranking, &item.item_id) {
         Some((rank, scored)) => (Some(rank), Some(scored)),
@@ -173,6 +178,34 @@ async fn explain_eligible_item(
         None => Finding::new(ExplainVerdict::Unscored, "the model has no score for it, and back-fill did not offer it"),
     };
     Ok(Finding { rank, scored, ..finding })
+}
+
+/// Explains an item that is not on the page because of another variant of its product, if that is so.
+async fn explain_by_other_variant(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    page: &PageBuilder,
+    item: &Item,
+    report: &mut QueryReport,
+) -> Option<Finding> {
+    let attribute = context.backend.metadata().served_product_attribute(Some(query.user.model_version))?;
+    let product = product_id(item, attribute)?;
+    let mut shown_items = page.items().iter().flat_map(|shown| &shown.item);
+    if let Some(shown) = shown_items.find(|shown| product_id(shown, attribute).as_ref() == Some(&product)) {
+        let message = format!("its product is in the list as the variant {}", shown.item_id);
+        return Some(Finding::new(ExplainVerdict::Outranked, message));
+    }
+
+    // The item itself is visible and not excluded, so only its product can keep this scan from finding it.
+    let scan = ScanRequest {
+        retrieval_source: &RetrievalSource::Popular(PopularityScope::default()),
+        limit: 1,
+        excluded: &query.excluded,
+        scan_filter: &ScanFilter { filter: ItemFilter::from_item_ids([&item.item_id]), boosts: Vec::new() },
+    };
+    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
+    let message = "another variant of its product is blocked, seen, excluded or on an earlier page";
+    (hits.is_empty() && report.coverage.is_complete()).then(|| Finding::new(ExplainVerdict::Excluded, message))
 }
 
 /// Finds an item in a list that follows the earlier pages. Returns its rank, which counts from 1 on the first page.

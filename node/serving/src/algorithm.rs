@@ -160,6 +160,11 @@ pub trait Retriever: Debug + Send + Sync {
         Err(no_vectors_error())
     }
 
+    /// Returns the ids of the items that have the vector which [`Self::item_vectors`] lists under `vector_id`.
+    fn items_with_vector(&self, vector_id: &str) -> Vec<String> {
+        vec![vector_id.to_owned()]
+    }
+
     /// Returns the number of searchable items.
     fn len(&self) -> usize;
 

@@ -247,6 +247,12 @@ impl FacetIndex {
         &self.items[item_number as usize].id
     }
 
+    /// Iterates over the items that have a value for the field, each with that value.
+    pub(crate) fn items_with_values(&self, field: &ItemField) -> impl Iterator<Item = (&ItemId, &str)> {
+        let terms = self.columns.get(field).map_or(&[][..], |column| &column.terms);
+        terms.iter().flat_map(|term| term.postings.iter().map(|number| (self.item_id(*number), &*term.text)))
+    }
+
     /// Returns the kinds of values that items have for the field, or `None` if no item has the field.
     pub(crate) fn value_kinds(&self, field: &ItemField) -> Option<ValueKinds> {
         let column = self.columns.get(field)?;

@@ -12,7 +12,7 @@ use docent_steering::boost::ScoreScale;
 use docent_steering::field::{ItemField, NumericValue};
 use docent_steering::filter::{FilterClause, ItemFilter, ScanFilter};
 use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, ErrorKind, ItemId, Result};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quick_cache::Weighter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +78,12 @@ impl EvaluatedFilter {
         self.boost_tiers.len()
     }
 
+    /// Returns the product of the boosts that apply to an item, or 1 if the filter rejects it.
+    pub fn boost_factor(&self, item_id: &ItemId) -> f32 {
+        let tier = self.boost_tiers.iter().find(|(subset, _)| subset.contains(item_id.as_str()));
+        tier.map_or(1.0, |(_, factor)| *factor)
+    }
+
     /// Returns true if a boost applies to any item of the shard.
     pub(crate) fn has_boosted_items(&self) -> bool {
         self.boost_tiers.iter().any(|(_, factor)| *factor != 1.0)
@@ -136,6 +142,11 @@ impl Default for FilterEvaluator {
 impl FilterEvaluator {
     pub(crate) fn facets(&self) -> RwLockReadGuard<'_, FacetIndex> {
         self.facets.0.read()
+    }
+
+    /// Returns the numbering of items that the subsets of evaluated filters use.
+    pub(crate) fn item_numbering(&self) -> Arc<dyn ItemNumbering> {
+        self.facets.clone()
     }
 
     pub(crate) fn facets_mut(&self) -> RwLockWriteGuard<'_, FacetIndex> {

@@ -1,6 +1,7 @@
 //! The items of one shard under one model version, kept up to date with the log.
 
 use crate::algorithm::{ItemPayloadKind, PartBytes, RetrievalRequest, Retriever, ServingModel, ShardItems};
+use crate::products::ProductRetriever;
 use docent_index::ScoredItem;
 use docent_shard::ApplyEffects;
 use docent_types::item::ItemState;
@@ -11,6 +12,12 @@ use std::sync::Arc;
 /// A version's searchable items of one shard.
 #[derive(Debug)]
 pub struct ModelIndex(Box<dyn Retriever>);
+
+impl From<ProductRetriever> for ModelIndex {
+    fn from(retriever: ProductRetriever) -> ModelIndex {
+        ModelIndex(Box::new(retriever))
+    }
+}
 
 impl ModelIndex {
     /// Builds the index of the shard's items from the model parts. Untrained items are included if the algorithm can

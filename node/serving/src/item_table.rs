@@ -1,11 +1,15 @@
 //! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
 //! The indexes that rank by live counts also follow the popularity counts.
 
-use crate::algorithm::{PartBytes, RetrievalRequest, ScoreScale, ServingModel, ShardItems};
+mod products;
+
+use crate::algorithm::{PartBytes, RetrievalRequest, ScoreScale, ShardItems};
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
 use crate::index::ModelIndex;
+use crate::models::LoadedModel;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
+use crate::products::ShardProducts;
 use crate::received_counts::ReceivedCounts;
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
@@ -33,10 +37,12 @@ pub struct ItemTable {
     slots: SlotRange,
     settings: IndexSettings,
     engine: SearchEngineKind,
-    popularity: RwLock<PopularityIndex>,
+    popularity: Arc<RwLock<PopularityIndex>>,
     filter_evaluator: FilterEvaluator,
     /// Follows `popularity`. To avoid deadlocks, always lock it before popularity and the facets.
     unliked: RwLock<UnlikedItems>,
+    /// The items' products, for each product attribute in use.
+    products: RwLock<BTreeMap<String, Arc<ShardProducts>>>,
     received_counts: Mutex<ReceivedCounts>,
     /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
     /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.
@@ -91,9 +97,10 @@ impl ItemTable {
             slots,
             settings,
             engine,
-            popularity: RwLock::default(),
+            popularity: Arc::default(),
             filter_evaluator: FilterEvaluator::default(),
             unliked: RwLock::default(),
+            products: RwLock::default(),
             received_counts: Mutex::default(),
             unpublished_counts: Mutex::default(),
             count_fetch_rounds: AtomicU32::new(0),
@@ -125,6 +132,7 @@ impl ItemTable {
         })?;
         drop(facets);
         drop(popularity);
+        self.reload_products();
 
         self.indexes.write().clear();
         self.loading_indexes.write().clear();
@@ -168,6 +176,7 @@ impl ItemTable {
         // its facets only after it is hidden.
         for state in effects.iter().flat_map(|effect| &effect.items_upserted) {
             self.filter_evaluator.facets_mut().upsert_item(&state.item);
+            self.update_products(&state.item);
         }
         let mut popularity = self.popularity.write();
         for effect in effects {
@@ -205,6 +214,7 @@ impl ItemTable {
         for id in effects.iter().flat_map(|effect| &effect.items_deleted) {
             if self.popularity().status(id) == ItemStatus::Deleted {
                 self.filter_evaluator.facets_mut().remove(id);
+                self.remove_from_products(id);
             }
         }
     }
@@ -315,11 +325,11 @@ impl ItemTable {
     /// Those of the build, and `Unavailable` if the table was reloaded meanwhile.
     pub fn stage_version(
         &self,
-        version: u64,
-        model: &dyn ServingModel,
+        loaded: &LoadedModel,
         parts: Vec<PartBytes>,
         view: impl Fn() -> Result<Arc<dyn StateView>>,
     ) -> Result<()> {
+        let version = loaded.version;
         let initial_view = view()?;
         let shard_items = ShardItems {
             slots: self.slots,
@@ -327,7 +337,10 @@ impl ItemTable {
             settings: &self.settings,
             for_each_item: &|visit| self.for_each_item(&*initial_view, |state| visit(&state)),
         };
-        let index = ModelIndex::build(model, parts, &shard_items)?;
+        let index = match &loaded.product_attribute {
+            Some(attribute) => self.build_product_index(&*loaded.model, attribute, parts, &shard_items)?,
+            None => ModelIndex::build(&*loaded.model, parts, &shard_items)?,
+        };
         drop(initial_view);
 
         // Catch up with the changes that were applied during the build.

@@ -12,6 +12,7 @@
 //! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
 //! | [`availability`] | the periods during which items may be shown |
+//! | [`products`] | the variants of products, and models that were trained on products |
 //! | [`models`] | the model versions that this node has loaded |
 //! | [`cache`], [`change_tracker`] | bounded caches of users and items, and their invalidation |
 //! | [`scan_pool`] | threads for scans, with priorities |
@@ -27,6 +28,7 @@ pub mod index;
 pub mod item_table;
 pub mod models;
 pub mod popularity;
+pub mod products;
 mod received_counts;
 pub mod scan_pool;
 pub mod search_batcher;

@@ -3,6 +3,7 @@
 //! Every query names its version. A node that lacks that version returns an error, and never serves another one.
 
 use crate::algorithm::{ServableAlgorithm, ServingModel};
+use crate::products::{ProductDirectories, ProductModel};
 use docent_types::{Error, ErrorKind, Result};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ pub struct LoadedModel {
     pub version: u64,
     /// The model as loaded by its algorithm.
     pub model: Box<dyn ServingModel>,
+    /// The attribute by which items were grouped into products for training, if any.
+    pub product_attribute: Option<String>,
 }
 
 impl LoadedModel {
@@ -28,7 +31,14 @@ impl LoadedModel {
         let model = algorithm.load(global).map_err(|error| {
             Error::new(error.kind, format!("cannot load the global part of model version {version}: {error}"))
         })?;
-        Ok(LoadedModel { version, model })
+        Ok(LoadedModel { version, model, product_attribute: None })
+    }
+
+    /// Adapts a version that was trained on the products of `attribute`, so that it takes histories of variants.
+    #[must_use]
+    pub fn for_products(self, attribute: &str, directories: Arc<ProductDirectories>) -> LoadedModel {
+        let model = Box::new(ProductModel { model: self.model, attribute: attribute.to_owned(), directories });
+        LoadedModel { version: self.version, model, product_attribute: Some(attribute.to_owned()) }
     }
 }
 

@@ -14,6 +14,7 @@ use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_types::ItemId;
+use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::query::ScoredItem;
 use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
@@ -453,6 +454,12 @@ impl PopularityIndex {
     /// Returns the number of stored events for an item.
     pub fn event_count(&self, id: &ItemId) -> u64 {
         self.items.get(&id.into()).map_or(0, |entry| entry.counts.event_count.max(0) as u64)
+    }
+
+    /// Returns the count by which a variant is preferred to its siblings: its number of events, or 0 under an anonymity
+    /// threshold, because the events may be those of a single user.
+    pub(crate) fn variant_events(&self, id: &ItemId) -> u64 {
+        if self.anonymity_threshold > NO_ANONYMITY_THRESHOLD { 0 } else { self.event_count(id) }
     }
 
     /// Returns up to `n` items that have events but no record.

@@ -8,6 +8,7 @@ use crate::user::UserShard;
 use crate::view::StateView;
 use docent_types::listing::ShardPage;
 use docent_types::{ItemId, Result, TenantId, UserId};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// A page ends early once its users' histories have this many entries, which bounds its size and the time to build
@@ -30,7 +31,8 @@ pub struct ScannedUser {
 pub struct AudienceEligibility<'a> {
     pub shard: &'a UserShard,
     pub view: &'a dyn StateView,
-    pub item_id: &'a ItemId,
+    /// The item, and the other variants of its product if it has one.
+    pub item_ids: &'a BTreeSet<ItemId>,
     pub interpretation: EventInterpretation<'a>,
 }
 
@@ -38,7 +40,7 @@ impl AudienceEligibility<'_> {
     /// Returns the user's whole history, or `None` if the user is not eligible.
     pub fn history_if_eligible(&self, tenant: &TenantId, user_id: &UserId) -> Result<Option<UserHistoryView>> {
         let history = self.shard.history(self.view, tenant, user_id, self.interpretation)?;
-        Ok(history.filter(|history| is_eligible(history, self.item_id)))
+        Ok(history.filter(|history| is_eligible(history, self.item_ids)))
     }
 
     /// Reads a page of users in the order of listings. Users who are not eligible count towards the page's budget of
@@ -55,18 +57,17 @@ impl AudienceEligibility<'_> {
             if let Some(history) = &history {
                 history_entries += history.positives.len() + history.negatives.len() + history.hidden.len();
             }
-            users.push(ScannedUser { user_id, history: history.filter(|history| is_eligible(history, self.item_id)) });
+            users.push(ScannedUser { user_id, history: history.filter(|history| is_eligible(history, self.item_ids)) });
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(shard_page(users, stopped_at, scope.end_slot))
     }
 }
 
-fn is_eligible(history: &UserHistoryView, item_id: &ItemId) -> bool {
+fn is_eligible(history: &UserHistoryView, item_ids: &BTreeSet<ItemId>) -> bool {
     let mut interactions = history.positives.iter().chain(&history.negatives);
     history.consent.recommend
         && history.merged_into.is_none()
-        && !history.blocks.contains(item_id)
-        && !history.hidden.contains(item_id)
-        && !interactions.any(|interaction| interaction.item_id == *item_id)
+        && !history.blocks.iter().chain(&history.hidden).any(|item_id| item_ids.contains(item_id))
+        && !interactions.any(|interaction| item_ids.contains(&interaction.item_id))
 }

@@ -47,8 +47,15 @@ pub struct TrainingUser {
     pub side_features: UserSideFeatures,
 }
 
-/// Maps an item id to a number, always the same one. It is called only for items that some user likes.
-pub type AssignItemNumber<'n> = &'n mut dyn FnMut(&str) -> Result<u32>;
+/// How the items of events are identified in training input.
+pub struct ItemNaming<'n> {
+    /// Returns the id of the product for which the likes of an item count, or `None` if they count for the item itself.
+    /// A dislike retracts only the likes of the same item.
+    pub product_id: &'n dyn Fn(&str) -> Option<&'n str>,
+    /// Maps the id of an item or a product to a number, always the same one. It is called only for those that some user
+    /// likes.
+    pub item_number: &'n mut dyn FnMut(&str) -> Result<u32>,
+}
 
 /// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id.
 pub fn scan_training_users(
@@ -56,7 +63,7 @@ pub fn scan_training_users(
     tenant: &TenantId,
     slots: SlotRange,
     schema: &Schema,
-    item_number: AssignItemNumber<'_>,
+    mut naming: ItemNaming<'_>,
     visit: &mut dyn FnMut(TrainingUser) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let mut builder = TrainingUserBuilder::new(Slot(slots.first));
@@ -86,7 +93,7 @@ pub fn scan_training_users(
             }
             RecordKind::Event => {
                 if !builder.is_same_user(&parsed) {
-                    if let Some(user) = builder.finish(item_number)? {
+                    if let Some(user) = builder.finish(&mut naming)? {
                         is_stopped = visit(user)?.is_break();
                     }
                     builder.start_user(&parsed, &mut profiles)?;
@@ -99,7 +106,7 @@ pub fn scan_training_users(
         }
         Ok(if is_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
-    if !is_stopped && let Some(user) = builder.finish(item_number)? {
+    if !is_stopped && let Some(user) = builder.finish(&mut naming)? {
         let _ = visit(user)?;
     }
     Ok(())
@@ -113,7 +120,7 @@ impl UserShard {
         tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
-        item_number: AssignItemNumber<'_>,
+        mut naming: ItemNaming<'_>,
     ) -> Result<Option<TrainingUser>> {
         let record = view.get(&self.key(tenant, RecordKind::User, user_id))?;
         let record = record.map(|bytes| decode::<UserRecord>("user", &bytes)).transpose()?;
@@ -127,7 +134,7 @@ impl UserShard {
             builder.add(&decode("event", value)?, schema);
             Ok(ControlFlow::Continue(()))
         })?;
-        builder.finish(item_number)
+        builder.finish(&mut naming)
     }
 }
 
@@ -235,10 +242,15 @@ impl TrainingUserBuilder {
     }
 
     /// Returns the current user, or `None` if they have no positives, and clears the buffers for the next one.
-    fn finish(&mut self, item_number: AssignItemNumber<'_>) -> Result<Option<TrainingUser>> {
+    fn finish(&mut self, naming: &mut ItemNaming<'_>) -> Result<Option<TrainingUser>> {
         self.drop_retracted_likes();
         for event in &mut self.events {
-            event.item = item_number(&self.item_id_buffer[event.item_id_range.clone()])?;
+            if let Some(product_id) = (naming.product_id)(&self.item_id_buffer[event.item_id_range.clone()]) {
+                let start = self.item_id_buffer.len();
+                self.item_id_buffer.push_str(product_id);
+                event.item_id_range = start..self.item_id_buffer.len();
+            }
+            event.item = (naming.item_number)(&self.item_id_buffer[event.item_id_range.clone()])?;
         }
         let contexts = self.details.finish_user();
         if self.events.is_empty() {

@@ -30,13 +30,17 @@ struct Segment {
 }
 
 impl EncodedCounts {
-    /// Adds counts, or changes of counts, that are in the buckets of `layout`.
-    pub(super) fn add(&mut self, items: ItemCounts<'_>, hasher: SlotHasher, layout: BucketLayout) -> Result<()> {
+    /// Adds counts, or changes of counts, of items and of the whole catalog. They must be in the buckets of `layout`.
+    pub(super) fn add(
+        &mut self,
+        items: ItemCounts<'_>,
+        catalog: PopularityCounts,
+        hasher: SlotHasher,
+        layout: BucketLayout,
+    ) -> Result<()> {
         let tenant = TenantId::default();
-        let mut catalog = PopularityCounts::default();
         let mut by_virtual_worker: BTreeMap<u16, ItemCounts<'_>> = BTreeMap::new();
         for (id, counts) in items {
-            catalog.add(&counts);
             let virtual_worker = hasher.slot(&tenant, id).0 / SLOTS_PER_VIRTUAL_WORKER;
             by_virtual_worker.entry(virtual_worker).or_default().push((id, counts));
         }

@@ -1,6 +1,7 @@
 //! Computes a user shard's popularity counts from its events: either all of them, or the change between two states.
 
 use super::chunks::EncodedCounts;
+use super::products::CountedProducts;
 use docent_placement::SlotHasher;
 use docent_shard::popularity_counts::{
     BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
@@ -16,26 +17,28 @@ pub(super) struct CountRules<'a> {
     pub(super) hasher: SlotHasher,
     pub(super) schema: &'a Schema,
     pub(super) layout: BucketLayout,
+    pub(super) products: &'a CountedProducts,
 }
 
 impl CountRules<'_> {
     /// Counts all events in `slots`. Returns the counts and the number of users who have events.
     pub(super) fn count_all(&self, view: &dyn StateView, slots: SlotRange) -> Result<(EncodedCounts, u64)> {
-        let mut numbering = ItemNumbering::default();
+        let mut numbering = ItemNumbering::new(self.products);
         let mut counts = CountsByNumber::default();
         let user_count = scan_user_item_signals(
             view,
             &TenantId::default(),
             slots,
             self.schema,
-            &mut |id| Ok(numbering.number(id)),
+            &mut |id| Ok(numbering.number_event(id, 1)),
             &mut |number, signal| {
                 counts.of_item(number).add_signal(signal, self.layout);
                 Ok(())
             },
         )?;
         let mut encoded = EncodedCounts::default();
-        encoded.add(counts.with_ids(&numbering), self.hasher, self.layout)?;
+        let catalog = counts.sum();
+        encoded.add(counts.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok((encoded, user_count))
     }
 
@@ -50,12 +53,13 @@ impl CountRules<'_> {
     ) -> Result<()> {
         let machine = UserShard::new(self.hasher);
         let tenant = TenantId::default();
-        let mut numbering = ItemNumbering::default();
+        let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
         for user_id in users {
-            let old =
-                machine.item_signals(before, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number(id)))?;
-            let new = machine.item_signals(after, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number(id)))?;
+            let old = machine
+                .item_signals(before, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number_event(id, -1)))?;
+            let new = machine
+                .item_signals(after, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number_event(id, 1)))?;
             for (number, signal) in signals_not_in(&old, &new) {
                 changes.of_item(number).subtract_signal(signal, self.layout);
             }
@@ -63,7 +67,8 @@ impl CountRules<'_> {
                 changes.of_item(number).add_signal(signal, self.layout);
             }
         }
-        encoded.add(changes.with_ids(&numbering), self.hasher, self.layout)
+        let catalog = changes.sum();
+        encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)
     }
 }
 
@@ -78,14 +83,33 @@ fn signals_not_in(
     })
 }
 
-/// Numbers item ids in order of first appearance.
-#[derive(Default)]
-struct ItemNumbering {
+/// Numbers item ids in order of first appearance. The variants of a product share the number of the first of them.
+struct ItemNumbering<'a> {
+    products: &'a CountedProducts,
     numbers: HashMap<Arc<str>, u32>,
     ids: Vec<Arc<str>>,
+    /// The number of events of each variant, or its change.
+    variant_events: HashMap<Arc<str>, i64>,
 }
 
-impl ItemNumbering {
+impl ItemNumbering<'_> {
+    fn new(products: &CountedProducts) -> ItemNumbering<'_> {
+        ItemNumbering { products, numbers: HashMap::new(), ids: Vec::new(), variant_events: HashMap::new() }
+    }
+
+    /// Returns the number of an event's item. `sign` is 1 for an event that is added, and -1 for one that is subtracted.
+    fn number_event(&mut self, id: &str, sign: i64) -> u32 {
+        let products = self.products;
+        let Some(siblings) = products.siblings(id) else { return self.number(id) };
+        match self.variant_events.get_mut(id) {
+            Some(events) => *events += sign,
+            None => {
+                self.variant_events.insert(id.into(), sign);
+            }
+        }
+        self.number(siblings[0].as_str())
+    }
+
     fn number(&mut self, id: &str) -> u32 {
         if let Some(number) = self.numbers.get(id) {
             return *number;
@@ -111,8 +135,29 @@ impl CountsByNumber {
         &mut self.0[index]
     }
 
-    fn with_ids(self, numbering: &ItemNumbering) -> ItemCounts<'_> {
-        let ids = numbering.ids.iter().map(|id| &**id);
-        ids.zip(self.0).filter(|(_, counts)| !counts.is_empty()).collect()
+    fn sum(&self) -> PopularityCounts {
+        let mut sum = PopularityCounts::default();
+        for counts in &self.0 {
+            sum.add(counts);
+        }
+        sum
+    }
+
+    /// Returns the counts that are not empty. Each variant has the buckets of its product and its own number of events.
+    fn by_item<'a>(mut self, numbering: &'a ItemNumbering<'_>) -> ItemCounts<'a> {
+        self.0.resize(numbering.ids.len(), PopularityCounts::default());
+        let mut items = Vec::with_capacity(self.0.len());
+        for (id, counts) in numbering.ids.iter().zip(self.0) {
+            let Some(siblings) = numbering.products.siblings(id) else {
+                items.push((&**id, counts));
+                continue;
+            };
+            for variant in siblings {
+                let event_count = numbering.variant_events.get(variant.as_str()).copied().unwrap_or(0);
+                items.push((variant.as_str(), PopularityCounts { event_count, buckets: counts.buckets.clone() }));
+            }
+        }
+        items.retain(|(_, counts)| !counts.is_empty());
+        items
     }
 }

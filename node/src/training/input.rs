@@ -2,6 +2,7 @@
 //! reads and writes model parts through the part store.
 
 use super::item_cache::TrainingItemCache;
+use super::products::TrainingProducts;
 use super::snapshot::{PinnedShard, TrainingSnapshots};
 use crate::part_store::PartStore;
 use docent_placement::SlotHasher;
@@ -11,7 +12,7 @@ use docent_shard::UserShard;
 use docent_shard::item::scan_item_records;
 use docent_shard::record::ItemRecord;
 use docent_shard::restore::read_lineage;
-use docent_shard::training::{PositivePair, TrainingUser, scan_training_users};
+use docent_shard::training::{ItemNaming, PositivePair, TrainingUser, scan_training_users};
 use docent_train::input::TrainingInputs;
 use docent_train::{
     ItemInfo, ItemInput, ItemInterner, PartRef, PartSink, PartSource, Positive, PublishedPart, TrainError, UserHistory,
@@ -21,7 +22,7 @@ use docent_types::context::UserSideFeatures;
 use docent_types::item::Item;
 use docent_types::recommendation_store::ClickedRecommendation;
 use docent_types::schema::Schema;
-use docent_types::{ErrorKind, Keyspace, NodeId, ShardId, SlotRange, TenantId, UserId};
+use docent_types::{ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, TenantId, UserId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ struct SnapshotInput {
     pinned_shards: BTreeMap<ShardId, PinnedShard>,
     hasher: SlotHasher,
     schema: Arc<Schema>,
+    products: Arc<TrainingProducts>,
     item_cache: Arc<TrainingItemCache>,
 }
 
@@ -51,7 +53,9 @@ fn input_error(error: impl std::fmt::Display) -> TrainError {
 impl NodeInputs {
     fn open(&self, job: u64, job_epoch: u64) -> Result<Arc<SnapshotInput>, TrainError> {
         let (pinned_shards, schema) = self.training_snapshots.get(job, job_epoch).map_err(input_error)?;
-        Ok(Arc::new(SnapshotInput { pinned_shards, hasher: self.hasher, schema, item_cache: self.item_cache.clone() }))
+        let products = self.training_snapshots.products(job, job_epoch).map_err(input_error)?;
+        let item_cache = self.item_cache.clone();
+        Ok(Arc::new(SnapshotInput { pinned_shards, hasher: self.hasher, schema, products, item_cache }))
     }
 }
 
@@ -80,6 +84,27 @@ impl SnapshotInput {
             }
         }
         Err(input_error(format!("this node has no training snapshot of the {keyspace:?} slots from {first} on")))
+    }
+
+    /// Visits the records of a virtual worker's items, with products in place of their variants.
+    fn visit_records(&self, virtual_worker: u16, visit: &mut dyn FnMut(Slot, ItemRecord)) -> Result<(), TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        let read = scan_item_records(&*shard.view, &TenantId::default(), slots, &mut |slot, record| {
+            if self.products.product_id(record.item.item_id.as_str()).is_none() {
+                visit(slot, record);
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        read.map_err(input_error)?;
+        for (slot, record) in self.products.records(slots) {
+            visit(slot, record);
+        }
+        Ok(())
+    }
+
+    /// Returns the id under which an item is trained, if that is not its own.
+    fn product_id(&self, item_id: &str) -> Option<&str> {
+        self.products.product_id(item_id).map(ItemId::as_str)
     }
 
     fn item_number(&self, items: &mut ItemInterner, item_id: &str) -> docent_types::Result<u32> {
@@ -117,8 +142,11 @@ impl UserInput for SnapshotInput {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let restore_offset = restore_offset(shard)?;
         let mut histories = Vec::new();
-        let item_number = &mut |item: &str| self.item_number(items, item);
-        scan_training_users(&*shard.view, &TenantId::default(), slots, &self.schema, item_number, &mut |user| {
+        let naming = ItemNaming {
+            product_id: &|item| self.product_id(item),
+            item_number: &mut |item| self.item_number(items, item),
+        };
+        scan_training_users(&*shard.view, &TenantId::default(), slots, &self.schema, naming, &mut |user| {
             histories.push(to_user_history(user, restore_offset));
             Ok(ControlFlow::Continue(()))
         })
@@ -129,9 +157,12 @@ impl UserInput for SnapshotInput {
     fn user(&self, virtual_worker: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError> {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
-        let item_number = &mut |item: &str| self.item_number(items, item);
+        let naming = ItemNaming {
+            product_id: &|item| self.product_id(item),
+            item_number: &mut |item| self.item_number(items, item),
+        };
         let user_shard = UserShard::new(self.hasher);
-        let user = user_shard.training_user(&*shard.view, &TenantId::default(), &user_id, &self.schema, item_number);
+        let user = user_shard.training_user(&*shard.view, &TenantId::default(), &user_id, &self.schema, naming);
         let restore_offset = restore_offset(shard)?;
         Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
@@ -142,14 +173,20 @@ impl UserInput for SnapshotInput {
         }
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
-        UserShard::new(self.hasher)
+        let mut clicked = UserShard::new(self.hasher)
             .stored_recommendations(&TenantId::default(), &user_id)
             .read_clicked(&*shard.view, &self.schema)
-            .map_err(input_error)
+            .map_err(input_error)?;
+        for impression in clicked.iter_mut().flat_map(|clicked| &mut clicked.recommendation.items) {
+            if let Some(product_id) = self.products.product_id(impression.item_id.as_str()) {
+                impression.item_id = product_id.clone();
+            }
+        }
+        Ok(clicked)
     }
 
     fn schema_revision(&self) -> u64 {
-        self.schema.revision
+        self.schema.revision.wrapping_add(self.products.digest())
     }
 
     fn snapshot_position(&self, virtual_worker: u16) -> Result<u64, TrainError> {
@@ -167,36 +204,34 @@ impl UserInput for SnapshotInput {
 
 impl ItemInput for SnapshotInput {
     fn items(&self, virtual_worker: u16) -> Result<Vec<ItemInfo>, TrainError> {
-        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        let (shard, _) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
         let snapshot_index = shard.sequence();
-        if let Some(cached) = self.item_cache.get(virtual_worker, |log_index| shard.is_unchanged_since(log_index)) {
+        // Products also depend on the items of other shards, whose changes the cache cannot see.
+        let is_cacheable = self.products.is_empty();
+        if is_cacheable
+            && let Some(cached) = self.item_cache.get(virtual_worker, |log_index| shard.is_unchanged_since(log_index))
+        {
             return Ok(cached);
         }
 
-        let tenant = TenantId::default();
         let mut items = Vec::new();
-        scan_item_records(&*shard.view, &tenant, slots, &mut |slot, ItemRecord { item, is_taken_down }| {
+        self.visit_records(virtual_worker, &mut |slot, ItemRecord { item, is_taken_down }| {
             items.push(ItemInfo {
                 slot: slot.0,
                 id: item.item_id.as_arc().clone(),
                 categories: item.categories.into_iter().map(Arc::from).collect(),
                 is_visible: !is_taken_down,
             });
-            Ok(ControlFlow::Continue(()))
-        })
-        .map_err(input_error)?;
+        })?;
         metrics::counter!("docent_train_items_read_total").increment(items.len() as u64);
-        self.item_cache.put(virtual_worker, snapshot_index, &items);
+        if is_cacheable {
+            self.item_cache.put(virtual_worker, snapshot_index, &items);
+        }
         Ok(items)
     }
 
     fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
-        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
-        let read = scan_item_records(&*shard.view, &TenantId::default(), slots, &mut |_, record| {
-            visit(&record.item);
-            Ok(ControlFlow::Continue(()))
-        });
-        read.map_err(input_error)
+        self.visit_records(virtual_worker, &mut |_, record| visit(&record.item))
     }
 
     fn schema(&self) -> Arc<Schema> {

@@ -2,11 +2,13 @@
 //! results to the coordinator.
 
 use super::input_planner::InputPlanner;
+use super::products::VariantDistributor;
 use super::snapshot::TrainingSnapshots;
 use super::transport::RpcWorkerTransport;
 use crate::membership::RemoteCoordinators;
 use crate::part_store::PartStore;
 use docent_model::evaluation::EvaluationReport;
+use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::coordinator::{CoordinatorRequest, JobReport, JobUpdate, TrainedModel};
 use docent_rpc::PeerClient;
@@ -66,6 +68,7 @@ pub struct JobRunner {
     /// The algorithms that this node can train.
     pub algorithms: TrainableAlgorithms,
     pub node: NodeId,
+    pub hasher: SlotHasher,
     /// Pauses merges while the training snapshot is taken.
     pub gateway: docent_gateway::Gateway,
     pub peer_client: Arc<dyn PeerClient>,
@@ -230,6 +233,17 @@ impl JobRunner {
             schema,
         };
         let input = planner.plan_input().await?;
+        let product_attribute = planner.schema.product_attribute.as_deref();
+        if let Some(attribute) = product_attribute {
+            let distributor = VariantDistributor {
+                peer_client: &*self.peer_client,
+                hasher: self.hasher,
+                job,
+                assignment: &input.assignment,
+                attribute,
+            };
+            distributor.run().await?;
+        }
 
         // Clone the metadata instead of borrowing it twice below: an update between two borrows would deadlock.
         let cluster_metadata = metadata_watch.borrow().clone();
@@ -238,7 +252,7 @@ impl JobRunner {
             job_epoch: job.epoch,
             settings: job_settings(&job.settings),
             parent: parent_version(&cluster_metadata, &job.settings.algorithm)?,
-            live_baseline: live_baseline(&cluster_metadata, &job.settings),
+            live_baseline: live_baseline(&cluster_metadata, &job.settings, product_attribute),
             assignment: input.assignment,
             checkpoints: Some(CheckpointPlan {
                 input_hash: checkpoint_input_hash(&input.snapshot_hash, &job.settings.algorithm),
@@ -341,14 +355,18 @@ fn to_part_ref(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> PartRef 
     PartRef { blake3: part.hash, bytes: part.bytes, holders }
 }
 
-/// Returns the live version, for comparison with the new model. There is no comparison without a holdout, or for a
-/// study's trial, which never goes live.
-fn live_baseline(cluster_metadata: &ClusterMetadata, settings: &TrainSettings) -> Option<LiveBaseline> {
+/// Returns the live version, for comparison with the new model. There is no comparison without a holdout, for a
+/// study's trial, which never goes live, or with a version whose products differ from those of `product_attribute`.
+fn live_baseline(
+    cluster_metadata: &ClusterMetadata,
+    settings: &TrainSettings,
+    product_attribute: Option<&str>,
+) -> Option<LiveBaseline> {
     let is_trial = !settings.activate && !settings.refit;
     if is_trial || settings.holdout <= 0.0 {
         return None;
     }
-    let live = cluster_metadata.live_model()?;
+    let live = cluster_metadata.live_model().filter(|live| live.product_attribute.as_deref() == product_attribute)?;
     let snapshot_positions = snapshot_positions(cluster_metadata, live)?;
     Some(LiveBaseline { version: live.version, algorithm: live.settings.algorithm.name.clone(), snapshot_positions })
 }

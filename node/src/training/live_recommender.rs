@@ -4,6 +4,8 @@ use crate::item_rows::ItemRowFetcher;
 use crate::user_query::UserQueryService;
 use docent_gateway::Gateway;
 use docent_runtime::Deadline;
+use docent_serving::models::LoadedModels;
+use docent_serving::products::{ProductDirectories, ProductDirectory};
 use docent_shard::Interaction;
 use docent_train::{AnonymousHistory, LiveRecommender, TrainError};
 use docent_types::{ItemId, Result, TenantId};
@@ -27,6 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub struct ServingRecommender {
     pub user_queries: UserQueryService,
     pub item_rows: ItemRowFetcher,
+    pub models: Arc<LoadedModels>,
+    pub product_directories: Arc<ProductDirectories>,
     pub gateway: Gateway,
     /// The runtime that serves clients. Queries run there because they share locks, batches and scan threads with those
     /// of clients, which a low-priority training thread would hold for too long.
@@ -68,19 +72,47 @@ impl ServingRecommender {
     async fn query(&self, version: u64, history: &AnonymousHistory, limit: usize) -> Result<Vec<Arc<str>>> {
         let deadline = Deadline::after(QUERY_TIMEOUT);
         let tenant = TenantId::default();
+        let ids = self.id_translation(version)?;
         let mut liked = Vec::with_capacity(history.likes.len());
         for like in &history.likes {
-            let item_id = ItemId::new(&like.item_id)?;
+            let item_id = ids.to_serving_id(&like.item_id)?;
             liked.push(Interaction { item_id, confidence: like.confidence, last_ms: like.last_ts_ms });
         }
         let attributes = history.attribute_features.clone();
         let query = self.user_queries.build_offline_query(liked, attributes, history.now_ms, version, deadline).await?;
         let Some(query) = query else { return Ok(Vec::new()) };
 
-        let excluded_ids: Vec<ItemId> = history.excluded.iter().map(ItemId::new).collect::<Result<_>>()?;
+        let excluded_ids: Vec<ItemId> =
+            history.excluded.iter().map(|id| ids.to_serving_id(id)).collect::<Result<_>>()?;
         let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let hits = self.gateway.search_model_version(version, &query, &excluded, limit, deadline).await?;
-        Ok(hits.iter().map(|hit| hit.item_id.as_arc().clone()).collect())
+        Ok(hits.iter().map(|hit| ids.to_training_id(&hit.item_id)).collect())
+    }
+
+    fn id_translation(&self, version: u64) -> Result<IdTranslation> {
+        let loaded = self.models.get(version)?;
+        let directory = loaded.product_attribute.as_ref().map(|attribute| self.product_directories.get(attribute));
+        Ok(IdTranslation(directory.transpose()?))
+    }
+}
+
+/// Translates between training, which names products if there are any, and serving, which names their variants.
+struct IdTranslation(Option<Arc<ProductDirectory>>);
+
+impl IdTranslation {
+    fn to_serving_id(&self, training_id: &str) -> Result<ItemId> {
+        let id = ItemId::new(training_id)?;
+        match &self.0 {
+            Some(directory) => Ok(directory.variant_ids(&id).into_iter().min().unwrap_or(id)),
+            None => Ok(id),
+        }
+    }
+
+    fn to_training_id(&self, item_id: &ItemId) -> Arc<str> {
+        match &self.0 {
+            Some(directory) => directory.product_id(item_id).as_arc().clone(),
+            None => item_id.as_arc().clone(),
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! | `input_planner` | creates a job's training snapshot and assigns virtual workers to nodes |
 //! | [`snapshot`] | pins this node's replicas at a training snapshot |
 //! | [`input`] | gives the worker its input from those pins, and stores its model parts |
+//! | [`products`] | turns the variants in that input into products |
 //! | [`live_recommender`] | lets the worker query the live version |
 //! | [`item_cache`] | caches items between jobs |
 //! | [`checkpoints`] | stores the worker's checkpoints on disk |
@@ -23,6 +24,7 @@ pub mod item_cache;
 pub mod job_runner;
 pub mod live_recommender;
 pub mod memory_monitor;
+pub mod products;
 pub mod snapshot;
 mod system_memory;
 pub mod transport;

@@ -5,7 +5,9 @@
 //! its state at that entry for a while (see `docent_store::digest`). Replicas can therefore pin identical states
 //! without coordinating, and any of them can take over from a failed worker.
 
+use super::products::TrainingProducts;
 use crate::local_replica::{LocalReplica, LocalReplicas};
+use docent_proto::internal::products::TrainingVariants;
 use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_shard::view::StateView;
@@ -65,6 +67,8 @@ struct JobSnapshot {
     job_epoch: u64,
     schema: Arc<Schema>,
     pinned_shards: PinnedShards,
+    /// What the newest attempt's driver has sent about products.
+    products: Arc<TrainingProducts>,
 }
 
 /// The pins of running jobs, by job id. They belong to a job's newest attempt, which may have taken them over from an
@@ -145,12 +149,16 @@ impl TrainingSnapshots {
             job_epoch,
             schema: schema.clone(),
             pinned_shards: PinnedShards::new(),
+            products: Arc::default(),
         });
         if snapshot.job_epoch > job_epoch {
             return Err(Error::new(
                 ErrorKind::Conflict,
                 format!("attempt {job_epoch} of job {job_id} was superseded by a newer attempt"),
             ));
+        }
+        if snapshot.job_epoch < job_epoch {
+            snapshot.products = Arc::default();
         }
         snapshot.job_epoch = job_epoch;
         snapshot.schema = schema;
@@ -174,10 +182,26 @@ impl TrainingSnapshots {
     /// # Errors
     /// Returns `NotFound` if nothing is pinned for this attempt.
     pub fn get(&self, job_id: u64, job_epoch: u64) -> Result<(PinnedShards, Arc<Schema>)> {
-        match self.jobs.lock().get(&job_id) {
-            Some(snapshot) if snapshot.job_epoch == job_epoch => {
-                Ok((snapshot.pinned_shards.clone(), snapshot.schema.clone()))
+        self.with_attempt(job_id, job_epoch, |snapshot| (snapshot.pinned_shards.clone(), snapshot.schema.clone()))
+    }
+
+    /// Returns the products of an attempt's snapshot. Fails like [`Self::get`].
+    pub fn products(&self, job_id: u64, job_epoch: u64) -> Result<Arc<TrainingProducts>> {
+        self.with_attempt(job_id, job_epoch, |snapshot| snapshot.products.clone())
+    }
+
+    /// Adds a page of variants to the products of an attempt's snapshot. Fails like [`Self::get`].
+    pub fn add_variants(&self, job_id: u64, job_epoch: u64, variants: TrainingVariants) -> Result<()> {
+        self.with_attempt(job_id, job_epoch, |snapshot| {
+            if let Some(attribute) = &snapshot.schema.product_attribute {
+                Arc::make_mut(&mut snapshot.products).add(variants, attribute);
             }
+        })
+    }
+
+    fn with_attempt<T>(&self, job_id: u64, job_epoch: u64, access: impl FnOnce(&mut JobSnapshot) -> T) -> Result<T> {
+        match self.jobs.lock().get_mut(&job_id) {
+            Some(snapshot) if snapshot.job_epoch == job_epoch => Ok(access(snapshot)),
             _ => {
                 let message = format!("this node has no training snapshot for attempt {job_epoch} of job {job_id}");
                 Err(Error::new(ErrorKind::NotFound, message))

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use docent_placement::SlotHasher;
 use docent_shard::popularity_counts::scan_user_item_signals;
-use docent_shard::training::scan_training_users;
+use docent_shard::training::{ItemNaming, scan_training_users};
 use docent_shard::{EventInterpretation, ItemShard, StateView, Transaction, UserShard};
 use docent_store::{ShardStore, StateStore, StoreOptions};
 use docent_types::command::{ItemCommand, UserCommand};
@@ -217,7 +217,8 @@ impl Bench {
                     numbers.len() as u32 - 1
                 }))
             };
-            scan_training_users(&view, &self.tenant, ALL_SLOTS, &Schema::default(), number, &mut |user| {
+            let naming = ItemNaming { product_id: &|_| None, item_number: number };
+            scan_training_users(&view, &self.tenant, ALL_SLOTS, &Schema::default(), naming, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;

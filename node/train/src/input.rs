@@ -97,7 +97,8 @@ pub trait UserInput: Send + Sync {
     /// As [`Self::users`].
     fn clicked_recommendations(&self, virtual_worker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError>;
 
-    /// Returns the schema revision that defines what events mean. Histories cached under another revision are invalid.
+    /// Returns the schema revision that defines what events mean, combined with a hash of the items' products if they
+    /// have any. Histories cached under another value are invalid.
     fn schema_revision(&self) -> u64;
 
     /// Returns the log index at which the training snapshot of this virtual worker's shard was taken.

@@ -21,6 +21,7 @@ impl From<SchemaSpec> for v1::Schema {
             recommendations: spec.recommendations.map(Into::into),
             anonymity_threshold: spec.anonymity_threshold,
             default_keep_days: spec.default_keep_days,
+            product_attribute: spec.product_attribute,
         }
     }
 }
@@ -80,6 +81,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             recommendations: schema.recommendations.map(Into::into),
             anonymity_threshold: schema.anonymity_threshold,
             default_keep_days: schema.default_keep_days,
+            product_attribute: schema.product_attribute,
         })
     }
 }

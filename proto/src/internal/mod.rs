@@ -7,12 +7,14 @@
 //! | [`coordinator`] | requests from members to the coordinator |
 //! | [`parts`] | the transfer of model parts |
 //! | [`fingerprints`] | compact sets of items |
+//! | [`products`] | the parts of shard requests that concern products and variants |
 //! | [`query`] | opaque model queries |
 
 pub mod audience;
 pub mod coordinator;
 pub mod fingerprints;
 pub mod parts;
+pub mod products;
 pub mod query;
 pub mod shard;
 

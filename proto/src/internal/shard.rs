@@ -3,6 +3,7 @@
 
 use super::audience::{AudienceScanPage, AudienceScanRequest};
 use super::fingerprints::Fingerprints;
+use super::products::{ProductBucket, ProductGrouping, TrainingItemPosition, TrainingVariants};
 use super::query::EncodedQuery;
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
@@ -16,6 +17,7 @@ use docent_types::listing::{ListPosition, PageBudget, ShardPage};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::outcomes::OutcomesByGroup;
+use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{FeatureContribution, PopularityScope, ScoredItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
@@ -163,6 +165,19 @@ pub enum ShardRequest {
         /// The last event id of the previous page.
         after: Option<EventId>,
     },
+    /// Reads the buckets of an item shard's variants that differ from the caller's copy; any replica.
+    ReadProducts {
+        shard: ShardId,
+        attribute: String,
+        /// The digest of each bucket of the caller's copy.
+        known_digests: Vec<u64>,
+        /// Earlier buckets are left out.
+        first_bucket: u16,
+    },
+    /// Reads a page of the variants in the training snapshot of one attempt; a node that has pinned them.
+    ReadTrainingVariants { job: u64, epoch: u64, from: TrainingItemPosition },
+    /// Tells a worker of one attempt about a page of variants. The reply is `AddedTrainingVariants`.
+    AddTrainingVariants { job: u64, epoch: u64, variants: TrainingVariants },
     /// Reads the node's clock.
     GetTime,
 }
@@ -223,6 +238,8 @@ pub struct SearchRequest {
     pub shards: Vec<ShardExclusions>,
     /// Filter and boosts: an encoded `docent_steering::filter::ScanFilter`, which is also the key that shards cache by.
     pub scan_filter: Option<EncodedQuery>,
+    /// If set, `n` counts products, and only the best variant of each is returned.
+    pub products: Option<ProductGrouping>,
 }
 
 /// The retrieval source of a search.
@@ -390,6 +407,11 @@ pub enum ShardResponse {
     Receipt(Option<ReceiptRecord>),
     /// Reply to `ExportUser`.
     StoredUserPage(Box<StoredUserPage>),
+    /// Reply to `ReadProducts`, with some or all of the changed buckets in ascending order.
+    ProductBuckets(PerShard<Vec<ProductBucket>>),
+    /// Reply to `ReadTrainingVariants`, with the position of the next page.
+    TrainingVariants(Vec<ItemState>, TrainingItemPosition),
+    AddedTrainingVariants,
     /// Reply to `GetTime`, in milliseconds since 1970.
     Time(i64),
 }
@@ -496,6 +518,8 @@ pub struct UserState {
 pub struct ShardHits {
     /// The best items, ordered by `docent_types::query::compare_by_rank`.
     pub hits: Vec<ScoredItem>,
+    /// One entry for each hit if the search was for [products](SearchRequest::products), and otherwise none.
+    pub variant_ranks: Vec<VariantRank>,
     /// The number of items that the shard could have returned before filtering: those that are visible and, if a model
     /// was searched, in that model.
     pub items: u64,

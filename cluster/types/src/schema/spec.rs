@@ -26,6 +26,10 @@ pub struct SchemaSpec {
     /// they are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_keep_days: Option<u32>,
+    /// The item attribute whose value makes items, such as sizes and colours, the variants of one product. Lists then
+    /// show one variant of each product, hide whole products, and learn from all variants together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub product_attribute: Option<String>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
@@ -166,6 +170,7 @@ impl From<&Schema> for SchemaSpec {
             recommendations: schema.recommendations.clone(),
             anonymity_threshold: Some(schema.anonymity_threshold).filter(|users| *users != NO_ANONYMITY_THRESHOLD),
             default_keep_days: schema.default_keep_days,
+            product_attribute: schema.product_attribute.clone(),
         }
     }
 }
@@ -244,6 +249,7 @@ impl SchemaSpec {
             recommendations: self.recommendations,
             anonymity_threshold: self.anonymity_threshold.unwrap_or(NO_ANONYMITY_THRESHOLD),
             default_keep_days: self.default_keep_days,
+            product_attribute: self.product_attribute,
         };
         schema.validate()?;
         Ok(schema)

@@ -143,3 +143,15 @@ fn a_schema_survives_conversion_to_a_spec_and_back() {
     }
     assert!("soon".parse::<spec::HidePolicySpec>().is_err() && "-1 days".parse::<spec::HidePolicySpec>().is_err());
 }
+
+#[test]
+fn a_product_attribute_must_be_an_attribute_with_one_value() {
+    let mut schema = Schema::default();
+    schema.attributes.items.insert("colours".into(), AttributeType::Tags);
+    schema.attributes.items.insert("style".into(), AttributeType::Number);
+    for (name, is_valid) in [("group", true), ("style", true), ("colours", false), ("title", false), ("", false)] {
+        schema.product_attribute = Some(name.to_owned());
+        let rejected_field = schema.validate().err().and_then(|error| error.field);
+        assert_eq!(rejected_field.as_deref(), (!is_valid).then_some("product_attribute"), "{name:?}");
+    }
+}

@@ -4,12 +4,13 @@ use crate::gateway::Gateway;
 use crate::routing::router::scatter::ScatterRequest;
 use crate::routing::splits::retry_after_splits;
 use docent_proto::internal::fingerprints::Fingerprints;
+use docent_proto::internal::products::{ProductGrouping, merge_product_hits};
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardExclusions, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_types::query::{ScoredItem, compare_by_rank};
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SlotRange};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, SlotRange};
 
 /// A search of one model version.
 #[derive(Clone, Copy)]
@@ -60,6 +61,8 @@ impl Gateway {
         let scan_filter = single_item.map(|item_id| {
             EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids([item_id])))
         });
+        let all_excluded = || Fingerprints::for_slots(excluded, SlotRange { first: 0, end: SLOTS });
+        let products = ProductGrouping::for_search(&view.cluster_metadata, Some(version), all_excluded);
         let request = ScatterRequest {
             shards,
             build_request: &|shards| {
@@ -72,6 +75,7 @@ impl Gateway {
                     tenant: self.tenant(),
                     source: RetrievalSource::Model { version, query: query.clone() },
                     n: limit,
+                    products: products.clone(),
                     shards: shards.collect(),
                     scan_filter: scan_filter.clone(),
                 })
@@ -94,6 +98,9 @@ impl Gateway {
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
 
+        if products.is_some() {
+            return Ok(merge_product_hits(results.by_shard.into_values().map(|result| result.value), limit as usize));
+        }
         let mut hits: Vec<ScoredItem> = results.by_shard.into_values().flat_map(|result| result.value.hits).collect();
         hits.sort_by(compare_by_rank);
         hits.truncate(limit as usize);

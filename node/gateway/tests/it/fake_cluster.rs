@@ -366,6 +366,7 @@ impl FakeClusterState {
         hits.sort_by(compare_by_rank);
         hits.truncate(n as usize);
         ShardHits {
+            variant_ranks: Vec::new(),
             hits,
             items: scored_count,
             applied_index: self.index,

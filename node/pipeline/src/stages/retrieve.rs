@@ -12,6 +12,7 @@ use crate::exclusions::ExcludedItems;
 use crate::page::item_ids;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
+use docent_proto::internal::products::{ProductGrouping, merge_product_hits};
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -170,6 +171,8 @@ pub(crate) struct ScanRequest<'a> {
 
 /// Scans all item shards and returns the best `scan.limit` items of those that respond, best first. Records in
 /// `coverage` which shards responded.
+///
+/// With a product attribute, the result has one variant of each product, and an excluded item excludes its product.
 pub(crate) async fn scan_item_shards(
     backend: &impl PipelineBackend,
     scan: ScanRequest<'_>,
@@ -189,6 +192,10 @@ async fn scan_and_count(
 ) -> (Vec<ScoredItem>, u64) {
     let has_filter_or_boosts = *scan.scan_filter != ScanFilter::default();
     let encoded_filter = has_filter_or_boosts.then(|| EncodedQuery::new(scan.scan_filter));
+    let searched_version =
+        if let RetrievalSource::Model { version, .. } = scan.retrieval_source { Some(*version) } else { None };
+    let products =
+        ProductGrouping::for_search(backend.metadata(), searched_version, || scan.excluded.all_fingerprints());
     let read = ReplicaRead {
         shards: backend.metadata().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
         build_request: &|shards| {
@@ -199,6 +206,7 @@ async fn scan_and_count(
                 n: scan.limit,
                 shards: shards.iter().map(|shard| scan.excluded.for_shard(*shard)).collect(),
                 scan_filter: encoded_filter.clone(),
+                products: products.clone(),
             })
         },
         extract_results: |response| match response {
@@ -221,12 +229,16 @@ async fn scan_and_count(
         coverage.record_absent_attributes(&results.replies);
     }
     let item_count = results.replies.iter().map(|reply| reply.value.items).sum();
-    let mut rankings = Vec::with_capacity(results.replies.len());
-    for reply in results.replies {
+    for reply in &results.replies {
         coverage.record_response(reply.shard, reply.node, &reply.value);
-        rankings.push(reply.value.hits);
     }
-    (merge::top_n(scan.limit as usize, rankings), item_count)
+    let shard_hits = results.replies.into_iter().map(|reply| reply.value);
+    let hits = if products.is_some() {
+        merge_product_hits(shard_hits, scan.limit as usize)
+    } else {
+        merge::top_n(scan.limit as usize, shard_hits.map(|result| result.hits).collect())
+    };
+    (hits, item_count)
 }
 
 /// Returns the items to demote because the user was shown them too often without a positive event.

@@ -7,7 +7,7 @@ use crate::support::{
 };
 use docent_placement::hash::user_revision;
 use docent_shard::history::{self, SequencedEvent, UserHistoryView};
-use docent_shard::training::{PositivePair, scan_training_users};
+use docent_shard::training::{ItemNaming, PositivePair, scan_training_users};
 use docent_shard::{EventInterpretation, InMemoryView, Interaction, StateView, key};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
@@ -40,14 +40,16 @@ fn training(state: &InMemoryView) -> Training {
         Ok(items.iter().position(|known| *known == item_id).unwrap() as u32)
     };
     let schema = Schema::default();
-    let visited = scan_training_users(state, &tenant(), ALL_SLOTS, &schema, item_number, &mut |user| {
+    let naming = ItemNaming { product_id: &|_| None, item_number };
+    let visited = scan_training_users(state, &tenant(), ALL_SLOTS, &schema, naming, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))
     });
     assert_eq!(visited, Ok(()));
     for id in (0..5).map(user_id) {
-        let read_individually = user_shard().training_user(state, &tenant(), &id, &schema, item_number).unwrap();
+        let naming = ItemNaming { product_id: &|_| None, item_number };
+        let read_individually = user_shard().training_user(state, &tenant(), &id, &schema, naming).unwrap();
         assert_eq!(read_individually.as_ref(), users.iter().find(|user| user.user_id == id));
     }
     let mut training = Vec::new();
@@ -327,7 +329,8 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
 
     let schema = Schema::default();
     let item_number = &mut |item: &str| Ok(u32::from(item != item_id(1).as_str()));
-    let user = user_shard().training_user(&state, &tenant(), &user_id(0), &schema, item_number).unwrap().unwrap();
+    let naming = ItemNaming { product_id: &|_| None, item_number };
+    let user = user_shard().training_user(&state, &tenant(), &user_id(0), &schema, naming).unwrap().unwrap();
     let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
     let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
 

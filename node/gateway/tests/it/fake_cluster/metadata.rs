@@ -58,6 +58,7 @@ fn live_model(settings: TrainSettings) -> RegisteredModel {
         requested_algorithm: None,
         schema_revision: 0,
         anonymity_threshold: 1,
+        product_attribute: None,
         full_run_ms: 0,
         snapshot_positions: Vec::new(),
         parts: Vec::new(),

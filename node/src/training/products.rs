@@ -1,0 +1,199 @@
+//! Turns variants into products for training, so that no algorithm has to know about them.
+//!
+//! Before a job starts, its driver reads the variants from the training snapshot and tells every worker their products.
+//! The workers then read each event as one on the product. All of this derives from the snapshot, so the model does not
+//! depend on the nodes that train it.
+
+use super::snapshot::TrainingSnapshots;
+use docent_placement::SlotHasher;
+use docent_placement::hash::fingerprint;
+use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::products::{TrainingItemPosition, TrainingVariants};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_rpc::PeerClient;
+use docent_runtime::Deadline;
+use docent_shard::item::scan_item_records;
+use docent_shard::record::ItemRecord;
+use docent_train::WorkerAssignment;
+use docent_types::item::{Item, ItemState};
+use docent_types::metadata::TrainingJob;
+use docent_types::product::product_id;
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, SLOTS, Slot, SlotRange, TenantId, codec};
+use futures::future::try_join_all;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The approximate size of one page of variants.
+const PAGE_BYTES: usize = 1 << 20;
+/// Timeout for reading or delivering one page.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The products of a training snapshot, as one worker needs them. It is empty without a product attribute.
+#[derive(Clone, Default)]
+pub struct TrainingProducts {
+    /// The product of every variant in the cluster.
+    product_ids: HashMap<Arc<str>, ItemId>,
+    /// The products that this worker owns, by slot and id.
+    owned: BTreeMap<Slot, BTreeMap<ItemId, OwnedProduct>>,
+    /// A hash of `product_ids` that does not depend on the order of insertion.
+    digest: u64,
+}
+
+#[derive(Clone)]
+struct OwnedProduct {
+    /// The variant with the smallest id. Its metadata describes the product.
+    first_variant: Item,
+    /// True if every variant is taken down.
+    is_taken_down: bool,
+}
+
+impl TrainingProducts {
+    /// Adds a page of variants. Adding it twice changes nothing.
+    pub(super) fn add(&mut self, variants: TrainingVariants, attribute: &str) {
+        for (item_id, product_id) in variants.assignments {
+            let digest = fingerprint(item_id.as_str()).wrapping_mul(fingerprint(product_id.as_str()) | 1);
+            if self.product_ids.insert(item_id.as_arc().clone(), product_id).is_none() {
+                self.digest = self.digest.wrapping_add(digest);
+            }
+        }
+        for (slot, ItemState { item, is_taken_down, .. }) in variants.owned {
+            let Some(product_id) = product_id(&item, attribute) else { continue };
+            let products = self.owned.entry(slot).or_default();
+            let Some(product) = products.get_mut(&product_id) else {
+                products.insert(product_id, OwnedProduct { first_variant: item, is_taken_down });
+                continue;
+            };
+            product.is_taken_down &= is_taken_down;
+            if item.item_id < product.first_variant.item_id {
+                product.first_variant = item;
+            }
+        }
+    }
+
+    /// Returns true if no item is a variant.
+    pub(super) fn is_empty(&self) -> bool {
+        self.product_ids.is_empty()
+    }
+
+    /// Returns a hash that changes whenever the product of an item does, and is 0 if no item has one.
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// Returns the id of the item's product, or `None` if it is no variant.
+    pub(super) fn product_id(&self, item_id: &str) -> Option<&ItemId> {
+        self.product_ids.get(item_id)
+    }
+
+    /// Returns a record for each product in `slots`, as if it were an item, ordered by slot and id.
+    pub(super) fn records(&self, slots: SlotRange) -> Vec<(Slot, ItemRecord)> {
+        let mut records = Vec::new();
+        for (slot, products) in self.owned.range(Slot(slots.first)..Slot(slots.end)) {
+            for (product_id, product) in products {
+                let item = Item { item_id: product_id.clone(), ..product.first_variant.clone() };
+                records.push((*slot, ItemRecord { item, is_taken_down: product.is_taken_down }));
+            }
+        }
+        records
+    }
+}
+
+/// Reads a page of the variants in an attempt's training snapshot. Returns it with the position of the next page, which
+/// is the end of the virtual worker's slots at the latest.
+///
+/// # Errors
+/// `NotFound` if this node has not pinned the slot for the attempt. Also fails if the store cannot be read.
+pub(crate) fn read_variants(
+    snapshots: &TrainingSnapshots,
+    job: u64,
+    job_epoch: u64,
+    from: TrainingItemPosition,
+) -> Result<(Vec<ItemState>, TrainingItemPosition)> {
+    let (pinned_shards, schema) = snapshots.get(job, job_epoch)?;
+    let pinned =
+        pinned_shards.iter().find(|(id, shard)| id.keyspace == Keyspace::Items && shard.slots.contains(from.slot));
+    let (Some((_, shard)), Some(attribute)) = (pinned, &schema.product_attribute) else {
+        let message = format!("this node has no training snapshot of the variants in slot {}", from.slot.0);
+        return Err(Error::new(ErrorKind::NotFound, message));
+    };
+
+    let end = (from.slot.0 + 1).next_multiple_of(SLOTS_PER_VIRTUAL_WORKER);
+    let mut next_page = TrainingItemPosition { slot: Slot(end), offset: 0 };
+    let mut position = TrainingItemPosition { slot: from.slot, offset: 0 };
+    let mut variants = Vec::new();
+    let mut page_bytes = 0;
+    let slots = SlotRange { first: from.slot.0, end };
+    scan_item_records(&*shard.view, &TenantId::default(), slots, &mut |slot, ItemRecord { item, is_taken_down }| {
+        if slot != position.slot {
+            position = TrainingItemPosition { slot, offset: 0 };
+        }
+        if page_bytes >= PAGE_BYTES {
+            next_page = position;
+            return Ok(ControlFlow::Break(()));
+        }
+        let is_on_earlier_page = slot == from.slot && position.offset < from.offset;
+        if !is_on_earlier_page && product_id(&item, attribute).is_some() {
+            page_bytes += codec::encode(&item).len();
+            variants.push(ItemState { item, is_taken_down, events: 0 });
+        }
+        position.offset += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok((variants, next_page))
+}
+
+/// Sends the variants of one attempt to its workers, on the job's driver.
+pub(super) struct VariantDistributor<'a> {
+    pub(super) peer_client: &'a dyn PeerClient,
+    pub(super) hasher: SlotHasher,
+    pub(super) job: &'a TrainingJob,
+    pub(super) assignment: &'a WorkerAssignment,
+    pub(super) attribute: &'a str,
+}
+
+impl VariantDistributor<'_> {
+    /// Reads all variants page by page, and delivers each page to every worker.
+    pub(super) async fn run(&self) -> Result<()> {
+        let workers: BTreeSet<u64> = self.assignment.users.iter().chain(&self.assignment.items).copied().collect();
+        let mut from = TrainingItemPosition { slot: Slot(0), offset: 0 };
+        while from.slot.0 < SLOTS {
+            let request = ShardRequest::ReadTrainingVariants { job: self.job.id, epoch: self.job.epoch, from };
+            let ShardResponse::TrainingVariants(page, next_page) = self.call(self.owner(from.slot), request).await?
+            else {
+                return Err(Error::new(ErrorKind::Internal, "a worker did not return the variants of its items"));
+            };
+            if !page.is_empty() {
+                try_join_all(workers.iter().map(|worker| self.deliver(*worker, &page))).await?;
+            }
+            from = next_page;
+        }
+        Ok(())
+    }
+
+    /// Returns the worker that owns the items and products of a slot.
+    fn owner(&self, slot: Slot) -> u64 {
+        self.assignment.items[usize::from(slot.0 / SLOTS_PER_VIRTUAL_WORKER)]
+    }
+
+    async fn deliver(&self, worker: u64, page: &[ItemState]) -> Result<ShardResponse> {
+        let mut variants = TrainingVariants::default();
+        for state in page {
+            let Some(product_id) = product_id(&state.item, self.attribute) else { continue };
+            let slot = self.hasher.slot(&TenantId::default(), product_id.as_str());
+            if self.owner(slot) == worker {
+                variants.owned.push((slot, state.clone()));
+            }
+            variants.assignments.push((state.item.item_id.clone(), product_id));
+        }
+        self.call(worker, ShardRequest::AddTrainingVariants { job: self.job.id, epoch: self.job.epoch, variants }).await
+    }
+
+    async fn call(&self, worker: u64, request: ShardRequest) -> Result<ShardResponse> {
+        let deadline = Deadline::after(PAGE_TIMEOUT);
+        let bytes = self.peer_client.call(NodeId(worker), ServiceId::Shard, codec::encode(&request), deadline).await?;
+        codec::decode("a worker's response about variants", &bytes)
+    }
+}

@@ -15,7 +15,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `read` until its result satisfies the condition, and returns that result.
 #[track_caller]
-fn poll_until<T: Debug>(read: impl Fn() -> T, condition: impl Fn(&T) -> bool) -> T {
+pub(crate) fn poll_until<T: Debug>(read: impl Fn() -> T, condition: impl Fn(&T) -> bool) -> T {
     let start = Instant::now();
     loop {
         let found = read();

@@ -63,7 +63,14 @@ pub(super) fn measure(
     let gain_over_week = MeanEstimate::paired_difference(NDCG_20, &scores, &week);
     let gain_over_month = MeanEstimate::paired_difference(NDCG_20, &scores, &month);
     let actual_gain = if gain_over_week.mean < gain_over_month.mean { gain_over_week } else { gain_over_month };
-    let reported_gain = reported_gain(&run.cluster.live_model()?["metrics"])?;
+    let reported_gain = match reported_gain(&run.cluster.live_model()?["metrics"]) {
+        Ok(gain) => gain,
+        // An older binary lacks the metrics. That is a miss, which lets the other dates still be measured.
+        Err(error) => {
+            report.record_verdict(&error.to_string(), false);
+            return Ok(());
+        }
+    };
     report.record_verdict(
         &format!(
             "NDCG@20   gain over the best baseline: reported by the job {reported_gain:+}, in the next 28 days \

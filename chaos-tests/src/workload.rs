@@ -352,7 +352,7 @@ impl<'a> WorkloadRunner<'a> {
             ClientCall::TakeDown { item } | ClientCall::Restore { item } | ClientCall::Similar { item, .. } => {
                 add_prefix(item)
             }
-            ClientCall::Popular { .. }
+            ClientCall::Popular { .. } | ClientCall::Trending { .. }
             | ClientCall::ReadMetadata {}
             | ClientCall::SetSchema { .. }
             | ClientCall::ReadSchema {}

@@ -93,6 +93,8 @@ enum CliCommand {
     Similar(recommend::SimilarArgs),
     /// List the most popular items
     Popular(recommend::PopularArgs),
+    /// List the items whose likes are rising most
+    Trending(recommend::PopularArgs),
     /// List the items to ask a new user about
     Onboarding(recommend::OnboardingArgs),
     /// Explain why an item is or is not recommended to a user
@@ -223,6 +225,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Rows(args) => rows::run(flags, &args).await,
         CliCommand::Similar(args) => recommend::run_similar(flags, &args).await,
         CliCommand::Popular(args) => recommend::run_popular(flags, &args).await,
+        CliCommand::Trending(args) => recommend::run_trending(flags, &args).await,
         CliCommand::Onboarding(args) => recommend::run_onboarding(flags, &args).await,
         CliCommand::Train(args) => train::run_train(flags, &args).await,
         CliCommand::Evaluate(args) => evaluate::run(flags, &args).await,

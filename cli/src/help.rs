@@ -17,6 +17,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "buy-again",
             "similar",
             "popular",
+            "trending",
             "rows",
             "onboarding",
             "audience",

@@ -36,8 +36,10 @@ const CPU_BUDGET_DIVISOR: u32 = 50;
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
 /// Counts of this age are overdue, and are renewed beyond that budget.
 const OVERDUE_AGE: Duration = Duration::from_secs(15);
-/// Overdue counts may use at most `1 / OVERDUE_CPU_DIVISOR` of one core, in equal shares for the shards of a node.
-const OVERDUE_CPU_DIVISOR: u32 = 8;
+/// Overdue updates may use at most `1 / UPDATE_CPU_DIVISOR` of one core, in equal shares for the shards of a node.
+const UPDATE_CPU_DIVISOR: u32 = 4;
+/// The same for overdue full scans. They get less, because they are mostly needed during imports.
+const SCAN_CPU_DIVISOR: u32 = 16;
 /// Writes to a shard count as stopped once none has arrived for this many times the duration of its last count. Polls
 /// can be milliseconds apart, so two of them without a write in between do not show that an import has ended.
 const IDLE_COUNT_DURATIONS: u32 = 4;
@@ -69,12 +71,26 @@ struct LatestCounts {
     user_count: u64,
     /// How long the latest count took.
     count_duration: Duration,
-    /// The monotonic time from which the counts are overdue if the shard has changed.
-    overdue_at: Duration,
+    /// The monotonic time from which an update is overdue if the shard has changed.
+    update_overdue_at: Duration,
+    /// The same for a full scan.
+    scan_overdue_at: Duration,
     /// The log index at the latest request, whether or not it led to a count.
     last_polled_index: u64,
     /// The monotonic time of the first request that saw `last_polled_index`.
     unchanged_since: Duration,
+}
+
+impl LatestCounts {
+    /// Returns true if rereading the changed users brings the counts to `input`, and is cheaper than a full scan.
+    fn can_update(&self, input: CountInput, changed: &ChangedUsers) -> bool {
+        let (Some(previous), Some(baseline)) = (self.input, &self.baseline) else { return false };
+        previous.schema_revision == input.schema_revision
+            && previous.products_generation == input.products_generation
+            && previous.layout <= input.layout
+            && baseline.applied_index >= changed.incomplete_through
+            && changed.last_change.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
+    }
 }
 
 /// Everything that a shard's counts depend on.
@@ -119,15 +135,21 @@ impl ChangedUsers {
         }
     }
 
-    /// Returns the users who changed after the log index `from`, or `None` if that is not known. Then forgets the changes
-    /// up to the log index `to`, which must have been recorded.
-    fn take(&mut self, from: Option<u64>, to: u64) -> Option<Vec<UserId>> {
-        let is_complete = from.is_some_and(|from| from >= self.incomplete_through);
-        let users = is_complete.then(|| self.last_change.keys().cloned().collect());
-        self.last_change.retain(|_, index| *index > to);
-        self.incomplete_through = self.incomplete_through.max(to);
+    /// Returns the changed users, and forgets the changes up to `log_index`, which must have been recorded.
+    fn take_through(&mut self, log_index: u64) -> Vec<UserId> {
+        let users = self.last_change.keys().cloned().collect();
+        self.last_change.retain(|_, index| *index > log_index);
+        self.incomplete_through = self.incomplete_through.max(log_index);
         users
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CountMethod {
+    /// Reads all events.
+    FullScan,
+    /// Reads the events of the users who have changed since the baseline.
+    Update,
 }
 
 /// Why a shard is counted.
@@ -199,56 +221,71 @@ impl ShardPopularity {
         if latest.input.is_none() || is_idle || has_budget {
             return Some(CountReason::Changed);
         }
-        (polled_at >= latest.overdue_at).then_some(CountReason::Overdue)
+        let can_update = latest.can_update(input, &self.changed_users.lock());
+        let overdue_at = if can_update { latest.update_overdue_at } else { latest.scan_overdue_at };
+        (polled_at >= overdue_at).then_some(CountReason::Overdue)
     }
 
     /// Brings the counts to the state `current`, which becomes the baseline. All changes up to that state must have been
     /// recorded, and calls must not overlap. After an error the counts are as they were, but there is no baseline.
-    fn count(&self, current: Baseline, input: CountInput, rules: &CountRules<'_>, slots: SlotRange) -> Result<()> {
+    fn count(
+        &self,
+        current: Baseline,
+        input: CountInput,
+        rules: &CountRules<'_>,
+        slots: SlotRange,
+    ) -> Result<CountMethod> {
         let mut latest = self.latest.lock();
-        let previous_input = latest.input;
-        let mut counts = EncodedCounts::clone(&latest.counts);
-        let mut user_count = latest.user_count;
-        let baseline = latest.baseline.take();
+        let mut changed = self.changed_users.lock();
+        let can_update = latest.can_update(input, &changed);
+        let users = changed.take_through(current.applied_index);
+        drop(changed);
+        let baseline = latest.baseline.take().filter(|_| can_update);
+        let has_new_layout = latest.input.is_some_and(|previous| previous.layout != input.layout);
+        let previous_counts = latest.counts.clone();
         drop(latest);
 
-        let baseline_index = baseline.as_ref().map(|baseline| baseline.applied_index);
-        let changed_users = self.changed_users.lock().take(baseline_index, current.applied_index);
-        if let (Some(previous), Some(baseline), Some(users)) = (previous_input, baseline, changed_users)
-            && previous.schema_revision == input.schema_revision
-            && previous.products_generation == input.products_generation
-            && previous.layout <= input.layout
-            && users.len() as u64 * UPDATE_COST_FACTOR <= user_count
-        {
-            if previous.layout < input.layout {
-                counts.coarsen(input.layout)?;
-            }
-            if !users.is_empty() {
-                rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
-                metrics::counter!("docent_popularity_updates_total").increment(1);
-            }
-        } else {
-            (counts, user_count) = rules.count_all(&*current.view, slots)?;
+        let Some(baseline) = baseline else {
+            let (counts, user_count) = rules.count_all(&*current.view, slots)?;
             metrics::counter!("docent_popularity_counts_total").increment(1);
+            self.latest.lock().user_count = user_count;
+            self.set_counts(input, counts, current);
+            return Ok(CountMethod::FullScan);
+        };
+        let mut counts = EncodedCounts::clone(&previous_counts);
+        if has_new_layout {
+            counts.coarsen(input.layout)?;
         }
+        if !users.is_empty() {
+            rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
+            metrics::counter!("docent_popularity_updates_total").increment(1);
+        }
+        self.set_counts(input, counts, current);
+        Ok(CountMethod::Update)
+    }
 
+    fn set_counts(&self, input: CountInput, counts: EncodedCounts, baseline: Baseline) {
         let mut latest = self.latest.lock();
         latest.input = Some(input);
         latest.counts = Arc::new(counts);
-        latest.user_count = user_count;
-        latest.baseline = Some(current);
-        Ok(())
+        latest.baseline = Some(baseline);
     }
 
     /// Records that a count ended at the monotonic time `now` after `duration`, on a node that leads `shard_count` user
     /// shards.
-    fn record_count_duration(&self, now: Duration, duration: Duration, shard_count: u32) {
+    fn record_count_duration(&self, method: CountMethod, now: Duration, duration: Duration, shard_count: u32) {
         let mut latest = self.latest.lock();
-        // The first count is a full scan, whose duration says nothing about the updates that follow it.
-        let is_first = latest.overdue_at.is_zero();
-        let pause = if is_first { Duration::ZERO } else { duration * OVERDUE_CPU_DIVISOR * shard_count };
-        latest.overdue_at = now + pause.max(OVERDUE_AGE);
         latest.count_duration = duration;
+        match method {
+            CountMethod::Update => {
+                latest.update_overdue_at = now + OVERDUE_AGE.max(duration * UPDATE_CPU_DIVISOR * shard_count);
+            }
+            // An update follows soon, before so many users have changed that only another full scan would do.
+            CountMethod::FullScan => {
+                latest.update_overdue_at = now + OVERDUE_AGE;
+                latest.scan_overdue_at = now + OVERDUE_AGE.max(duration * SCAN_CPU_DIVISOR * shard_count);
+            }
+        }
     }
 }
 
@@ -330,13 +367,13 @@ impl PopularityCounter {
                     .run_blocking(move || {
                         let started_at = counter.clock.monotonic();
                         let rules = CountRules { hasher: counter.hasher, schema: &schema, layout, products: &products };
-                        popularity.count(current, input, &rules, slots)?;
+                        let method = popularity.count(current, input, &rules, slots)?;
                         let now = counter.clock.monotonic();
                         let elapsed = now.saturating_sub(started_at);
                         if reason == CountReason::Changed {
                             *budget_used_until = started_at.max(*budget_used_until) + elapsed * CPU_BUDGET_DIVISOR;
                         }
-                        popularity.record_count_duration(now, elapsed, led_shard_count as u32);
+                        popularity.record_count_duration(method, now, elapsed, led_shard_count as u32);
                         Ok(())
                     })
                     .await;
@@ -395,3 +432,6 @@ impl PopularityCounter {
 fn node_stopping_error() -> Error {
     Error::new(ErrorKind::Unavailable, "this node is stopping")
 }
+
+#[cfg(test)]
+mod tests;

@@ -22,7 +22,7 @@ use crate::user_snapshots;
 use bytes::Bytes;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    ItemReadRequest, PerShard, ReadKind, RerankFeatures, RetrievalSource, SearchRequest, ShardExclusions, ShardHits,
+    ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest, ShardExclusions, ShardHits,
     ShardRequest, ShardResponse,
 };
 use docent_rpc::RpcHandler;
@@ -36,7 +36,6 @@ use docent_serving::popularity;
 use docent_serving::products::ProductDirectories;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
-use docent_serving::window_score::WindowScore;
 use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::event_view::{AppendView, UserCommandView};
 use docent_shard::purge::read_receipt;
@@ -45,7 +44,7 @@ use docent_shard::split::SplitPhase;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
-use docent_types::query::{PopularityScope, ScoredItem};
+use docent_types::query::ScoredItem;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, TenantId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -502,13 +501,13 @@ impl ShardService {
             return ScanPriority::Low;
         };
         match &search.source {
-            RetrievalSource::Popular(PopularityScope { window_days: None, category: None })
+            RetrievalSource::Popular(PopularitySearch { window: None, category: None })
                 if search.scan_filter.is_none() =>
             {
                 ScanPriority::Inline
             }
-            RetrievalSource::Popular(PopularityScope { window_days: None, .. }) => ScanPriority::Normal,
-            // Popularity within a window of days is not precomputed, so all items must be examined.
+            RetrievalSource::Popular(PopularitySearch { window: None, .. }) => ScanPriority::Normal,
+            // The first search in a window builds its ranking, for which all items are examined.
             RetrievalSource::Popular(_) => ScanPriority::Low,
             RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => ScanPriority::Normal,
             RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
@@ -548,7 +547,7 @@ impl ShardService {
 
     fn search_popular(
         &self,
-        scope: &PopularityScope,
+        scope: &PopularitySearch,
         search: &SearchRequest,
         deadline: Deadline,
     ) -> PerShard<ShardHits> {
@@ -561,7 +560,7 @@ impl ShardService {
 
     fn search_popular_in_shard(
         &self,
-        scope: &PopularityScope,
+        scope: &PopularitySearch,
         search: &SearchRequest,
         exclusions: &ShardExclusions,
         deadline: Deadline,
@@ -569,7 +568,7 @@ impl ShardService {
         let popularity_filter = popularity::PopularityFilter {
             exclude: &exclusions.exclude,
             seen_fingerprints: exclusions.seen.as_slice(),
-            window: scope.window_days.map(|days| WindowScore::Popular { hours: 24 * days }),
+            window: scope.window,
             category: scope.category.as_deref(),
             ..Default::default()
         };

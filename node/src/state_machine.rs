@@ -144,9 +144,9 @@ fn apply_item_command(
 fn invalidate_user_caches(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
     let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
     users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
-    users.popularity.record_changes(log_index, &changed);
     users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
     users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
+    users.popularity.record_changes(log_index, &changed);
 }
 
 /// Returns the ids of the items that a command created, changed or deleted.

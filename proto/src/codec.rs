@@ -66,10 +66,11 @@ impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
 /// Returns the path of protobuf field numbers from a request of type `U` to its nested `RankingOptions`. The limit on
 /// the length of lists applies to that message as well.
 fn nested_list_path<U: 'static>() -> &'static [u32] {
-    let paths: [(TypeId, &[u32]); 8] = [
+    let paths: [(TypeId, &[u32]); 9] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
         (TypeId::of::<v1::SimilarRequest>(), &[8]),
         (TypeId::of::<v1::PopularRequest>(), &[9]),
+        (TypeId::of::<v1::TrendingRequest>(), &[8]),
         (TypeId::of::<v1::OnboardingRequest>(), &[8]),
         (TypeId::of::<v1::RecommendBatchRequest>(), &[1, 14]),
         (TypeId::of::<v1::RecommendRowsRequest>(), &[1, 14]),
@@ -119,11 +120,12 @@ mod tests {
             count(&query),
             count(&v1::SimilarRequest { ranking_options: options(), ..Default::default() }),
             count(&v1::PopularRequest { ranking_options: options(), ..Default::default() }),
+            count(&v1::TrendingRequest { ranking_options: options(), ..Default::default() }),
             count(&v1::RecommendBatchRequest { queries: vec![query.clone(); 2] }),
             count(&v1::ExplainRequest { query: Some(query), ..Default::default() }),
             count(&v1::ChangeScenariosRequest { set, ..Default::default() }),
         ];
-        assert_eq!(counts, [11, 11, 11, 24, 12, 13]);
+        assert_eq!(counts, [11, 11, 11, 11, 24, 12, 13]);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallO
         ClientCall::ReadBlocks { .. } => decode_strings(&response.body["item_ids"]).map(CallResponse::Blocks),
         ClientCall::ReadUser { .. } => decode_user(&response.body),
         ClientCall::ReadItem { .. } => decode_item(&response.body),
-        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
+        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. } => {
             decode_recommendation(&response.body).map(CallResponse::Recommendations)
         }
         ClientCall::SetSchema { weight } => {

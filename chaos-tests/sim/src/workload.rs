@@ -320,6 +320,7 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
         }
         ClientCall::Similar { item, n } => ("GET", format!("/v1/items/{item}/similar?n={n}"), None),
         ClientCall::Popular { n } => ("GET", format!("/v1/popular?n={n}"), None),
+        ClientCall::Trending { n } => ("GET", format!("/v1/trending?n={n}"), None),
         ClientCall::ReadMetadata {} => ("GET", "/v1/cluster".to_owned(), None),
         ClientCall::Activate { version } => ("POST", format!("/v1/models/{version}:activate"), Some(json!({}))),
         ClientCall::RollBack {} => ("POST", "/v1/models:rollback".to_owned(), Some(json!({}))),

@@ -92,6 +92,7 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
         }
         ClientCall::Similar { item, n } => client.get(&format!("/v1/items/{item}/similar?n={n}")),
         ClientCall::Popular { n } => client.get(&format!("/v1/popular?n={n}")),
+        ClientCall::Trending { n } => client.get(&format!("/v1/trending?n={n}")),
         ClientCall::ReadMetadata {} => client.get("/v1/cluster"),
         ClientCall::Activate { version } => client.post(&format!("/v1/models/{version}:activate"), &empty_body),
         ClientCall::RollBack {} => client.post("/v1/models:rollback", &empty_body),
@@ -134,7 +135,7 @@ fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde
             let ItemBody { title, is_taken_down, events } = deserialize(body)?;
             CallResponse::Item { title, is_taken_down, events }
         }
-        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } => {
+        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. } => {
             CallResponse::Recommendations(to_recorded_recommendation(deserialize(body)?))
         }
         ClientCall::SetSchema { weight } => {

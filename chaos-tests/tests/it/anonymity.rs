@@ -64,7 +64,7 @@ fn what_fewer_users_than_the_threshold_did_is_not_shown_to_others() {
     let (_, mut schema) = client.get("/v1/schema").unwrap();
     schema["anonymity_threshold"] = json!(3);
     assert_eq!(client.put("/v1/schema", &schema).unwrap().0, 200);
-    for path in ["/v1/popular", "/v1/popular?window=1d"] {
+    for path in ["/v1/popular", "/v1/popular?window=1d", "/v1/trending"] {
         wait_for_items(&client, path, &["mat", "pot", "stove", "tent"]);
     }
 

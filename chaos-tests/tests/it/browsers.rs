@@ -197,6 +197,7 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
     must(shop.admin.put("/v1/scenarios/staff", &json!({ "n": 2 })));
     let browser = shop.browser(&shop.create_key(&["--publishable", "--scenario", "home", "--attribute", "price"]));
 
+    must(browser.get("/v1/trending?scenario=home&window=1h"));
     let list = must(browser.get("/v1/popular?scenario=home"));
     let attributes = list["items"][0]["item"]["attributes"].as_object().unwrap();
     assert_eq!(attributes.keys().collect::<Vec<_>>(), ["price"]);

@@ -81,6 +81,7 @@ const MATRIX: &str = "
     GET /v1/items/{id}/similar                     | query publishable token
     GET /v1/onboarding                             | query publishable token
     GET /v1/popular                                | query publishable token
+    GET /v1/trending                               | query publishable token
     GET /v1/explain/{user}/{item}                  | personal-data
     Recommend                                      | query publishable token
     RecommendBatch                                 | query publishable token
@@ -90,6 +91,7 @@ const MATRIX: &str = "
     Similar                                        | query publishable token
     Onboarding                                     | query publishable token
     Popular                                        | query publishable token
+    Trending                                       | query publishable token
     Explain                                        | personal-data
 
     GET /v1/items/{id}/users                       | personal-data

@@ -1,15 +1,26 @@
-//! Tests popularity: each user counts once per item, recent likes weigh more, and the counts stay correct after
-//! deletions and restarts.
+//! Tests popularity: each user counts once per item, recent likes weigh more, windows roll, rising items trend, and
+//! the counts stay correct after deletions and restarts.
 
-use crate::support::start_cluster;
+use crate::support::{eventually, must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+const MINUTES_PER_DAY: u64 = 24 * 60;
+
 fn event(user: &str, item: &str, kind: &str, days_ago: u64) -> Value {
+    event_minutes_ago(user, item, kind, days_ago * MINUTES_PER_DAY)
+}
+
+fn event_minutes_ago(user: &str, item: &str, kind: &str, minutes_ago: u64) -> Value {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    json!({ "user_id": user, "item_id": item, "type": kind, "timestamp": now - days_ago * 86_400_000 })
+    json!({ "user_id": user, "item_id": item, "type": kind, "timestamp": now - minutes_ago * 60_000 })
+}
+
+/// Returns the likes of `count` users who have no other events.
+fn likes_of_new_users(item: &str, count: usize, minutes_ago: u64) -> Vec<Value> {
+    (0..count).map(|user| event_minutes_ago(&format!("{item}-{minutes_ago}-{user}"), item, "like", minutes_ago)).collect()
 }
 
 fn popular(client: &NodeClient, query: &str) -> Vec<String> {
@@ -67,6 +78,62 @@ fn popularity_counts_users_and_not_events() {
     wait_for_popular(&client, "n=10", &after);
     cluster.kill_all_and_restart().unwrap();
     assert_eq!(popular(&cluster.client(1), "n=10"), after);
+}
+
+/// Returns the ids and scores of a list, or none after an error.
+fn scores(client: &NodeClient, path: &str) -> Vec<(String, f64)> {
+    let (_, response) = client.get(path).unwrap();
+    let items = response["items"].as_array().into_iter().flatten();
+    items.map(|item| (item["id"].as_str().unwrap().to_owned(), item["score"].as_f64().unwrap())).collect()
+}
+
+fn wait_for_scores(client: &NodeClient, path: &str, expected: &[(&str, f64)]) {
+    let expected: Vec<(String, f64)> = expected.iter().map(|(id, score)| ((*id).to_owned(), *score)).collect();
+    eventually(&format!("{path} gives {expected:?}"), || scores(client, path) == expected);
+}
+
+#[test]
+fn windows_roll_down_to_an_hour_and_trending_items_are_those_that_rise() {
+    let cluster = start_cluster();
+    let client = cluster.client(0);
+    let mut events = likes_of_new_users("morning", 5, 3 * 60);
+    events.extend(likes_of_new_users("just-in", 2, 5));
+    events.extend(likes_of_new_users("last-night", 3, 23 * 60));
+    events.extend(likes_of_new_users("yesterday", 4, 25 * 60));
+    for day in 0..6 {
+        // The steady item is the most popular of the day, but a little less so than before.
+        events.extend(likes_of_new_users("steady", if day == 0 { 40 } else { 50 }, day * MINUTES_PER_DAY + 12 * 60));
+        events.extend((0..9).map(|user| event_minutes_ago(&format!("fan{user}"), "habit", "like", day * MINUTES_PER_DAY + 120)));
+    }
+    client.ingest(&events).unwrap();
+    let last_day = [("steady", 40.0), ("habit", 9.0), ("morning", 5.0), ("last-night", 3.0), ("just-in", 2.0)];
+    for node in 0..3 {
+        let client = cluster.client(node);
+        wait_for_scores(&client, "/v1/popular?window=1h", &[("just-in", 2.0)]);
+        wait_for_scores(&client, "/v1/popular?window=24h", &last_day);
+        wait_for_scores(&client, "/v1/popular?window=1d", &last_day);
+        wait_for_scores(&client, "/v1/trending", &[("morning", 2.5), ("last-night", 1.5), ("just-in", 1.0)]);
+    }
+
+    must(client.put("/v1/scenarios/now", &json!({ "window": "1h" })));
+    wait_for_scores(&client, "/v1/popular?scenario=now", &[("just-in", 2.0)]);
+    wait_for_scores(&client, "/v1/popular?scenario=now&window=1d", &last_day);
+    assert_eq!(client.put("/v1/scenarios/never", &json!({ "window": "0h" })).unwrap().0, 400);
+    for command in ["popular", "trending"] {
+        let output = cluster.run_cli(&[command, "--window", "1h"]).unwrap();
+        assert!(output.contains("just-in") && !output.contains("morning"), "{output}");
+    }
+
+    // So few users change that the leaders reread only these: a repeat, a dislike after a like, and an erasure.
+    let changes = [event("morning-180-0", "morning", "like", 0), event("just-in-5-0", "just-in", "dislike", 0)];
+    client.ingest(&changes).unwrap();
+    cluster.run_cli(&["users", "erase", "last-night-1380-0"]).unwrap();
+    for node in 0..3 {
+        let client = cluster.client(node);
+        wait_for_scores(&client, "/v1/popular?window=1h", &[("morning", 1.0)]);
+        let last_day = [("steady", 40.0), ("habit", 9.0), ("morning", 5.0), ("last-night", 2.0)];
+        wait_for_scores(&client, "/v1/popular?window=1d", &last_day);
+    }
 }
 
 #[test]

@@ -218,6 +218,7 @@ impl Workload {
             };
         }
         match rng.below(10) {
+            0 if rng.below(2) == 0 => ClientCall::Trending { n: self.n },
             0 => ClientCall::Popular { n: self.n },
             1 => ClientCall::Similar { item, n: self.n },
             _ => ClientCall::Recommend { user, n: self.n, exclude: BTreeSet::new(), session: None },
@@ -301,6 +302,7 @@ mod tests {
             "recommend",
             "similar",
             "popular",
+            "trending",
         ];
         assert!(expected_kinds.iter().all(|kind| kinds.get(kind).is_some_and(|count| *count > 5)), "{kinds:?}");
         assert!((2_300..2_700).contains(&kinds["event"]), "about 82 % of the writes should be events: {kinds:?}");

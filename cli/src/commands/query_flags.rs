@@ -5,13 +5,14 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use docent_proto::v1;
 use docent_types::request_options::{AllowedValues, OptionScope, RequestOption};
 use docent_types::rules::{BusinessRules, Scenario};
+use std::marker::PhantomData;
 use std::str::FromStr;
 
 /// Flags of every command that returns a list of items.
 #[derive(Debug, clap::Args)]
 pub(super) struct QueryFlags {
     #[command(flatten)]
-    options: OptionFlags<false>,
+    options: OptionFlags<AllLists>,
     /// Start from the settings of this scenario
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
@@ -60,21 +61,54 @@ pub(super) struct PersonalQueryFlags {
     #[arg(long, value_name = "ITEM", num_args = 1.., allow_negative_numbers = true)]
     candidates: Vec<String>,
     #[command(flatten)]
-    options: OptionFlags<true>,
+    options: OptionFlags<UserLists>,
 }
 
-/// The flags that are derived from the table of request options: either those that only apply to a user or a basket,
-/// or those that apply to all lists.
-#[derive(Debug, Default)]
-struct OptionFlags<const IS_FOR_USERS: bool>(BusinessRules);
-
-impl<const IS_FOR_USERS: bool> OptionFlags<IS_FOR_USERS> {
-    const SCOPE: OptionScope = if IS_FOR_USERS { OptionScope::UserLists } else { OptionScope::AllLists };
+/// Flags of the commands that list popular or trending items.
+#[derive(Debug, clap::Args)]
+pub(super) struct PopularQueryFlags {
+    #[command(flatten)]
+    list: QueryFlags,
+    #[command(flatten)]
+    options: OptionFlags<PopularLists>,
+    /// Only items of this category
+    #[arg(long)]
+    pub(super) category: Option<String>,
 }
 
-impl<const IS_FOR_USERS: bool> clap::Args for OptionFlags<IS_FOR_USERS> {
+/// The flags that are derived from the request options of one scope.
+#[derive(Debug)]
+struct OptionFlags<S>(BusinessRules, PhantomData<S>);
+
+/// An [`OptionScope`] as a type, because clap declares flags without a value to ask.
+trait FlagScope {
+    const SCOPE: OptionScope;
+}
+
+#[derive(Debug)]
+struct AllLists;
+
+impl FlagScope for AllLists {
+    const SCOPE: OptionScope = OptionScope::AllLists;
+}
+
+#[derive(Debug)]
+struct UserLists;
+
+impl FlagScope for UserLists {
+    const SCOPE: OptionScope = OptionScope::UserLists;
+}
+
+#[derive(Debug)]
+struct PopularLists;
+
+impl FlagScope for PopularLists {
+    const SCOPE: OptionScope = OptionScope::PopularLists;
+}
+
+impl<S: FlagScope> clap::Args for OptionFlags<S> {
     fn augment_args(command: Command) -> Command {
-        command.args(RequestOption::with_scope(Self::SCOPE).map(option_flag))
+        command.args(RequestOption::with_scope(S::SCOPE).map(option_flag))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -82,15 +116,15 @@ impl<const IS_FOR_USERS: bool> clap::Args for OptionFlags<IS_FOR_USERS> {
     }
 }
 
-impl<const IS_FOR_USERS: bool> clap::FromArgMatches for OptionFlags<IS_FOR_USERS> {
+impl<S: FlagScope> clap::FromArgMatches for OptionFlags<S> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut flags = Self::default();
+        let mut flags = OptionFlags(BusinessRules::default(), PhantomData);
         flags.update_from_arg_matches(matches)?;
         Ok(flags)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        for option in RequestOption::with_scope(Self::SCOPE) {
+        for option in RequestOption::with_scope(S::SCOPE) {
             if let Some(text) = matches.get_one::<String>(option.name) {
                 option
                     .set_from_text(&mut self.0, text)
@@ -113,6 +147,7 @@ fn option_flag(option: &RequestOption) -> Arg {
         AllowedValues::Boolean => flag.value_name("BOOL"),
         AllowedValues::Integer { .. } => flag.value_name("N"),
         AllowedValues::Number { min, max } => flag.value_name(format!("{min}..{max}")),
+        AllowedValues::TimeWindow => flag.value_name("WINDOW"),
         AllowedValues::AttributeName => flag.value_name("ATTRIBUTE"),
         AllowedValues::FilterExpression => flag.value_name("EXPRESSION"),
     }
@@ -173,6 +208,13 @@ impl QueryFlags {
     }
 }
 
+impl PopularQueryFlags {
+    /// Builds a request from all flags but the category.
+    pub(super) fn to_request(&self) -> v1::RecommendRequest {
+        self.list.to_request_with_options(self.options.0.with_defaults(&self.list.options.0))
+    }
+}
+
 impl UserQueryFlags {
     /// Builds a request from the flags. `user_id` is empty to recommend for the basket alone.
     pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
@@ -202,6 +244,12 @@ mod tests {
         flags: UserQueryFlags,
     }
 
+    #[derive(Debug, Parser)]
+    struct PopularTestCommand {
+        #[command(flatten)]
+        flags: PopularQueryFlags,
+    }
+
     #[test]
     fn every_request_option_has_a_flag_that_reaches_the_request() {
         for option in REQUEST_OPTIONS {
@@ -210,7 +258,12 @@ mod tests {
             if option.allowed != AllowedValues::Switch {
                 arguments.push(option.allowed.example());
             }
-            let message = TestCommand::try_parse_from(arguments).unwrap().flags.to_request("ann".to_owned());
+            let message = if option.scope == OptionScope::PopularLists {
+                let request = PopularTestCommand::try_parse_from(arguments).unwrap().flags.to_request();
+                v1::RecommendRequest { user_id: "ann".to_owned(), ..request }
+            } else {
+                TestCommand::try_parse_from(arguments).unwrap().flags.to_request("ann".to_owned())
+            };
 
             let mut expected = BusinessRules::default();
             option.set_from_text(&mut expected, &option.allowed.example()).unwrap();

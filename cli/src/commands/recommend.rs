@@ -1,6 +1,6 @@
-//! `docent recommend`, `bought-together`, `buy-again`, `similar`, `popular`, `onboarding`, `explain`.
+//! `docent recommend`, `bought-together`, `buy-again`, `similar`, `popular`, `trending`, `onboarding`, `explain`.
 
-use super::query_flags::{PersonalQueryFlags, QueryFlags, UserQueryFlags};
+use super::query_flags::{PersonalQueryFlags, PopularQueryFlags, QueryFlags, UserQueryFlags};
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -64,21 +64,11 @@ pub struct BuyAgainArgs {
     list: PersonalQueryFlags,
 }
 
-/// Flags of `docent popular`.
+/// Flags of `docent popular` and `docent trending`.
 #[derive(Debug, clap::Args)]
 pub struct PopularArgs {
     #[command(flatten)]
-    list: QueryFlags,
-    /// Count only likes from the last days or weeks, such as 7d or 2w
-    #[arg(long, value_parser = parse_window_days)]
-    window: Option<u32>,
-    /// Only items of this category
-    #[arg(long)]
-    category: Option<String>,
-}
-
-fn parse_window_days(text: &str) -> Result<u32, String> {
-    docent_proto::convert::query::parse_window(text).map_err(|error| error.message)
+    list: PopularQueryFlags,
 }
 
 /// Flags of `docent onboarding`.
@@ -183,9 +173,11 @@ pub async fn run_similar(flags: &GlobalFlags, args: &SimilarArgs) -> Result<()> 
 pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> {
     let v1::RecommendRequest { n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms, .. } =
         args.list.to_request();
+    let has_window = ranking_options.as_ref().is_some_and(|options| !options.window.is_empty());
+    let is_restricted = has_window || args.list.category.is_some();
     let request = v1::PopularRequest {
-        window_days: args.window.unwrap_or(0),
-        category: args.category.clone().unwrap_or_default(),
+        window_days: 0,
+        category: args.list.category.clone().unwrap_or_default(),
         n,
         scenario,
         filter,
@@ -197,9 +189,21 @@ pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> 
     let cluster = flags.cluster_client()?;
     let response = cluster.call_idempotent(GrpcClient::popular, request).await?;
 
-    let is_restricted = args.window.is_some() || args.category.is_some();
     let empty_message =
         if is_restricted { "no items: nothing was liked in that category and time window" } else { NO_ITEMS_MESSAGE };
+    print_response(flags, &cluster, &response, empty_message).await
+}
+
+/// Shows the items whose likes are rising most.
+pub async fn run_trending(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> {
+    let v1::RecommendRequest { n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms, .. } =
+        args.list.to_request();
+    let category = args.list.category.clone().unwrap_or_default();
+    let request =
+        v1::TrendingRequest { category, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
+    let cluster = flags.cluster_client()?;
+    let response = cluster.call_idempotent(GrpcClient::trending, request).await?;
+    let empty_message = "no items: nothing was liked more than usual in that time window; try a longer --window";
     print_response(flags, &cluster, &response, empty_message).await
 }
 

@@ -7,17 +7,17 @@ use crate::global_flags::GlobalFlags;
 use crate::{http_types, output, schema};
 use docent_api::recommendations::{RecommendBatchResponse, RecommendResult};
 use docent_client::GrpcClient;
-use docent_proto::convert::query::parse_window;
 use docent_proto::v1;
 use docent_types::Error;
 use docent_types::list_kind::ListKind;
+use docent_types::query::parse_window_hours;
 use docent_types::schema::AttributeTypes;
 
 /// Flags of `docent rows`.
 #[derive(Debug, clap::Args)]
 pub struct RowsArgs {
     /// The rows from top to bottom, each one of: recommendations, buy-again[:TYPE,...], bought-together:ITEM,...,
-    /// similar:ITEM, popular[:WINDOW]
+    /// similar:ITEM, popular[:WINDOW], trending[:WINDOW]
     #[arg(value_name = "ROW", required = true, value_parser = parse_row)]
     rows: Vec<RowArgument>,
     /// The user who sees the page
@@ -36,7 +36,7 @@ struct RowArgument {
     list: String,
     item_ids: Vec<String>,
     event_types: Vec<String>,
-    window_days: u32,
+    window: String,
 }
 
 fn parse_row(text: &str) -> Result<RowArgument, String> {
@@ -52,7 +52,10 @@ fn parse_row(text: &str) -> Result<RowArgument, String> {
         ListKind::Similar => row.item_ids = vec![parameter.to_owned()],
         ListKind::BoughtTogether | ListKind::Recommendations => row.item_ids = values,
         ListKind::BuyAgain => row.event_types = values,
-        ListKind::Popular => row.window_days = parse_window(parameter).map_err(|error| error.message)?,
+        ListKind::Popular | ListKind::Trending => {
+            parse_window_hours(parameter).map_err(|error| error.message)?;
+            row.window = parameter.to_owned();
+        }
     }
     Ok(row)
 }
@@ -63,11 +66,12 @@ pub async fn run(flags: &GlobalFlags, args: &RowsArgs) -> Result<()> {
     if !options.cursor.is_empty() {
         return Err(CliError::usage("--cursor continues one list; use it with the command for that list"));
     }
+    let ranking_options = options.ranking_options.clone().unwrap_or_default();
     let rows = args.rows.iter().cloned().map(|row| v1::RecommendRequest {
         list: row.list,
         item_ids: row.item_ids,
         event_types: row.event_types,
-        window_days: row.window_days,
+        ranking_options: Some(v1::RankingOptions { window: row.window, ..ranking_options.clone() }),
         ..options.clone()
     });
     let user_id = args.user.clone().unwrap_or_default();

@@ -79,6 +79,7 @@ fn layout<T: Deserialize<'static>>() -> String {
     );
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);
+    inner!(docent_types::query::WindowScore);
     inner!(docent_types::anonymity::SimilarityEvidence);
     inner!(docent_types::backup::BackupReport, docent_types::backup::ErasureListEntry);
     inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);

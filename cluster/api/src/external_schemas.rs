@@ -33,7 +33,7 @@ macro_rules! enumerations {
 
 enumerations! {
     /// Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs
-    /// `user_id`, which is optional for those two and for `popular`.
+    /// `user_id`, which is optional for those two, `popular` and `trending`.
     ListKind: list_kind::ListKind;
     /// Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own
     /// purchases, a pin, or exploration.

@@ -47,10 +47,7 @@ with_request_options! {
         /// For `buy_again`: the event types that count instead of purchases, such as `play`.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub event_types: Option<Vec<String>>,
-        /// For `popular`: a time window in days or weeks, such as `7d` or `2w`.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub window: Option<String>,
-        /// For `popular`: the category of the items.
+        /// For `popular` and `trending`: the category of the items.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub category: Option<String>,
         /// Time for which the model ranks, at most 366 days ahead. Default: the cursor's, or else now.

@@ -103,6 +103,7 @@ fn option_schema(name: &str) -> RefOr<Schema> {
             .format(Some(SchemaFormat::KnownFormat(KnownFormat::Double)))
             .minimum(Some(min))
             .maximum(Some(max)),
+        AllowedValues::TimeWindow => schema.schema_type(Type::String).pattern(Some("^[0-9]+[hdw]$")),
         AllowedValues::AttributeName => {
             schema.schema_type(Type::String).min_length(Some(1)).max_length(Some(MAX_NAME_BYTES))
         }

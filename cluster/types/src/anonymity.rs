@@ -1,8 +1,8 @@
 //! The anonymity threshold, which keeps what only a few people did out of the lists that others see.
 //!
-//! With a threshold of k, an item's likes count towards `popular` only once k users like it. `similar` and the reasons
-//! of a recommendation connect two items only if k users like both, or if their metadata is similar. This is a minimum
-//! group size as in k-anonymity (Sweeney, 2002). It is not differential privacy.
+//! With a threshold of k, an item's likes count towards `popular` and `trending` only once k users like it. `similar`
+//! and the reasons of a recommendation connect two items only if k users like both, or if their metadata is similar.
+//! This is a minimum group size as in k-anonymity (Sweeney, 2002). It is not differential privacy.
 
 use crate::metadata::ClusterMetadata;
 use serde::{Deserialize, Serialize};

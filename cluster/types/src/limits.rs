@@ -34,6 +34,8 @@ pub const MAX_BLOCKS: usize = 10_000;
 pub const MAX_RESPONSE_ITEMS: u32 = 1_000;
 /// The maximum number of item ids that a query can exclude.
 pub const MAX_EXCLUDED_ITEMS: usize = 10_000;
+/// The longest window of time for popular and trending items: ten years.
+pub const MAX_WINDOW_HOURS: u32 = 3_660 * 24;
 /// How far a timestamp may be in the future. One day allows for clients whose clocks are wrong.
 pub const MAX_FUTURE_MS: i64 = 86_400_000;
 /// The maximum size of an internal message. Larger results are paged.

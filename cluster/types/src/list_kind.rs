@@ -21,6 +21,7 @@ pub enum ListKind {
     BuyAgain,
     Similar,
     Popular,
+    Trending,
 }
 
 impl FromStr for ListKind {
@@ -40,7 +41,7 @@ pub struct SubjectFields {
     pub item_ids: Option<Vec<ItemId>>,
     pub events: Option<Vec<BasketEvent>>,
     pub event_types: Option<Vec<String>>,
-    pub popularity_scope: PopularityScope,
+    pub category: Option<String>,
 }
 
 impl SubjectFields {
@@ -50,7 +51,7 @@ impl SubjectFields {
     /// `Invalid`, naming a field that the list needs and lacks, that belongs to another list, or that is too long.
     pub fn into_request(self) -> Result<RecommendRequest> {
         self.reject_fields_of_other_lists()?;
-        let SubjectFields { list, user_id, item_ids, events, event_types, popularity_scope } = self;
+        let SubjectFields { list, user_id, item_ids, events, event_types, category } = self;
         let subject = match list {
             ListKind::Recommendations => {
                 return QuerySubject::from_request_fields(user_id, item_ids, events).map(RecommendRequest::new);
@@ -64,19 +65,19 @@ impl SubjectFields {
                 Some([item_id]) => QuerySubject::Similar(item_id.clone()),
                 _ => return Err(Error::invalid("item_ids", "the list similar needs exactly one id in item_ids")),
             },
-            ListKind::Popular => QuerySubject::Popular(popularity_scope),
+            ListKind::Popular => QuerySubject::Popular(PopularityScope { category, is_trending: false }),
+            ListKind::Trending => QuerySubject::Popular(PopularityScope { category, is_trending: true }),
         };
         Ok(RecommendRequest { viewer: user_id, ..RecommendRequest::new(subject) })
     }
 
     fn reject_fields_of_other_lists(&self) -> Result<()> {
-        use ListKind::{BoughtTogether, BuyAgain, Popular, Recommendations, Similar};
-        let fields: [(&str, bool, &[ListKind]); 5] = [
+        use ListKind::{BoughtTogether, BuyAgain, Popular, Recommendations, Similar, Trending};
+        let fields: [(&str, bool, &[ListKind]); 4] = [
             ("item_ids", self.item_ids.is_some(), &[Recommendations, BoughtTogether, Similar]),
             ("events", self.events.is_some(), &[Recommendations]),
             ("event_types", self.event_types.is_some(), &[BuyAgain]),
-            ("window", self.popularity_scope.window_days.is_some(), &[Popular]),
-            ("category", self.popularity_scope.category.is_some(), &[Popular]),
+            ("category", self.category.is_some(), &[Popular, Trending]),
         ];
         for (field, is_set, lists) in fields {
             if is_set && !lists.contains(&self.list) {

@@ -113,6 +113,7 @@ pub enum QuerySubject {
     BuyAgain(UserId, Option<Vec<String>>),
     /// Similarity to an item. The taste of the request's viewer re-orders the most similar items.
     Similar(ItemId),
+    /// The most popular or the trending items.
     Popular(PopularityScope),
     /// Items to ask a new user about, except those on which the user has given feedback.
     Onboarding(Option<UserId>),
@@ -174,14 +175,43 @@ impl BasketEvent {
     }
 }
 
-/// Restricts a query for popular items. By default all likes count, and recent ones count more.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Selects a list of popular or trending items. Its window of time is a request option.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PopularityScope {
-    /// Counts only the likes of the last 1 to 3,660 days, including today. Beyond 63 days, the window's edge is aligned
-    /// to a multiple of four weeks.
-    pub window_days: Option<u32>,
     /// Only items of this category.
     pub category: Option<String>,
+    /// Whether items are ranked by the rise of their likes, and not by their number.
+    pub is_trending: bool,
+}
+
+/// A way to rank items by their likes in the last `hours` hours, from 1 to [`limits::MAX_WINDOW_HOURS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WindowScore {
+    /// The number of users who like the item minus those who dislike it.
+    Popular { hours: u32 },
+    /// The excess of likes over those that the item's earlier rate predicts.
+    Trending { hours: u32 },
+}
+
+/// Parses a window of time such as `1h`, `7d` or `2w` into hours. A day is 24 hours.
+///
+/// # Errors
+/// `Invalid` for the field `window`, if the text has another form or the window is empty or longer than ten years.
+pub fn parse_window_hours(text: &str) -> Result<u32> {
+    let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
+    // `parse` alone would accept a leading plus sign.
+    let has_only_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
+    let hours = match (digits.parse::<u32>(), unit) {
+        (Ok(hours), "h") if has_only_digits => hours,
+        (Ok(days), "d") if has_only_digits => days.saturating_mul(24),
+        (Ok(weeks), "w") if has_only_digits => weeks.saturating_mul(7 * 24),
+        _ => return Err(Error::invalid("window", "window must be whole hours, days or weeks, as in 1h, 7d or 2w")),
+    };
+    if !(1..=limits::MAX_WINDOW_HOURS).contains(&hours) {
+        let message = format!("window must be from 1h to {}d", limits::MAX_WINDOW_HOURS / 24);
+        return Err(Error::invalid("window", message));
+    }
+    Ok(hours)
 }
 
 /// The retrieval source of a recommended item.

@@ -11,7 +11,8 @@
 
 use crate::error::{Error, Result};
 use crate::event;
-use crate::limits::{MAX_NAME_BYTES, MAX_RESPONSE_ITEMS};
+use crate::limits::{MAX_NAME_BYTES, MAX_RESPONSE_ITEMS, MAX_WINDOW_HOURS};
+use crate::query::parse_window_hours;
 use crate::rules::{Boost, Cap, MAX_FILTER_BYTES, Pin, Reserve, check_filter_size, check_range};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -31,6 +32,10 @@ macro_rules! with_request_options {
 
                 /// Expression that every item must satisfy, such as `price < 20 and in_stock`.
                 filter: String { allowed: FilterExpression, scope: AllLists }
+
+                /// Counts only the likes of this much time before now. Default: 1d for trending items; all time for
+                /// popular items, favouring recent likes.
+                window: String { allowed: TimeWindow, scope: PopularLists }
 
                 /// Prefers items that differ from those above them in the page. Default: 0.
                 diversity: f64 { allowed: Number { min: 0.0, max: 1.0 }, scope: AllLists }
@@ -131,6 +136,8 @@ pub enum AllowedValues {
         min: f64,
         max: f64,
     },
+    /// A whole number of hours, days or weeks; see [`parse_window_hours`].
+    TimeWindow,
     AttributeName,
     /// Text in the filter language. Only its size is checked here.
     FilterExpression,
@@ -139,8 +146,10 @@ pub enum AllowedValues {
 /// The lists for which an option has a query parameter and a command-line flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OptionScope {
-    /// Recommendations, similar items, popular items and onboarding.
+    /// Recommendations, similar items, popular and trending items, and onboarding.
     AllLists,
+    /// Only popular and trending items.
+    PopularLists,
     /// Only recommendations for a user or a basket.
     UserLists,
 }
@@ -193,6 +202,7 @@ impl RequestOption {
             (AllowedValues::Number { min, max }, OptionValue::Number(value)) => {
                 check_range(self.name, value, min..=max)
             }
+            (AllowedValues::TimeWindow, OptionValue::Text(text)) => parse_window_hours(text).map(drop),
             (AllowedValues::AttributeName, OptionValue::Text(text)) => event::validate_name(self.name, text),
             (AllowedValues::FilterExpression, OptionValue::Text(text)) => check_filter_size(self.name, text),
             _ => Err(self.wrong_type_error()),
@@ -219,6 +229,7 @@ impl AllowedValues {
             AllowedValues::Boolean | AllowedValues::Switch => "true".to_owned(),
             AllowedValues::Integer { max, .. } => max.to_string(),
             AllowedValues::Number { max, .. } => max.to_string(),
+            AllowedValues::TimeWindow => "7d".to_owned(),
             AllowedValues::AttributeName => "seller".to_owned(),
             AllowedValues::FilterExpression => "in_stock".to_owned(),
         }
@@ -231,6 +242,9 @@ impl fmt::Display for AllowedValues {
             AllowedValues::Boolean | AllowedValues::Switch => write!(f, "true or false"),
             AllowedValues::Integer { min, max } => write!(f, "a whole number from {min} to {max}"),
             AllowedValues::Number { min, max } => write!(f, "a number from {min} to {max}"),
+            AllowedValues::TimeWindow => {
+                write!(f, "hours, days or weeks, such as 1h, 7d or 2w, up to {}d", MAX_WINDOW_HOURS / 24)
+            }
             AllowedValues::AttributeName => write!(f, "a name of 1 to {} bytes", MAX_NAME_BYTES),
             AllowedValues::FilterExpression => {
                 write!(f, "an expression of at most {} bytes", MAX_FILTER_BYTES)

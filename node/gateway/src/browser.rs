@@ -18,8 +18,8 @@ const MAX_BROWSER_ITEMS: usize = 100;
 const MAX_BROWSER_EXCLUDED_ITEMS: usize = 1_000;
 /// The most requests in a browser's batch.
 const MAX_BROWSER_QUERIES: usize = 10;
-/// The only request option that a browser may set.
-const PAGE_SIZE_OPTION: &str = "n";
+/// The request options that a browser may set.
+const BROWSER_OPTIONS: [&str; 2] = ["n", "window"];
 
 impl Gateway {
     /// Checks a request for a list, if the caller is a browser.
@@ -109,9 +109,9 @@ fn check_scenario(principal: &Principal, scenario: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the name of a rule that is set, other than the page size.
+/// Returns the name of a rule that is set, other than the [`BROWSER_OPTIONS`].
 fn first_business_rule(rules: &BusinessRules) -> Option<&'static str> {
-    let mut options = REQUEST_OPTIONS.iter().filter(|option| option.name != PAGE_SIZE_OPTION);
+    let mut options = REQUEST_OPTIONS.iter().filter(|option| !BROWSER_OPTIONS.contains(&option.name));
     if let Some(option) = options.find(|option| option.get(rules).is_some()) {
         return Some(option.name);
     }

@@ -47,11 +47,12 @@ impl Gateway {
     /// `Invalid`, naming the field; `NotFound` for an unknown scenario or item; `Unavailable` if no item shard
     /// responds. Lesser failures degrade the response, and its coverage reports them.
     pub async fn recommend(&self, request: RecommendRequest) -> Result<RecommendResponse> {
-        let operation = match request.subject {
+        let operation = match &request.subject {
             QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
             QuerySubject::BoughtTogether(_) => Operation::BoughtTogether,
             QuerySubject::BuyAgain(..) => Operation::BuyAgain,
             QuerySubject::Similar(_) => Operation::Similar,
+            QuerySubject::Popular(scope) if scope.is_trending => Operation::Trending,
             QuerySubject::Popular(_) => Operation::Popular,
             QuerySubject::Onboarding(_) => Operation::Onboarding,
         };

@@ -201,6 +201,10 @@ fn compile_rules(
     schema: &Schema,
     now_ms: i64,
 ) -> Result<CompiledRules> {
+    // A scenario may serve several kinds of lists, so its window is no error.
+    if request.rules.window.is_some() && !matches!(request.subject, QuerySubject::Popular(_)) {
+        return Err(Error::invalid("window", "window is for popular and trending items"));
+    }
     // `now` is rounded to whole seconds, so that shards can reuse the cached result of a filter that names it.
     let parse_context = ParseContext { attribute_types: &schema.attributes.items, now_ms: now_ms - now_ms % 1_000 };
     let no_rules = BusinessRules::default();

@@ -12,7 +12,7 @@ use crate::stages::explain::add_reasons;
 use crate::stages::load_user::load_user;
 use crate::stages::retrieve::{ScanRequest, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
-use docent_proto::internal::shard::{ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{PopularitySearch, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::PageBuilder;
 use docent_steering::rules::CompiledRules;
@@ -20,7 +20,7 @@ use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::product::product_id;
 use docent_types::query::{
-    ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef, PopularityScope, RecommendedItem,
+    ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef, RecommendedItem,
 };
 use docent_types::{Error, ErrorKind, ItemId, Result};
 
@@ -96,7 +96,7 @@ async fn fetch_popularity_if_filtered(
         return Ok(0.0);
     }
     let scan = ScanRequest {
-        retrieval_source: &RetrievalSource::Popular(PopularityScope::default()),
+        retrieval_source: &RetrievalSource::Popular(PopularitySearch::default()),
         limit: 1,
         excluded: &ExcludedItems::default(),
         scan_filter: &ScanFilter { filter: ItemFilter::from_item_ids([item_id]), boosts: Vec::new() },
@@ -198,7 +198,7 @@ async fn explain_by_other_variant(
 
     // The item itself is visible and not excluded, so only its product can keep this scan from finding it.
     let scan = ScanRequest {
-        retrieval_source: &RetrievalSource::Popular(PopularityScope::default()),
+        retrieval_source: &RetrievalSource::Popular(PopularitySearch::default()),
         limit: 1,
         excluded: &query.excluded,
         scan_filter: &ScanFilter { filter: ItemFilter::from_item_ids([&item.item_id]), boosts: Vec::new() },

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// A version's searchable items of one shard.
 #[derive(Debug)]
-pub struct ModelIndex(Box<dyn Retriever>);
+pub struct ModelIndex(pub(crate) Box<dyn Retriever>);
 
 impl From<ProductRetriever> for ModelIndex {
     fn from(retriever: ProductRetriever) -> ModelIndex {

@@ -342,7 +342,16 @@ impl ItemTable {
             None => ModelIndex::build(&*loaded.model, parts, &shard_items)?,
         };
         drop(initial_view);
+        self.install_index(version, index, view)
+    }
 
+    /// Brings a new index up to date with the items and the live counts, and makes it searchable.
+    fn install_index(
+        &self,
+        version: u64,
+        index: ModelIndex,
+        view: impl Fn() -> Result<Arc<dyn StateView>>,
+    ) -> Result<()> {
         // Catch up with the changes that were applied during the build.
         let mut availability = self.pause_effects();
         let mut existing_ids = HashSet::new();
@@ -670,3 +679,6 @@ fn merge_tier_results(
         None => tier_lists.pop().unwrap_or_default(),
     }
 }
+
+#[cfg(test)]
+mod tests;

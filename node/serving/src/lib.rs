@@ -7,7 +7,7 @@
 //! | [`item_table`] | an item shard's serving state: popularity, facets, and an index for each model version |
 //! | [`index`] | a shard's items under one model version |
 //! | [`popularity`] | a shard's items ranked by popularity |
-//! | [`window_score`] | the scores of popular and trending items within a window of time |
+//! | `window_score` | the scores of popular and trending items within a window of time |
 //! | `received_counts` | the counts that an item shard has from each user shard |
 //! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
@@ -34,4 +34,4 @@ pub mod scan_pool;
 pub mod search_batcher;
 mod tag_index;
 mod unliked;
-pub mod window_score;
+mod window_score;

@@ -9,13 +9,13 @@
 //! window moves on, which it does every five minutes.
 
 use crate::algorithm::LikeBucket;
-use crate::window_score::{WindowScore, at_least_threshold};
+use crate::window_score::{at_least_threshold, score_in_window};
 use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_types::ItemId;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
-use docent_types::query::ScoredItem;
+use docent_types::query::{ScoredItem, WindowScore};
 use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
@@ -187,7 +187,7 @@ impl PopularityEntry {
         if !self.is_visible() {
             return None;
         }
-        let score = window.score(&self.counts.buckets, now, anonymity_threshold)?;
+        let score = score_in_window(window, &self.counts.buckets, now, anonymity_threshold)?;
         Some((score * SCORE_PER_LIKE as f32) as i64)
     }
 }

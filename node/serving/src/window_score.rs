@@ -4,50 +4,45 @@
 //! [`docent_shard::popularity_counts::BucketLayout`]. Likes in the future, caused by clock skew, are in every window.
 
 use docent_shard::popularity_counts::{BucketCounts, PERIODS_PER_DAY, PERIODS_PER_HOUR};
+use docent_types::query::WindowScore;
 
 /// The earlier rate of a trending item is measured over this many window lengths, and over at least a day.
 const BASELINE_WINDOWS: i64 = 7;
 /// Added to the variance of the expected likes, so that a few likes on an unknown item do not outrank a clear rise.
 const SMOOTHING_LIKES: f64 = 4.0;
 
-/// A way to rank items by their likes in the last `hours` hours.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WindowScore {
-    /// The number of users who like the item minus those who dislike it.
-    Popular { hours: u32 },
-    /// The excess of new likes over those that the item's earlier rate predicts, in standard deviations of a Poisson
-    /// count: `(observed - expected) / sqrt(expected + 4)`, a smoothed Pearson residual.
-    ///
-    /// Only each user's first like counts. By the newest likes, an item that the same people use every day would seem
-    /// to have had no likes before today.
-    Trending { hours: u32 },
-}
-
-impl WindowScore {
-    /// Returns an item's score at the period `now`, or `None` if it is not positive. Fewer users than
-    /// `anonymity_threshold` count as none.
-    pub(crate) fn score(self, buckets: &[BucketCounts], now: i32, anonymity_threshold: u32) -> Option<f32> {
-        let (WindowScore::Popular { hours } | WindowScore::Trending { hours }) = self;
-        let length = i64::from(hours) * i64::from(PERIODS_PER_HOUR);
-        let start = i64::from(now) - length;
-        let (earlier, within) = split_at_period(buckets, start);
-        let score = match self {
-            WindowScore::Popular { .. } => {
-                let likes = at_least_threshold(within.iter().map(|bucket| bucket.likes), anonymity_threshold);
-                let dislikes = at_least_threshold(within.iter().map(|bucket| bucket.dislikes), anonymity_threshold);
-                (likes - dislikes) as f32
+/// Returns an item's score at the period `now`, or `None` if it is not positive. Fewer users than `anonymity_threshold`
+/// count as none.
+///
+/// The score of a trending item is `(observed - expected) / sqrt(expected + 4)`, a smoothed Pearson residual: the excess
+/// of likes in standard deviations of a Poisson count. Only each user's first like counts there. By the newest likes,
+/// an item that the same people use every day would seem to have had no likes before today.
+pub(crate) fn score_in_window(
+    window: WindowScore,
+    buckets: &[BucketCounts],
+    now: i32,
+    anonymity_threshold: u32,
+) -> Option<f32> {
+    let (WindowScore::Popular { hours } | WindowScore::Trending { hours }) = window;
+    let length = i64::from(hours) * i64::from(PERIODS_PER_HOUR);
+    let start = i64::from(now) - length;
+    let (earlier, within) = split_at_period(buckets, start);
+    let score = match window {
+        WindowScore::Popular { .. } => {
+            let likes = at_least_threshold(within.iter().map(|bucket| bucket.likes), anonymity_threshold);
+            let dislikes = at_least_threshold(within.iter().map(|bucket| bucket.dislikes), anonymity_threshold);
+            (likes - dislikes) as f32
+        }
+        WindowScore::Trending { .. } => {
+            let observed = at_least_threshold(within.iter().map(|bucket| bucket.first_likes), anonymity_threshold);
+            if observed == 0 {
+                return None;
             }
-            WindowScore::Trending { .. } => {
-                let observed = at_least_threshold(within.iter().map(|bucket| bucket.first_likes), anonymity_threshold);
-                if observed == 0 {
-                    return None;
-                }
-                let expected = expected_likes(earlier, start, length, anonymity_threshold);
-                ((observed as f64 - expected) / (expected + SMOOTHING_LIKES).sqrt()) as f32
-            }
-        };
-        (score > 0.0).then_some(score)
-    }
+            let expected = expected_likes(earlier, start, length, anonymity_threshold);
+            ((observed as f64 - expected) / (expected + SMOOTHING_LIKES).sqrt()) as f32
+        }
+    };
+    (score > 0.0).then_some(score)
 }
 
 /// Returns the first likes that the `earlier` buckets predict for the window of `length` periods from `start`.
@@ -89,13 +84,13 @@ mod tests {
     }
 
     fn trend(likes: &[i32], anonymity_threshold: u32) -> Option<f32> {
-        WindowScore::Trending { hours: 24 }.score(&daily(likes), NOW, anonymity_threshold)
+        score_in_window(WindowScore::Trending { hours: 24 }, &daily(likes), NOW, anonymity_threshold)
     }
 
     #[test]
     fn a_window_rolls_across_midnight() {
         let buckets = daily(&[5, 2]);
-        let score = |hours, now| WindowScore::Popular { hours }.score(&buckets, now, 1);
+        let score = |hours, now| score_in_window(WindowScore::Popular { hours }, &buckets, now, 1);
         assert_eq!([score(1, NOW), score(24, NOW), score(25, NOW)], [Some(2.0), Some(2.0), Some(7.0)]);
         assert_eq!(score(1, NOW + 1), None);
     }
@@ -114,6 +109,6 @@ mod tests {
     fn repeated_likes_of_the_same_users_do_not_trend() {
         let first = BucketCounts { start: NOW - 20 * PERIODS_PER_DAY, likes: 0, dislikes: 0, first_likes: 50 };
         let newest = BucketCounts { start: NOW, likes: 50, dislikes: 0, first_likes: 0 };
-        assert_eq!(WindowScore::Trending { hours: 24 }.score(&[first, newest], NOW, 1), None);
+        assert_eq!(score_in_window(WindowScore::Trending { hours: 24 }, &[first, newest], NOW, 1), None);
     }
 }

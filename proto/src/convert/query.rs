@@ -15,31 +15,6 @@ use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 /// The number of items in a response if neither the request nor its scenario sets `n`.
 pub const DEFAULT_PAGE_SIZE: u32 = 10;
 
-/// The longest time window for popular items: ten years.
-pub const MAX_WINDOW_DAYS: u32 = 3_660;
-
-/// Parses a time window for popular items, given in days as in `7d` or in weeks as in `2w`.
-pub fn parse_window(text: &str) -> Result<u32> {
-    let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
-    // `parse` alone would accept a leading plus sign.
-    let has_only_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
-    let days = match (digits.parse::<u32>(), unit) {
-        (Ok(days), "d") if has_only_digits => Some(days),
-        (Ok(weeks), "w") if has_only_digits => weeks.checked_mul(7),
-        _ => None,
-    };
-    let days = days.ok_or_else(|| Error::invalid("window", "window must be days or weeks, as in 7d or 2w"))?;
-    validate_window_days(days)
-}
-
-/// Checks a time window for popular items, in days.
-pub fn validate_window_days(days: u32) -> Result<u32> {
-    match days {
-        1..=MAX_WINDOW_DAYS => Ok(days),
-        _ => Err(Error::invalid("window", format!("window is {days} days; it must be 1 to {MAX_WINDOW_DAYS}"))),
-    }
-}
-
 /// Checks the category to which a list of popular items is limited.
 pub fn validate_category(category: String) -> Result<String> {
     docent_types::event::validate_name("category", &category)?;
@@ -93,11 +68,9 @@ fn parse_optional_user_id(user_id: String) -> Result<Option<UserId>> {
     absent_if_empty(user_id).map(UserId::new).transpose()
 }
 
-/// Checks the window and the category of popular items, where 0 and the empty string mean that a field is not set.
-fn popularity_scope(window_days: u32, category: String) -> Result<PopularityScope> {
-    let window_days = if window_days > 0 { Some(validate_window_days(window_days)?) } else { None };
-    let category = absent_if_empty(category).map(validate_category).transpose()?;
-    Ok(PopularityScope { window_days, category })
+/// Checks a category, where the empty string means that the field is not set.
+fn parse_optional_category(category: String) -> Result<Option<String>> {
+    absent_if_empty(category).map(validate_category).transpose()
 }
 
 /// Converts the events of a basket. An error names the index of the event.
@@ -126,7 +99,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             user_id: parse_optional_user_id(request.user_id)?,
             item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
             event_types: non_empty(request.event_types),
-            popularity_scope: popularity_scope(request.window_days, request.category)?,
+            category: parse_optional_category(request.category)?,
         };
         let RecommendRequest { subject, viewer, .. } = subject_fields.into_request()?;
         Ok(RecommendRequest {
@@ -191,14 +164,38 @@ impl TryFrom<v1::PopularRequest> for RecommendRequest {
     type Error = Error;
 
     fn try_from(request: v1::PopularRequest) -> Result<RecommendRequest> {
-        let scope = popularity_scope(request.window_days, request.category)?;
+        let mut rules = rules_from_proto(request.n, request.filter, request.ranking_options)?;
+        if request.window_days > 0 {
+            if rules.window.is_some() {
+                return Err(Error::invalid("window", "set either window_days or ranking_options.window, not both"));
+            }
+            rules.window = Some(format!("{}d", request.window_days));
+            rules.validate()?;
+        }
+        let category = parse_optional_category(request.category)?;
+        Ok(RecommendRequest {
+            scenario: absent_if_empty(request.scenario),
+            rules,
+            cursor: absent_if_empty(request.cursor),
+            exclude_ids: parse_exclude_ids(request.exclude_ids)?,
+            deadline_ms: request.deadline_ms,
+            ..RecommendRequest::new(QuerySubject::Popular(PopularityScope { category, is_trending: false }))
+        })
+    }
+}
+
+impl TryFrom<v1::TrendingRequest> for RecommendRequest {
+    type Error = Error;
+
+    fn try_from(request: v1::TrendingRequest) -> Result<RecommendRequest> {
+        let category = parse_optional_category(request.category)?;
         Ok(RecommendRequest {
             scenario: absent_if_empty(request.scenario),
             rules: rules_from_proto(request.n, request.filter, request.ranking_options)?,
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
-            ..RecommendRequest::new(QuerySubject::Popular(scope))
+            ..RecommendRequest::new(QuerySubject::Popular(PopularityScope { category, is_trending: true }))
         })
     }
 }

@@ -19,7 +19,7 @@ use docent_types::metadata::ReplicaPlacement;
 use docent_types::outcomes::OutcomesByGroup;
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
-use docent_types::query::{FeatureContribution, PopularityScope, ScoredItem};
+use docent_types::query::{FeatureContribution, ScoredItem, WindowScore};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
@@ -256,7 +256,7 @@ pub enum RetrievalSource {
     /// that its own are eligible, and applies the boosts.
     Scored(Vec<ScoredItem>),
     /// The most popular items.
-    Popular(PopularityScope),
+    Popular(PopularitySearch),
     /// A uniform random sample of the items whose popularity is 0. The scores are random, such that the best hits of all
     /// shards are a uniform sample too. [`ShardHits::items`] counts the items that were drawn from, after filtering.
     Unliked { seed: u64 },
@@ -414,6 +414,15 @@ pub enum ShardResponse {
     AddedTrainingVariants,
     /// Reply to `GetTime`, in milliseconds since 1970.
     Time(i64),
+}
+
+/// A ranking by popularity. By default all likes count, and recent ones count more.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PopularitySearch {
+    /// Ranks by the likes within a window of time, and leaves out the items without a positive score.
+    pub window: Option<WindowScore>,
+    /// Only items of this category.
+    pub category: Option<String>,
 }
 
 /// The pseudo virtual worker whose chunk has one entry, with an empty id: the sum of the counts of all items.

@@ -156,7 +156,7 @@ fn check_coverage(
     let is_withheld =
         recommendation.items.is_empty() && recommendation.has_degradation(RecordedDegradationKind::UserState);
     let queries_all_shards =
-        matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. }) && !is_withheld;
+        matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. }) && !is_withheld;
     if queries_all_shards && asked < u64::from(history.header.item_shards) {
         report("shard not queried", format!("{asked} of {} item shards were queried", history.header.item_shards));
     }

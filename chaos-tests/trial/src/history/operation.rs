@@ -136,6 +136,11 @@ pub enum ClientCall {
         /// Number of items requested.
         n: u32,
     },
+    /// Requests the items whose likes are rising most.
+    Trending {
+        /// Number of items requested.
+        n: u32,
+    },
     /// Sets a schema that declares only the weight of a like. Returns [`CallResponse::Schema`].
     SetSchema {
         /// The weight of a like, which must be positive.
@@ -174,6 +179,7 @@ impl ClientCall {
             ClientCall::Recommend { .. } => "recommend",
             ClientCall::Similar { .. } => "similar",
             ClientCall::Popular { .. } => "popular",
+            ClientCall::Trending { .. } => "trending",
             ClientCall::SetSchema { .. } => "set_schema",
             ClientCall::ReadSchema {} => "read_schema",
             ClientCall::ReadMetadata {} => "read_metadata",
@@ -185,7 +191,7 @@ impl ClientCall {
 
     /// Returns true if the call requests recommendations.
     pub fn is_query(&self) -> bool {
-        matches!(self, ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. })
+        matches!(self, ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. })
     }
 
     /// Returns true if the call changes no state.

@@ -488,12 +488,18 @@ operations! {
             GetPopularItems: get("/v1/popular", "get_popular_items")
                 .summary("List the most popular items")
                 .with_list_parameters()
-                .query::<String>(
-                    "window",
-                    "Time window in days or weeks, such as `7d` or `2w`; at most 3,660 days. Default: all time, \
-                     favouring recent events",
-                )
-                .query::<String>("category", "Category of the items. Default: any")
+                .with_popularity_parameters()
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS),
+        }
+        /// Lists the items whose likes in a window of time most exceed what their earlier rate predicts.
+        Trending {
+            name: "trending",
+            permission: read(&[Query]).open_to_browsers(),
+            rpcs: ["Trending"],
+            GetTrendingItems: get("/v1/trending", "get_trending_items")
+                .summary("List the items whose likes are rising most")
+                .with_list_parameters()
+                .with_popularity_parameters()
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS),
         }
     }
@@ -1069,6 +1075,12 @@ impl RouteSpec {
             )
             .query::<String>("cursor", "`cursor` from the previous page")
             .query::<u32>("deadline_ms", "Time limit in milliseconds")
+    }
+
+    /// Adds the query parameters that apply only to popular and trending items.
+    fn with_popularity_parameters(self) -> RouteSpec {
+        self.with_request_options(OptionScope::PopularLists)
+            .query::<String>("category", "Category of the items. Default: any")
     }
 
     /// Adds the query parameters that apply only to recommendations for a user.

@@ -311,6 +311,10 @@ impl Docent for GrpcService {
         self.recommend_items(request.into_inner()).await
     }
 
+    async fn trending(&self, request: Request<v1::TrendingRequest>) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(request.into_inner()).await
+    }
+
     async fn onboarding(&self, request: Request<v1::OnboardingRequest>) -> GrpcResult<v1::RecommendResponse> {
         self.recommend_items(request.into_inner()).await
     }

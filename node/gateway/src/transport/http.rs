@@ -142,6 +142,7 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetSimilarItems => on(method, recommend::similar),
         Route::GetOnboardingItems => on(method, recommend::onboarding),
         Route::GetPopularItems => on(method, recommend::popular),
+        Route::GetTrendingItems => on(method, recommend::trending),
 
         Route::GetAudience => on(method, audience::get),
         Route::CheckAudience => on(method, audience::check),

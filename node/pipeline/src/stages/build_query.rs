@@ -14,12 +14,12 @@ use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
 use crate::user_rules::rules_for_user;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    FoldInRequest, FoldInResponse, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
+    FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
 };
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
-use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject};
+use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
 use docent_types::{ItemId, Result};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -27,6 +27,8 @@ use std::time::Duration;
 
 /// The pause before a shard is called again after all of its replicas have failed.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// The window for trending items if neither the request nor its scenario sets one.
+const DEFAULT_TRENDING_HOURS: u32 = 24;
 
 /// The output of this stage. It does not change between fetch rounds.
 #[derive(Clone)]
@@ -176,7 +178,7 @@ pub(crate) async fn build_query(
             let model_query = similar_items_query(context, version, item_id).await?;
             (model_query.map(model_source), ItemSource::Similar)
         }
-        QuerySubject::Popular(scope) => (Some(RetrievalSource::Popular(scope.clone())), ItemSource::Popular),
+        QuerySubject::Popular(scope) => (Some(popularity_source(context, scope)?), ItemSource::Popular),
         QuerySubject::Onboarding(_) => (Some(all_items_source(&request.subject)), ItemSource::Popular),
     };
 
@@ -223,7 +225,21 @@ pub(crate) async fn build_query(
 /// window.
 pub(crate) fn all_items_source(subject: &QuerySubject) -> RetrievalSource {
     let category = if let QuerySubject::Popular(scope) = subject { scope.category.clone() } else { None };
-    RetrievalSource::Popular(PopularityScope { window_days: None, category })
+    RetrievalSource::Popular(PopularitySearch { window: None, category })
+}
+
+/// Returns the ranking of popular or trending items, within the window of the request or its scenario.
+fn popularity_source(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    scope: &PopularityScope,
+) -> Result<RetrievalSource> {
+    let hours = context.rules.options.window.as_deref().map(parse_window_hours).transpose()?;
+    let window = if scope.is_trending {
+        Some(WindowScore::Trending { hours: hours.unwrap_or(DEFAULT_TRENDING_HOURS) })
+    } else {
+        hours.map(|hours| WindowScore::Popular { hours })
+    };
+    Ok(RetrievalSource::Popular(PopularitySearch { window, category: scope.category.clone() }))
 }
 
 /// Returns the items of the first [`MAX_HISTORY_SAMPLE`] likes, or of both likes and dislikes.

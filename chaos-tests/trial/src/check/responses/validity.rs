@@ -125,7 +125,7 @@ impl<'a> ResponseValidator<'a> {
 fn requested_size_and_exclusions(call: &ClientCall) -> (usize, Option<&BTreeSet<String>>) {
     match call {
         ClientCall::Recommend { n, exclude, .. } => (*n as usize, Some(exclude)),
-        ClientCall::Similar { n, .. } | ClientCall::Popular { n } => (*n as usize, None),
+        ClientCall::Similar { n, .. } | ClientCall::Popular { n } | ClientCall::Trending { n } => (*n as usize, None),
         _ => (usize::MAX, None),
     }
 }

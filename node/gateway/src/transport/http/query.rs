@@ -7,7 +7,7 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use docent_proto::convert::query;
 use docent_types::context::RequestContext;
-use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest};
+use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::request_options::{OptionScope, REQUEST_OPTIONS, RequestOption};
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, Result, UserId};
@@ -96,7 +96,6 @@ struct PlainParams {
     at: Option<String>,
     event_types: Option<String>,
     session: Option<String>,
-    window: Option<String>,
     category: Option<String>,
 }
 
@@ -145,19 +144,20 @@ impl RecommendParams {
         Some(names.split(',').map(str::to_owned).collect())
     }
 
-    /// Returns the time window and category to which popular items are restricted.
-    pub(crate) fn popularity_scope(&self) -> Result<PopularityScope> {
-        parse_popularity_scope(self.plain.window.as_deref(), self.plain.category.clone())
+    /// Returns the category to which popular or trending items are restricted.
+    pub(super) fn category(&self) -> Result<Option<String>> {
+        self.plain.category.clone().map(query::validate_category).transpose()
     }
 
     /// Builds the request for `subject`, and rejects parameters that apply only to other subjects.
     pub(crate) fn into_request(self, subject: QuerySubject) -> Result<RecommendRequest> {
         let RecommendParams { rules, context, exclude_ids, plain } = self;
         if !matches!(subject, QuerySubject::Popular(_)) {
-            reject_given(
-                "popular items",
-                &[("window", plain.window.is_some()), ("category", plain.category.is_some())],
-            )?;
+            let mut popularity_parameters = vec![("category", plain.category.is_some())];
+            for option in RequestOption::with_scope(OptionScope::PopularLists) {
+                popularity_parameters.push((option.name, option.get(&rules).is_some()));
+            }
+            reject_given("popular and trending items", &popularity_parameters)?;
         }
         if !matches!(subject, QuerySubject::BuyAgain(..)) {
             reject_given("items to buy again", &[("event_types", plain.event_types.is_some())])?;
@@ -200,14 +200,6 @@ impl RecommendParams {
             session: plain.session,
         })
     }
-}
-
-/// Checks the time window and the category to which popular items are restricted.
-pub(super) fn parse_popularity_scope(window: Option<&str>, category: Option<String>) -> Result<PopularityScope> {
-    Ok(PopularityScope {
-        window_days: window.map(query::parse_window).transpose()?,
-        category: category.map(query::validate_category).transpose()?,
-    })
 }
 
 /// Rejects the first of `parameters` that was given. Each is a name and whether the request has it.

@@ -2,7 +2,7 @@
 
 use super::body::StrictJson;
 use super::error::HttpError;
-use super::query::{RecommendParams, parse_popularity_scope};
+use super::query::RecommendParams;
 use super::{HttpState, PathSegment, decode_segment};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -10,7 +10,7 @@ use docent_api::recommendations;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
 use docent_types::list_kind::SubjectFields;
-use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
+use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
 use docent_types::{ItemId, UserId};
 
 /// Responses with more items are encoded off the async threads, because encoding them would delay other requests.
@@ -36,7 +36,7 @@ pub(super) fn to_recommend_request(
         item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
         events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
         event_types: body.event_types,
-        popularity_scope: parse_popularity_scope(body.window.as_deref(), body.category)?,
+        category: body.category.map(query::validate_category).transpose()?,
     };
     let RecommendRequest { subject, viewer, .. } = subject_fields.into_request()?;
 
@@ -139,7 +139,12 @@ pub(super) async fn similar(
 }
 
 pub(super) async fn popular(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
-    let subject = QuerySubject::Popular(params.popularity_scope()?);
+    let subject = QuerySubject::Popular(PopularityScope { category: params.category()?, is_trending: false });
+    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+}
+
+pub(super) async fn trending(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
+    let subject = QuerySubject::Popular(PopularityScope { category: params.category()?, is_trending: true });
     Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
 }
 

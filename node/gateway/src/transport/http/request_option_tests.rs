@@ -65,7 +65,9 @@ fn every_option_round_trips_through_a_json_scenario() {
 fn every_option_is_read_once_from_the_query_string_of_the_lists_in_its_scope() {
     for option in REQUEST_OPTIONS {
         let query = format!("{}={}", option.name, option.allowed.example());
-        assert_eq!(parse_query(&query, user()).unwrap().rules, example_rules(option));
+        let is_for_popular_lists = option.scope == OptionScope::PopularLists;
+        let subject = if is_for_popular_lists { QuerySubject::Popular(Default::default()) } else { user() };
+        assert_eq!(parse_query(&query, subject).unwrap().rules, example_rules(option));
 
         let similar = parse_query(&query, QuerySubject::Similar(ItemId::new("i1").unwrap()));
         assert_eq!(similar.is_ok(), option.scope == OptionScope::AllLists, "{query}");
@@ -97,6 +99,7 @@ fn every_option_of_a_request_overrides_that_of_its_scenario() {
     for option in REQUEST_OPTIONS {
         let other_value = match option.allowed {
             AllowedValues::Boolean | AllowedValues::Switch => "false".to_owned(),
+            AllowedValues::TimeWindow => "1h".to_owned(),
             AllowedValues::Integer { min, .. } => min.to_string(),
             AllowedValues::Number { min, .. } => min.to_string(),
             AllowedValues::AttributeName | AllowedValues::FilterExpression => "other".to_owned(),
@@ -114,6 +117,7 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
     for option in REQUEST_OPTIONS {
         let value = match option.allowed {
             AllowedValues::Boolean | AllowedValues::Switch => json!("perhaps"),
+            AllowedValues::TimeWindow => json!("3661d"),
             AllowedValues::Integer { max, .. } => json!(u64::from(max) + 1),
             AllowedValues::Number { max, .. } => json!(max + 1.0),
             AllowedValues::AttributeName | AllowedValues::FilterExpression => json!("x".repeat(5_000)),
@@ -132,8 +136,10 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
 fn every_option_is_in_the_openapi_document_with_its_description_and_range() {
     let node_limits = crate::GatewaySettings::default().node_limits();
     let document = json!(docent_api::document(&AlgorithmRegistry::from_iter([]), node_limits));
-    let parameters = document["paths"]["/v1/users/{id}/recommendations"]["get"]["parameters"].as_array().unwrap();
     for option in REQUEST_OPTIONS {
+        let is_for_popular_lists = option.scope == OptionScope::PopularLists;
+        let path = if is_for_popular_lists { "/v1/trending" } else { "/v1/users/{id}/recommendations" };
+        let parameters = document["paths"][path]["get"]["parameters"].as_array().unwrap();
         let parameter = parameters.iter().find(|parameter| parameter["name"] == option.name).unwrap();
         let schema = &parameter["schema"];
         assert_eq!(schema["description"], option.help());

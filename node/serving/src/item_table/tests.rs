@@ -1,0 +1,168 @@
+//! Tests how an item table merges the counts of user shards, and passes them to the models that rank by them.
+
+use super::*;
+use crate::algorithm::{ItemPayloadKind, LikeBucket, Retriever};
+use docent_placement::SlotHasher;
+use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
+use docent_shard::record::encode;
+use docent_shard::{InMemoryView, ItemShard, Transaction};
+use docent_types::anonymity::SimilarityEvidence;
+use docent_types::command::ItemCommand;
+use docent_types::item::Item;
+use docent_types::{Keyspace, SLOTS};
+
+/// The total likes that a model has received for each item that it knows, and for the catalog.
+#[derive(Debug, Default)]
+struct ReceivedLikes {
+    items: BTreeMap<String, u64>,
+    catalog: u64,
+}
+
+#[derive(Debug)]
+struct FakeRetriever(Arc<Mutex<ReceivedLikes>>);
+
+fn total_likes(buckets: &[LikeBucket]) -> u64 {
+    buckets.iter().map(|bucket| bucket.likes).sum()
+}
+
+impl Retriever for FakeRetriever {
+    fn uses_live_counts(&self) -> bool {
+        true
+    }
+
+    fn update_live_counts(&self, items: &[(&str, Vec<LikeBucket>)], catalog: &[LikeBucket]) {
+        let mut received = self.0.lock();
+        for (id, buckets) in items {
+            if let Some(likes) = received.items.get_mut(*id) {
+                *likes = total_likes(buckets);
+            }
+        }
+        received.catalog = total_likes(catalog);
+    }
+
+    fn upsert_item(&self, item: &Item) {
+        self.0.lock().items.entry(item.item_id.to_string()).or_default();
+    }
+
+    fn search(&self, _: &[RetrievalRequest<'_>], _: usize) -> Vec<Result<Vec<docent_index::ScoredItem>>> {
+        Vec::new()
+    }
+
+    fn similar_items_query(&self, _: &str, _: SimilarityEvidence) -> Option<EncodedQuery> {
+        None
+    }
+
+    fn item_payloads(&self, _: &[&str], _: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
+        Ok(Vec::new())
+    }
+
+    fn len(&self) -> usize {
+        self.0.lock().items.len()
+    }
+
+    fn needs_rebuild(&self) -> bool {
+        false
+    }
+
+    fn probe_query(&self) -> EncodedQuery {
+        EncodedQuery::new(&())
+    }
+
+    fn item_ids(&self) -> Vec<String> {
+        self.0.lock().items.keys().cloned().collect()
+    }
+
+    fn unhide_item(&self, _: &str) {}
+
+    fn hide_item(&self, _: &str) {}
+
+    fn delete_item(&self, _: &str) {}
+}
+
+struct TestShard {
+    table: ItemTable,
+    view: InMemoryView,
+}
+
+impl TestShard {
+    fn new() -> TestShard {
+        let view = InMemoryView::default();
+        let slots = SlotRange { first: 0, end: SLOTS };
+        let table = ItemTable::open(slots, (SearchEngineKind::Exact, IndexSettings::default()), &view, 0).unwrap();
+        TestShard { table, view }
+    }
+
+    fn create_items(&mut self, ids: &[&str]) {
+        let item_ids = ids.iter().map(|id| ItemId::new(*id).unwrap()).collect();
+        let command = ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
+        let mut tx = Transaction::new(&self.view);
+        let (_, effects) = ItemShard::new(SlotHasher::new(&[7; 16])).apply(&mut tx, 1, command).unwrap();
+        let batch = tx.into_batch();
+        self.view.commit(batch);
+        self.table.apply_effects(&[effects]);
+    }
+
+    fn install_model(&self) -> Arc<Mutex<ReceivedLikes>> {
+        let received = Arc::<Mutex<ReceivedLikes>>::default();
+        let index = ModelIndex(Box::new(FakeRetriever(received.clone())));
+        self.table.install_index(1, index, || Ok(Arc::new(self.view.clone()))).unwrap();
+        received
+    }
+
+    /// Merges and publishes likes from a user shard. The empty id stands for the catalog.
+    fn receive(&self, user_shard: u16, extends: Option<u64>, digest: u64, likes: &[(&str, i32)]) {
+        let mut entries = Vec::new();
+        for &(id, likes) in likes {
+            let buckets = vec![BucketCounts { likes, ..BucketCounts::default() }];
+            entries.push((id, PopularityCounts { event_count: likes.into(), buckets }));
+        }
+        let virtual_worker = if likes[0].0.is_empty() { CATALOG_COUNTS_WORKER } else { 0 };
+        let chunk = PopularityCountsChunk { virtual_worker, digest, extends, segments: vec![encode(&entries).to_vec()] };
+        let user_shard = ShardId { keyspace: Keyspace::Users, index: user_shard };
+        self.table.merge_counts(vec![(user_shard, &chunk)]).unwrap();
+        self.table.publish_changed_counts();
+    }
+}
+
+#[test]
+fn a_new_index_receives_all_counts_and_is_ready_after_the_first_complete_round() {
+    let mut shard = TestShard::new();
+    let ids: Vec<String> = (0..2 * LIVE_COUNTS_BATCH_ITEMS + 1).map(|number| format!("i{number}")).collect();
+    let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
+    shard.create_items(&ids);
+    shard.receive(0, None, 1, &ids.iter().map(|id| (*id, 2)).collect::<Vec<_>>());
+    shard.receive(0, None, 1, &[("", 9_000)]);
+
+    let received = shard.install_model();
+    assert_eq!(received.lock().items.values().filter(|likes| **likes == 2).count(), ids.len());
+    assert_eq!(received.lock().catalog, 9_000);
+    assert!(shard.table.has_index(1) && !shard.table.is_version_ready(1));
+    shard.table.record_count_fetch_round(true);
+    assert!(shard.table.is_version_ready(1));
+}
+
+#[test]
+fn a_model_follows_extensions_replacements_new_items_and_the_anonymity_threshold() {
+    let mut shard = TestShard::new();
+    shard.create_items(&["a", "b"]);
+    let received = shard.install_model();
+    let likes = || received.lock().items.values().copied().collect::<Vec<u64>>();
+
+    shard.receive(0, None, 1, &[("a", 2), ("b", 1), ("c", 4)]);
+    shard.receive(1, None, 1, &[("a", 3)]);
+    assert_eq!(likes(), [5, 1]);
+    shard.receive(0, Some(1), 2, &[("a", 1), ("b", -1)]);
+    shard.receive(0, Some(1), 2, &[("a", 1), ("b", -1)]);
+    shard.receive(0, Some(7), 8, &[("a", 100)]);
+    assert_eq!(likes(), [6, 0], "an extension should apply once, and only to the counts that it extends");
+    shard.receive(0, None, 3, &[("b", 2), ("c", 4)]);
+    assert_eq!(likes(), [3, 2]);
+
+    shard.create_items(&["c"]);
+    assert_eq!(likes(), [3, 2, 4]);
+    shard.receive(0, None, 1, &[("", 20)]);
+    shard.receive(1, None, 1, &[("", 30)]);
+    assert_eq!(received.lock().catalog, 50);
+    shard.table.set_anonymity_threshold(3);
+    assert_eq!(likes(), [3, 0, 4]);
+}

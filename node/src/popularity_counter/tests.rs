@@ -1,0 +1,181 @@
+//! Tests that updates give the same counts as full scans, and when each is due.
+
+use super::*;
+use docent_shard::popularity_counts::{decode_segments, sum_by_item};
+use docent_shard::record::encode;
+use docent_shard::{InMemoryView, Transaction, UserShard};
+use docent_types::command::{EventSelector, UserCommand};
+use docent_types::event::Event;
+use docent_types::schema::Schema;
+use docent_types::{EventId, ItemId, SLOTS, TenantId};
+
+const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
+const HOUR_MS: i64 = 3_600_000;
+const START_MS: i64 = 480_000 * HOUR_MS;
+
+fn user(number: u64) -> UserId {
+    UserId::new(format!("u{number}")).unwrap()
+}
+
+fn item(number: u64) -> ItemId {
+    ItemId::new(format!("i{number}")).unwrap()
+}
+
+fn event(id: u64, user_id: UserId, item_id: ItemId, event_type: &str, timestamp_ms: i64) -> Event {
+    Event {
+        event_id: EventId::new(format!("e{id}")).unwrap(),
+        user_id,
+        item_id,
+        event_type: event_type.into(),
+        value: None,
+        timestamp_ms,
+        session_id: None,
+        recommendation_id: None,
+        position: None,
+        context: BTreeMap::new(),
+        import: None,
+    }
+}
+
+struct TestShard {
+    view: InMemoryView,
+    log_index: u64,
+    now_ms: i64,
+    popularity: ShardPopularity,
+}
+
+impl TestShard {
+    /// Returns a shard that has counted 30 users with 20 likes each.
+    fn counted() -> TestShard {
+        let mut shard =
+            TestShard { view: InMemoryView::default(), log_index: 0, now_ms: START_MS, popularity: Default::default() };
+        shard.append((0..600).map(|id| event(id, user(id % 30), item(id % 23), "like", START_MS - id as i64 * 60_000)));
+        assert_eq!(shard.count(), CountMethod::FullScan);
+        shard
+    }
+
+    fn hasher() -> SlotHasher {
+        SlotHasher::new(&[7; 16])
+    }
+
+    fn apply(&mut self, command: UserCommand) {
+        self.log_index += 1;
+        let mut tx = Transaction::new(&self.view);
+        let (_, effects) = UserShard::new(Self::hasher()).apply(&mut tx, self.log_index, command).unwrap();
+        let batch = tx.into_batch();
+        self.view.commit(batch);
+        self.popularity.record_changes(self.log_index, &effects.users_changed);
+    }
+
+    fn append(&mut self, events: impl IntoIterator<Item = Event>) {
+        let events = events.into_iter().collect();
+        self.apply(UserCommand::Append { tenant: TenantId::default(), events, received_ms: self.now_ms });
+    }
+
+    fn like(&mut self, user_id: UserId) {
+        self.append([event(1_000 + self.log_index, user_id, item(0), "like", self.now_ms)]);
+    }
+
+    fn input(&self) -> CountInput {
+        CountInput { change_index: self.log_index, schema_revision: 1, products_generation: 0, layout: BucketLayout::at(self.now_ms) }
+    }
+
+    /// Counts the shard, and checks the result against a full scan.
+    fn count(&self) -> CountMethod {
+        self.popularity.changed_users.lock().is_tracking = true;
+        let current =
+            Baseline { view: Box::new(self.view.clone()), applied_index: self.log_index, taken_at: Duration::ZERO };
+        let rules = CountRules { hasher: Self::hasher(), schema: &Schema::default(), layout: self.input().layout, products: &CountedProducts::default() };
+        let method = self.popularity.count(current, self.input(), &rules, ALL_SLOTS).unwrap();
+        let (scanned, _) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
+        assert!(sums(&self.popularity.latest.lock().counts) == sums(&scanned), "at log index {}", self.log_index);
+        method
+    }
+
+    fn reason_without_budget(&self, now_ms: u64) -> Option<CountReason> {
+        self.popularity.reason_to_count(self.input(), Duration::from_millis(now_ms), false)
+    }
+}
+
+/// Returns all chunks for a caller that has the counts `known`, or none at all.
+fn chunks_since(counts: &EncodedCounts, known: &[PopularityCountsChunk]) -> Vec<PopularityCountsChunk> {
+    let mut digests: BTreeMap<u16, u64> = (0..64).chain([u16::MAX]).map(|virtual_worker| (virtual_worker, 0)).collect();
+    digests.extend(known.iter().map(|chunk| (chunk.virtual_worker, chunk.digest)));
+    counts.changed_chunks(&digests.into_iter().collect::<Vec<_>>())
+}
+
+/// Returns the encoded sums of all items and of the catalog.
+fn sums(counts: &EncodedCounts) -> bytes::Bytes {
+    let chunks = chunks_since(counts, &[]);
+    let segments = chunks.iter().flat_map(|chunk| &chunk.segments).map(Vec::as_slice);
+    encode(&sum_by_item(decode_segments(segments).unwrap()))
+}
+
+#[test]
+fn updates_give_the_counts_of_a_full_scan() {
+    let mut shard = TestShard::counted();
+    let tenant = TenantId::default;
+    for step in 0..120 {
+        shard.now_ms += HOUR_MS / 3;
+        let user_id = user(step * 7 % 33);
+        let item_id = item(step % 25);
+        match step % 6 {
+            0 => shard.apply(UserCommand::DeleteUser { tenant: tenant(), user_id, erased_ms: shard.now_ms }),
+            1 => shard.apply(UserCommand::DeleteEvents { tenant: tenant(), user_id, events: EventSelector::Item(item_id) }),
+            2 => shard.append([event(1_000 + step, user_id, item_id, "dislike", shard.now_ms)]),
+            _ => shard.append([event(1_000 + step, user_id, item_id, "like", shard.now_ms)]),
+        }
+        assert_eq!(shard.count(), CountMethod::Update);
+    }
+}
+
+#[test]
+fn a_full_scan_follows_whenever_an_update_could_be_wrong_or_slower() {
+    let mut shard = TestShard::counted();
+    shard.like(user(0));
+    shard.popularity.forget_changes(shard.log_index);
+    assert_eq!(shard.count(), CountMethod::FullScan, "after a snapshot was installed");
+    shard.popularity.release_unused_baseline(false, Duration::ZERO);
+    shard.like(user(1));
+    assert_eq!(shard.count(), CountMethod::FullScan, "after the leadership was lost");
+    shard.now_ms -= 2 * HOUR_MS;
+    assert_eq!(shard.count(), CountMethod::FullScan, "after the clock was set back");
+    for number in 0..20 {
+        shard.like(user(number));
+    }
+    assert_eq!(shard.count(), CountMethod::FullScan, "after most users changed");
+}
+
+#[test]
+fn a_caller_receives_only_the_change_to_large_counts() {
+    let mut shard = TestShard::counted();
+    let minutes_ago = |id: u64| START_MS - id as i64 * 300_000;
+    shard.append((0..200).map(|id| event(id, user(100 + id), item(0), "like", minutes_ago(id))));
+    shard.count();
+    let known = chunks_since(&shard.popularity.latest.lock().counts, &[]);
+    shard.like(user(999));
+    shard.count();
+    let changed = chunks_since(&shard.popularity.latest.lock().counts, &known);
+    assert_eq!(changed.len(), 2, "the item's virtual worker and the catalog");
+    assert!(changed.iter().all(|chunk| chunk.extends.is_some() && chunk.segments.concat().len() < 30), "{changed:?}");
+}
+
+#[test]
+fn without_budget_a_shard_is_counted_once_its_writes_have_stopped_or_its_counts_are_overdue() {
+    let mut shard = TestShard::counted();
+    shard.popularity.record_count_duration(CountMethod::FullScan, Duration::ZERO, Duration::from_secs(2), 1);
+    shard.like(user(0));
+    assert_eq!(shard.reason_without_budget(1_000), None);
+    assert_eq!(shard.reason_without_budget(1_005), None, "two polls between two writes do not show an idle shard");
+    assert_eq!(shard.reason_without_budget(9_000), Some(CountReason::Changed));
+    shard.like(user(0));
+    assert_eq!(shard.reason_without_budget(14_000), None);
+    assert_eq!(shard.reason_without_budget(15_000), Some(CountReason::Overdue));
+
+    shard.popularity.release_unused_baseline(false, Duration::ZERO);
+    assert_eq!(shard.reason_without_budget(16_000), None, "a full scan should wait longer than an update");
+    shard.like(user(0));
+    assert_eq!(shard.reason_without_budget(32_000), Some(CountReason::Overdue));
+    shard.count();
+    assert_eq!(shard.reason_without_budget(60_000), Some(CountReason::OldBaseline));
+}

@@ -108,7 +108,7 @@ fn check_best_variant(client: &NodeClient) {
     for (rules, size) in [
         (json!({}), "-M"),
         (json!({ "filter": "size != \"M\"" }), "-S"),
-        (json!({ "boost": [{ "filter": "size = \"L\"", "factor": 2 }] }), "-L"),
+        (json!({ "boost": [{ "filter": "size == \"L\"", "factor": 2 }] }), "-L"),
     ] {
         let mut request = rules;
         request["user_id"] = json!("ada");
@@ -125,7 +125,7 @@ fn check_new_size(client: &NodeClient) {
     let new_items: Vec<Value> = (6..18).map(|product| variant(&format!("p{product}"), "XL")).collect();
     must(client.put("/v1/items", &json!({ "items": new_items })));
     for (group, item) in [(6..12, "p7-XL"), (12..18, "p14-XL")] {
-        let request = json!({ "item_ids": [item], "n": 3, "filter": "size = \"XL\"", "backfill": false });
+        let request = json!({ "item_ids": [item], "n": 3, "filter": "size == \"XL\"", "backfill": false });
         eventually("a new size has its product's evidence", || {
             let products = distinct_products(&recommend(client, request.clone()));
             products.len() == 3 && products.is_subset(&product_names(group.clone()))

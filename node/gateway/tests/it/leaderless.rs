@@ -2,7 +2,7 @@
 
 use crate::fake_cluster::*;
 use docent_types::query::{
-    BasketEvent, Degradation, ExplainVerdict, QuerySubject, RecommendRequest, RecommendResponse,
+    BasketEvent, Degradation, ExplainVerdict, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest,
 };
 use docent_types::{ErrorKind, Keyspace, NodeId};
 
@@ -48,6 +48,36 @@ async fn a_block_applies_to_every_kind_of_query_although_one_follower_lacks_it()
         gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap().verdict,
         ExplainVerdict::Blocked
     );
+}
+
+#[tokio::test]
+async fn a_row_that_needs_the_history_fails_alone_and_the_other_rows_obey_blocks() {
+    let (fake, _) = leaderless_cluster();
+    let ann = user_id("ann");
+    let popular = RecommendRequest::new(QuerySubject::Popular(Default::default()));
+    let rows = [
+        RecommendRequest::new(QuerySubject::BuyAgain(ann.clone(), None)),
+        RecommendRequest { viewer: Some(ann.clone()), ..popular },
+        RecommendRequest::new(QuerySubject::User(ann.clone())),
+    ];
+    let page = RowsRequest {
+        user_id: Some(ann),
+        rows: rows.map(Ok).to_vec(),
+        at_ms: None,
+        context: Default::default(),
+        session: None,
+        deadline_ms: 4_000,
+    };
+    let results = fake.gateway().recommend_rows(page).await.unwrap();
+    assert_eq!(results[0].as_ref().unwrap_err().kind, ErrorKind::Unavailable);
+
+    let mut shown_ids = std::collections::BTreeSet::new();
+    for result in &results[1..] {
+        let response = result.as_ref().unwrap();
+        assert!(!shows_blocked_item(response) && !response.coverage.degraded.is_empty(), "{response:?}");
+        shown_ids.extend(response.items.iter().map(|item| &item.item_id));
+    }
+    assert_eq!(shown_ids.len(), 20);
 }
 
 #[tokio::test]

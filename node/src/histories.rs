@@ -70,8 +70,7 @@ impl HeapSize for HistorySummary {
         let hidden_bytes: usize =
             self.hidden.iter().map(|(_, fingerprints)| size_of_val(fingerprints.as_slice())).sum();
         let interactions = self.feedback.liked.iter().chain(&self.feedback.disliked);
-        let interaction_bytes: usize =
-            interactions.map(|interaction| size_of::<Interaction>() + id_heap_bytes(&interaction.item_id)).sum();
+        let interaction_bytes: usize = interactions.map(interaction_bytes).sum();
         let block_bytes: usize =
             self.restrictions.blocks.iter().map(|item_id| size_of::<ItemId>() + id_heap_bytes(item_id)).sum();
         let attributes = self.restrictions.attributes.iter();
@@ -84,6 +83,10 @@ impl HeapSize for HistorySummary {
             + interaction_bytes
             + block_bytes
     }
+}
+
+fn interaction_bytes(interaction: &Interaction) -> usize {
+    size_of::<Interaction>() + id_heap_bytes(&interaction.item_id) + size_of_val(&*interaction.earlier_likes)
 }
 
 /// Returns the size of an id's allocation: two reference counts and the text.

@@ -25,7 +25,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-store", &["types", "runtime", "shard"]),
     ("docent-index", &[]),
     ("docent-model", &[]),
-    ("docent-train", &["types", "model", "runtime"]),
+    ("docent-train", &["types", "placement", "model", "runtime"]),
     ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "steering"]),
     ("docent-steering", &["types", "placement"]),
     ("docent-families", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),

@@ -42,11 +42,13 @@ pub struct EventDetails {
 }
 
 /// A positive event on an item that the same user liked again later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RepeatedEvent {
     pub item_fingerprint: u64,
     /// The event time, in milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
+    /// The event's [signal](crate::schema::Schema::signal), above 0.
+    pub weight: f32,
     pub details: EventDetails,
 }
 

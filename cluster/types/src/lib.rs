@@ -33,6 +33,7 @@
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
 //! | [`backup`] | the pages of backups, and the list of erasures and opt-outs |
 //! | [`health`] | problems that need an operator's attention |
+//! | [`visit`] | the division of a user's events into visits |
 //! | [`training`] | the settings of a training job |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
 //! | [`quality`] | the quality gate that compares a new model with the live one |
@@ -80,6 +81,7 @@ pub mod study;
 pub mod training;
 pub mod user;
 pub mod user_export;
+pub mod visit;
 
 pub use error::{Error, ErrorKind, Result};
 pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, TenantId, UserId};

@@ -5,8 +5,11 @@
 //! live version was trained. The two jobs' own metrics decide only if there are too few such events. See
 //! `docs/decisions/0033-comparison-with-live-version.md`.
 
+pub mod replay;
+
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::training::AlgorithmSettings;
+use replay::ReplayResult;
 
 /// The metric by which versions are compared. Its 95 % interval is stored as `ndcg@20.low` and `ndcg@20.high`.
 pub const COMPARISON_METRIC: &str = "ndcg@20";
@@ -25,6 +28,9 @@ pub const BASELINE_METRICS: [&str; 3] = ["popularity.users", "popularity.ndcg@20
 /// The suffix of the metric that a component model reaches when it is used alone. It follows the name of the
 /// component's algorithm.
 pub const STANDALONE_SUFFIX: &str = ".standalone.ndcg@20";
+
+/// The time from which a split by time held out all events, in Unix milliseconds.
+pub const HOLDOUT_START_METRIC: &str = "holdout.start_ms";
 
 /// The names of a learned ranker's metrics: 1 if it is enabled, its number of trees, its gain in [`COMPARISON_METRIC`]
 /// over fixed weights, and that gain's standard error.
@@ -118,8 +124,6 @@ impl RegisteredModel {
     /// Describes the version in one line, with its score against popularity and each component model; `None` if nothing
     /// was held out.
     pub fn describe_quality(&self) -> Option<String> {
-        let (ndcg, _) = self.ndcg_with_interval()?;
-        let popularity = self.metric(BASELINE_METRICS[1])?;
         let AlgorithmSettings { title, values, data_dependent_keys, .. } = &self.settings.algorithm;
 
         let mut text = title.clone();
@@ -128,6 +132,12 @@ impl RegisteredModel {
         if !derived_settings.is_empty() {
             text += &format!(" ({})", derived_settings.join(", "));
         }
+        if let Some(replay) = ReplayResult::of(self) {
+            let ranker = self.describe_ranker().unwrap_or_default();
+            return Some(format!("{text}: {}{ranker}", replay.describe(self)));
+        }
+        let (ndcg, _) = self.ndcg_with_interval()?;
+        let popularity = self.metric(BASELINE_METRICS[1])?;
         text += &format!(": {COMPARISON_METRIC} {ndcg:.4}; popularity {popularity:.4}");
         for (name, value) in &self.metrics {
             if let Some(algorithm) = name.strip_suffix(STANDALONE_SUFFIX) {
@@ -170,9 +180,12 @@ impl RegisteredModel {
         }
     }
 
-    /// Returns a reason to hold the version back if it does not beat the popularity baseline, and `None` if it does
+    /// Returns a reason to hold the version back if it does not beat the simple baselines, and `None` if it does
     /// or if too few users were evaluated.
-    fn below_popularity_reason(&self) -> Option<String> {
+    fn below_baseline_reason(&self) -> Option<String> {
+        if let Some(replay) = ReplayResult::of(self) {
+            return replay.held_back_reason();
+        }
         let users = self.evaluated_users()?;
         let popularity = self.metric(BASELINE_METRICS[1])?;
         let (ndcg, _) = self.ndcg_with_interval()?;
@@ -210,7 +223,7 @@ impl ClusterMetadata {
         if !model.activate || !has_never_been_live(model) {
             return None;
         }
-        let Some(live) = self.live else { return model.below_popularity_reason() };
+        let Some(live) = self.live else { return model.below_baseline_reason() };
         if live.version > model.version {
             return Some(format!("the newer version {} is already live", live.version));
         }
@@ -225,9 +238,9 @@ impl ClusterMetadata {
         }
         // An expired chain may hold the data of erased users, so even a worse model replaces it.
         if self.ends_expired_chain(model) {
-            return model.below_popularity_reason();
+            return model.below_baseline_reason();
         }
-        model.below_popularity_reason().or_else(|| self.worse_than_live_reason(model))
+        model.below_baseline_reason().or_else(|| self.worse_than_live_reason(model))
     }
 
     /// Returns the explanation if the version is worse than the live one, and `None` if it is not or they cannot be
@@ -370,8 +383,8 @@ mod tests {
             version.settings.algorithm.set_warm_from(5);
             version
         };
-        assert_eq!(incremental(0.13).below_popularity_reason(), None);
-        assert!(incremental(0.15).below_popularity_reason().is_some());
+        assert_eq!(incremental(0.13).below_baseline_reason(), None);
+        assert!(incremental(0.15).below_baseline_reason().is_some());
 
         let full = model(5, ModelState::Live, &measured(0.3, 1_000.0));
         assert!(matches!(compare_by_own_metrics(&incremental(0.0), &full), QualityVerdict::Inconclusive(_)));

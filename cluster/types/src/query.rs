@@ -155,6 +155,17 @@ pub struct BasketEvent {
     pub timestamp_ms: Option<i64>,
 }
 
+/// A [`BasketEvent`] as the schema interprets it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EventSignal {
+    pub item_id: ItemId,
+    /// Positive for a like, negative for a dislike, otherwise 0.
+    pub weight: f32,
+    /// Milliseconds since 1970.
+    pub timestamp_ms: i64,
+    pub is_purchase: bool,
+}
+
 impl BasketEvent {
     /// Creates the event for an item that is given only by its id.
     pub fn like(item_id: ItemId) -> BasketEvent {

@@ -31,7 +31,7 @@ pub struct TrainSettings {
     pub algorithm: AlgorithmSettings,
     /// Seed of every random number.
     pub seed: u64,
-    /// Share of each user's positives held out for the evaluation, 0 (none) to 0.5.
+    /// Share of the positives held out for the evaluation, 0 (none) to 0.5.
     pub holdout: f64,
     /// The strategy for holding out positives.
     pub split: HoldoutSplit,
@@ -80,11 +80,24 @@ pub struct AlgorithmSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldoutSplit {
-    /// The user's newest positives.
+    /// Everything after one time, the same for all users. Data without times is split like [`Self::Newest`].
     #[default]
     Time,
     /// A random sample, determined by the seed.
     Random,
+    /// Each user's newest positives.
+    Newest,
+}
+
+impl HoldoutSplit {
+    /// Returns the value of the `split` setting.
+    pub fn name(self) -> &'static str {
+        match self {
+            HoldoutSplit::Time => "time",
+            HoldoutSplit::Random => "random",
+            HoldoutSplit::Newest => "newest",
+        }
+    }
 }
 
 impl Default for TrainSettings {

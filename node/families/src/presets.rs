@@ -6,18 +6,31 @@ use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::graph::{GraphAlgorithm, GraphChannel};
 use crate::channels::ials::IalsAlgorithm;
 use crate::channels::nearby::NearbyChannel;
+use crate::channels::orders::OrdersChannel;
 use crate::channels::popular::PopularChannel;
+use crate::channels::repeats::RepeatsChannel;
 use crate::channels::sequence::SequenceAlgorithm;
 use crate::channels::transitions::{TransitionsAlgorithm, TransitionsChannel};
+use crate::channels::trending::TrendingChannel;
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
 use crate::ranker::RankerKind;
 
-/// The default algorithm: every channel under a learned ranker (decision 0047).
+/// The default algorithm: every channel under a learned ranker (decisions 0047 and 0069).
 pub static HYBRID: CompositePreset = CompositePreset {
     name: "hybrid",
-    description: "graph, transitions, ials, content and context under a learned ranker",
-    channels: &[&GraphChannel, &TransitionsChannel, &VectorChannel, &ContentChannel, &NearbyChannel, &PopularChannel],
+    description: "graph, transitions, orders, ials, content, trends and repeats under a learned ranker",
+    channels: &[
+        &GraphChannel,
+        &TransitionsChannel,
+        &OrdersChannel,
+        &VectorChannel,
+        &ContentChannel,
+        &NearbyChannel,
+        &PopularChannel,
+        &TrendingChannel,
+        &RepeatsChannel,
+    ],
     ranker: RankerKind::Learned,
     candidates_per_list: 32,
     min_candidates_per_shard: 0,
@@ -30,7 +43,7 @@ pub static HYBRID: CompositePreset = CompositePreset {
 pub static BLEND: CompositePreset = CompositePreset {
     name: "blend",
     description: "graph, another algorithm and popularity in one ranking",
-    channels: &[&GraphChannel, &VectorChannel],
+    channels: &[&GraphChannel, &VectorChannel, &PopularChannel],
     ranker: RankerKind::Blend,
     candidates_per_list: 50,
     min_candidates_per_shard: 50,

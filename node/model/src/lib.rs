@@ -18,6 +18,7 @@
 //! | [`category_means`] | mean rows of categories, for items added after training |
 //! | [`priors`] | the lift of items given a user's attributes or a request's context |
 //! | [`blend`] | a weighted combination of several models' scores, and the search for its weights |
+//! | [`trend`] | decayed counts of likes, and how an item's recent likes compare with its earlier ones |
 //! | [`ranker`] | learning to rank with a listwise loss: linear weights and boosted trees |
 //! | [`full_ranking`], [`metrics`] | ranking all items, and recall, NDCG, hit rate, MRR and MAP |
 //! | [`evaluation`] | confidence intervals, breakdowns by popularity, and catalog coverage |
@@ -48,6 +49,7 @@ pub mod reduction_tree;
 pub mod sequence;
 pub mod settings;
 pub mod softmax;
+pub mod trend;
 
 pub use adjacency::AdjacencyMatrix;
 pub use fold_in::FoldInSolver;

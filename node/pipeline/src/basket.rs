@@ -1,7 +1,7 @@
 //! Interprets the events of a basket by the same rules as a user's stored events.
 
 use docent_types::ItemId;
-use docent_types::query::BasketEvent;
+use docent_types::query::{BasketEvent, EventSignal};
 use docent_types::schema::Schema;
 use std::collections::BTreeMap;
 
@@ -11,6 +11,18 @@ pub(crate) struct BasketSignal<'a> {
     /// Positive for a like, negative for a dislike, otherwise 0.
     pub(crate) weight: f32,
     pub(crate) timestamp_ms: i64,
+}
+
+impl BasketSignal<'_> {
+    /// Converts the signal to the form in which it is sent to a shard.
+    pub(crate) fn to_event_signal(&self, schema: &Schema) -> EventSignal {
+        EventSignal {
+            item_id: self.event.item_id.clone(),
+            weight: self.weight,
+            timestamp_ms: self.timestamp_ms,
+            is_purchase: self.event.event_type.as_ref().is_some_and(|name| schema.is_purchase(name)),
+        }
+    }
 }
 
 /// Returns the signals of a basket, newest first. Events without a time are taken to be a second apart and to end now.

@@ -60,8 +60,7 @@ pub trait ServingModel: Debug + Send + Sync {
     /// `Unsupported` for an algorithm that does not learn from orders.
     fn bought_together_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
         let _ = (feedback, rows);
-        let message = "this model version has not learned from orders; train one with plain `docent train`";
-        Err(Error::new(ErrorKind::Unsupported, message))
+        Err(no_orders_error())
     }
 
     /// Returns true if the scores of a user's own items tell which of them the user will want again. Otherwise the
@@ -288,6 +287,12 @@ pub fn to_index_exclusions<'s>(searches: &[RetrievalRequest<'s>], ids: &'s [Vec<
 /// Returns the error for a kind of payload that the version's algorithm does not store.
 pub fn unsupported_payload_error() -> Error {
     Error::new(ErrorKind::Internal, "the request asks for item data that this model version's algorithm does not store")
+}
+
+/// Returns the error for a bought-together query to a version that has not counted orders.
+pub fn no_orders_error() -> Error {
+    let message = "this model version has not learned from orders; train one with `docent train --algorithm hybrid`";
+    Error::new(ErrorKind::Unsupported, message)
 }
 
 /// Returns the error for an export of vectors from a version that has none.

@@ -4,16 +4,19 @@
 //! Callers that need the order of arrival find it in [`SequencedEvent::sequence`].
 
 use crate::context_features::attribute_features;
-use crate::feedback::{aggregate_dislikes, aggregate_likes};
+use crate::feedback::aggregate_dislikes;
 use crate::key::{self, RecordKind};
 use crate::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
 use crate::user::UserShard;
 use crate::view::StateView;
+use docent_placement::hash::fingerprint;
 use docent_types::context::ContextFeature;
 use docent_types::error::Result;
 use docent_types::event::Event;
+use docent_types::query::EventSignal;
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
+use docent_types::visit::EventMoment;
 use docent_types::{EventId, ItemId, Slot, SlotRange, TenantId, UserId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,6 +29,56 @@ pub struct Interaction {
     pub confidence: f32,
     /// The time of the newest event, in milliseconds since the Unix epoch.
     pub last_ms: i64,
+    /// The [session](EventMoment::session) of the newest like.
+    pub session: u32,
+    /// True if one of the likes is a [purchase](Schema::is_purchase).
+    pub is_purchased: bool,
+    /// The likes before the newest one, oldest first. There are at most [`Interaction::MAX_EARLIER_LIKES`].
+    pub earlier_likes: Vec<EventMoment>,
+}
+
+impl Interaction {
+    /// The number of an item's earlier likes that are kept. Older ones say little about when the next will come.
+    pub const MAX_EARLIER_LIKES: usize = 63;
+
+    /// Returns the interaction of a single event without a session.
+    pub fn new(item_id: ItemId, confidence: f32, last_ms: i64) -> Interaction {
+        Interaction { item_id, confidence, last_ms, session: 0, is_purchased: false, earlier_likes: Vec::new() }
+    }
+
+    /// Aggregates the likes of one item, which must be in chronological order. Returns `None` if there are none.
+    pub fn from_likes(item_id: ItemId, likes: impl IntoIterator<Item = LikeEvent>) -> Option<Interaction> {
+        let mut likes = likes.into_iter();
+        let first = likes.next()?;
+        let mut interaction = Interaction::new(item_id, first.weight, first.moment.time_ms);
+        interaction.session = first.moment.session;
+        interaction.is_purchased = first.is_purchase;
+        for like in likes {
+            interaction.earlier_likes.push(interaction.newest_moment());
+            interaction.confidence = interaction.confidence.max(like.weight);
+            interaction.last_ms = like.moment.time_ms;
+            interaction.session = like.moment.session;
+            interaction.is_purchased |= like.is_purchase;
+        }
+        let excess = interaction.earlier_likes.len().saturating_sub(Self::MAX_EARLIER_LIKES);
+        interaction.earlier_likes.drain(..excess);
+        interaction.earlier_likes.shrink_to_fit();
+        Some(interaction)
+    }
+
+    /// Returns the time and the session of the newest event.
+    pub fn newest_moment(&self) -> EventMoment {
+        EventMoment { time_ms: self.last_ms, session: self.session }
+    }
+}
+
+/// One positive event on an item.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LikeEvent {
+    pub moment: EventMoment,
+    /// The event's [signal](Schema::signal), above 0.
+    pub weight: f32,
+    pub is_purchase: bool,
 }
 
 /// The user data needed for recommendations and fold-in.
@@ -72,13 +125,19 @@ impl Default for UserHistoryView {
 }
 
 impl UserHistoryView {
-    /// Builds a history from events that are not stored. Each is an item, its [signal](Schema::signal) and a timestamp
-    /// in milliseconds.
-    pub fn from_signals(signals: &[(ItemId, f32, i64)]) -> Result<UserHistoryView> {
+    /// Builds a history from events that are not stored.
+    pub fn from_signals(signals: &[EventSignal]) -> Result<UserHistoryView> {
         let mut aggregator = HistoryAggregator::default();
-        for &(ref item_id, signal, timestamp_ms) in signals {
-            let item_id_range = aggregator.push_item_id(item_id.as_str());
-            aggregator.events.push(HistoryEvent { item_id_range, signal, timestamp_ms, hidden_until_ms: None });
+        for event in signals {
+            let item_id_range = aggregator.push_item_id(event.item_id.as_str());
+            aggregator.events.push(HistoryEvent {
+                item_id_range,
+                signal: event.weight,
+                timestamp_ms: event.timestamp_ms,
+                session: 0,
+                is_purchase: event.is_purchase,
+                hidden_until_ms: None,
+            });
         }
         aggregator.finish()
     }
@@ -365,8 +424,22 @@ struct HistoryEvent {
     item_id_range: std::ops::Range<usize>,
     signal: f32,
     timestamp_ms: i64,
+    /// See [`EventMoment::session`].
+    session: u32,
+    is_purchase: bool,
     /// Until when the event hides its item, if it currently does.
     hidden_until_ms: Option<i64>,
+}
+
+/// Returns those of an item's likes that are newer than all of its dislikes.
+fn unretracted_likes(events: &[HistoryEvent]) -> impl Iterator<Item = LikeEvent> {
+    let newest_dislike_ms = events.iter().filter(|event| event.signal < 0.0).map(|event| event.timestamp_ms).max();
+    let likes = events.iter().filter(move |event| event.signal > 0.0 && Some(event.timestamp_ms) > newest_dislike_ms);
+    likes.map(|event| LikeEvent {
+        moment: EventMoment { time_ms: event.timestamp_ms, session: event.session },
+        weight: event.signal,
+        is_purchase: event.is_purchase,
+    })
 }
 
 impl HistoryAggregator {
@@ -384,6 +457,8 @@ impl HistoryAggregator {
             item_id_range,
             signal: event_type.map_or(0.0, |event_type| event_type.signal(event.value)),
             timestamp_ms: event.timestamp_ms,
+            session: event.session_id.map_or(0, |id| (fingerprint(id) as u32).max(1)),
+            is_purchase: interpretation.schema.is_purchase(event.event_type),
             hidden_until_ms: event_type
                 .and_then(|event_type| event_type.hidden_until(event.value, event.timestamp_ms, interpretation.now_ms)),
         });
@@ -393,7 +468,10 @@ impl HistoryAggregator {
     fn finish(self) -> Result<UserHistoryView> {
         let HistoryAggregator { item_id_buffer, mut events } = self;
         let item_id_str = |event: &HistoryEvent| &item_id_buffer[event.item_id_range.clone()];
-        events.sort_by(|a, b| item_id_str(a).cmp(item_id_str(b)));
+        events.sort_by(|a, b| {
+            let by_item = item_id_str(a).cmp(item_id_str(b));
+            by_item.then((a.timestamp_ms, a.session).cmp(&(b.timestamp_ms, b.session)))
+        });
 
         let mut history = UserHistoryView::default();
         for item_events in events.chunk_by(|a, b| item_id_str(a) == item_id_str(b)) {
@@ -407,18 +485,15 @@ impl HistoryAggregator {
                 .max();
 
             let signals = item_events.iter().map(|event| (event.signal, event.timestamp_ms));
-            let like = aggregate_likes(signals.clone());
             let dislike = aggregate_dislikes(signals);
-            if hidden_until_ms.is_none() && like.is_none() && dislike.is_none() {
+            if hidden_until_ms.is_none() && newest_like_ms.is_none() && dislike.is_none() {
                 continue;
             }
 
             let item_id = check_stored_id(ItemId::new(item_id_str(&item_events[0])))?;
-            if let Some((confidence, last_ms)) = like {
-                history.positives.push(Interaction { item_id: item_id.clone(), confidence, last_ms });
-            }
+            history.positives.extend(Interaction::from_likes(item_id.clone(), unretracted_likes(item_events)));
             if let Some((confidence, last_ms)) = dislike {
-                history.negatives.push(Interaction { item_id: item_id.clone(), confidence, last_ms });
+                history.negatives.push(Interaction::new(item_id.clone(), confidence, last_ms));
             }
             if let Some(until_ms) = hidden_until_ms {
                 history.hidden_until_ms = history.hidden_until_ms.min(until_ms);

@@ -76,7 +76,7 @@ mod user_import;
 pub mod view;
 
 pub use digest::ShardDigest;
-pub use history::{EventInterpretation, Interaction, UserHistoryView};
+pub use history::{EventInterpretation, Interaction, LikeEvent, UserHistoryView};
 pub use item::ItemShard;
 pub use user::UserShard;
 pub use view::{InMemoryView, StateView, Transaction, WriteBatch};

@@ -272,6 +272,7 @@ impl TrainingUserBuilder {
                     repeated_events.push(RepeatedEvent {
                         item_fingerprint: fingerprint(&self.item_id_buffer[event.item_id_range.clone()]),
                         timestamp_ms: event.timestamp_ms,
+                        weight: event.signal,
                         details: event.details,
                     });
                 }

@@ -393,7 +393,8 @@ fn job_settings(settings: &TrainSettings) -> JobSettings {
     let is_incremental = settings.algorithm.is_incremental() && settings.algorithm.warm_from().is_some();
     let hold_out = match settings.split {
         _ if is_incremental => HoldoutStrategy::SinceParent,
-        HoldoutSplit::Time => HoldoutStrategy::Newest(holdout_fraction),
+        HoldoutSplit::Time => HoldoutStrategy::Time(holdout_fraction),
+        HoldoutSplit::Newest => HoldoutStrategy::Newest(holdout_fraction),
         HoldoutSplit::Random => HoldoutStrategy::Random(holdout_fraction),
     };
     let evaluation = (holdout_fraction > 0.0).then(|| EvaluationSettings {

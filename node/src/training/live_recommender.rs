@@ -76,7 +76,7 @@ impl ServingRecommender {
         let mut liked = Vec::with_capacity(history.likes.len());
         for like in &history.likes {
             let item_id = ids.to_serving_id(&like.item_id)?;
-            liked.push(Interaction { item_id, confidence: like.confidence, last_ms: like.last_ts_ms });
+            liked.push(Interaction::new(item_id, like.confidence, like.last_ts_ms));
         }
         let attributes = history.attribute_features.clone();
         let query = self.user_queries.build_offline_query(liked, attributes, history.now_ms, version, deadline).await?;

@@ -202,6 +202,12 @@ pub trait EvaluationRanker: Send + Sync {
         users: Vec<usize>,
         limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError>;
+
+    /// Returns another ranker for the comparison with the live version, if this one uses more than an
+    /// [`AnonymousHistory`](crate::AnonymousHistory) tells that version.
+    fn for_live_comparison(&self) -> Option<Arc<dyn EvaluationRanker>> {
+        None
+    }
 }
 
 /// An [`EvaluationRanker`] that has the whole model in this worker's memory.

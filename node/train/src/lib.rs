@@ -43,6 +43,7 @@
 //! | [`memory`] | the estimate of a job's memory, and its check against a node's budget (pure) |
 //! | [`user_side`] | a worker's user-item matrix and its holdout split (pure) |
 //! | [`item_interner`] | interning of item ids while users are loaded (pure) |
+//! | [`time_split`] | the choice of the time after which events are held out (pure) |
 //! | [`timeline`] | users' positives in chronological order (pure) |
 //! | [`shuffle`] | the shuffle's encoding and the owner's item-user matrix (pure) |
 //! | [`wire`], [`packed`] | binary encoding of numbers and zero-copy decoding of byte fields (pure) |
@@ -60,6 +61,7 @@ mod new_likes;
 pub mod packed;
 pub mod plan;
 pub mod shuffle;
+pub mod time_split;
 pub mod timeline;
 pub mod user_side;
 pub mod wire;

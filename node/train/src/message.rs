@@ -6,6 +6,7 @@
 use crate::{
     PublishedPart, TrainError, WorkerAssignment, packed,
     plan::{DatasetCounts, HoldoutStrategy, LiveBaseline, ParentVersion},
+    time_split::{TimeCut, TimeSample},
     wire,
 };
 use bytes::Bytes;
@@ -216,6 +217,14 @@ pub enum BlobId {
 pub enum TrainRequest {
     /// Opens a session, which holds the worker's state for one run.
     Open(Box<OpenSessionRequest>),
+    /// Reads this worker's users ahead of [`TrainRequest::Load`]. The response is [`TrainResponse::TimesSampled`].
+    SampleTimes(SessionKey),
+    /// Tells a worker where [`HoldoutStrategy::Time`] splits the data in all runs of this attempt.
+    SetTimeCut {
+        key: SessionKey,
+        /// `None` if the data has no usable times.
+        cut: Option<TimeCut>,
+    },
     /// Loads this worker's users. The response is [`TrainResponse::Loaded`].
     Load(SessionKey),
     /// Counts the positives of this owner's items, in preparation for [`TrainRequest::SelectItems`]. The response is
@@ -296,6 +305,8 @@ pub enum TrainResponse {
     Done,
     /// The response to [`TrainRequest::Load`] and [`TrainRequest::SelectItems`].
     Loaded(DatasetCounts),
+    /// When the events of each of the worker's user virtual workers happened.
+    TimesSampled(Vec<(u16, TimeSample)>),
     /// The response to [`TrainRequest::Shuffle`] and [`TrainRequest::CountPositives`].
     Shuffled {
         /// Pairs of (virtual worker, number of items) for this owner's virtual workers.

@@ -95,7 +95,7 @@ impl WorkerAssignment {
     }
 }
 
-/// Selects the positives of a user that are held out for evaluation. A user with one positive keeps it.
+/// Selects the positives that are held out for evaluation. Unless the split is by time, a user with one positive keeps it.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldoutStrategy {
@@ -110,6 +110,9 @@ pub enum HoldoutStrategy {
     /// [`JobPlan::parent`]. This makes the job *incremental*: its only runs continue from the parent, and the evaluated
     /// model is published.
     SinceParent,
+    /// Holds out about this fraction of all events, from one time on; see [`crate::time_split`]. Data without usable
+    /// times is split like [`Self::Newest`].
+    Time(f32),
 }
 
 /// Settings for evaluating a model before it is published.
@@ -157,7 +160,8 @@ impl JobSettings {
     /// [`TrainError::Invalid`] naming the setting.
     pub fn validate(&self) -> Result<(), TrainError> {
         let Some(evaluation) = &self.evaluation else { return Ok(()) };
-        if let HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction) = evaluation.hold_out
+        if let HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction) | HoldoutStrategy::Time(fraction) =
+            evaluation.hold_out
             && !(fraction > 0.0 && fraction < 1.0)
         {
             return Err(TrainError::Invalid("the holdout share must be between 0 and 1".into()));

@@ -3,9 +3,11 @@ use crate::{
     ItemInterner, Positive, SLOTS, SLOTS_PER_VIRTUAL_WORKER, TrainError, UserHistory, VIRTUAL_WORKERS, item_interner,
     new_likes::NewLikeSampler,
     plan::{DatasetCounts, HoldoutStrategy, WorkerAssignment},
-    timeline::{UserTimeline, UserTimelines},
+    time_split::TimeCut,
+    timeline::{UserTimeline, UserTimelines, earlier_events},
 };
 use docent_model::{AdjacencyMatrix, parallel};
+use docent_placement::hash::fingerprint;
 use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::Arc};
 
 /// An item's slot and id. Every worker orders items by this key.
@@ -21,8 +23,12 @@ pub struct UserSide {
     pub adjacency: AdjacencyMatrix,
     /// The transpose of `adjacency`.
     pub by_item: AdjacencyMatrix,
-    /// The held-out positives, in the same shape as `adjacency`.
+    /// The held-out positives, in the same shape as `adjacency`. No user was trained on the items of their row.
     pub held_out: AdjacencyMatrix,
+    /// The training positives that also have held-out events, with the confidence of all their events.
+    held_out_repeats: AdjacencyMatrix,
+    /// For each user, whether any positive was kept for training.
+    has_history: Vec<bool>,
     /// The held-out positives that arrived after the live version's training snapshot.
     pub held_out_since_live: AdjacencyMatrix,
     pub timelines: Arc<UserTimelines>,
@@ -75,6 +81,8 @@ pub(crate) fn validate_and_sort_users(
 #[derive(Clone, Copy)]
 pub(crate) struct SplitOptions<'a> {
     pub(crate) hold_out: Option<HoldoutStrategy>,
+    /// Where [`HoldoutStrategy::Time`] splits, or `None` if the data has no usable times.
+    pub(crate) time_cut: Option<TimeCut>,
     /// Seeds the random split and the tie-breaking between equal timestamps.
     pub(crate) seed: u64,
     /// The maximum number of positives per user.
@@ -118,6 +126,7 @@ impl ItemLookup<'_> {
 struct SplitUsers {
     train: AdjacencyMatrix,
     held_out: AdjacencyMatrix,
+    held_out_repeats: AdjacencyMatrix,
     held_out_since_live: AdjacencyMatrix,
     timelines: Vec<UserTimeline>,
     user_hashes: Vec<u64>,
@@ -132,23 +141,21 @@ impl SplitUsers {
         items: &ItemLookup<'_>,
         options: SplitOptions<'_>,
     ) -> Result<Self, TrainError> {
+        let hasher = SeededHasher::new(options.seed);
         let entry_count = users.iter().map(|user| user.positives.len()).sum();
         let mut split = Self {
             train: AdjacencyMatrix::with_capacity(users.len(), entry_count),
             held_out: AdjacencyMatrix::new(),
+            held_out_repeats: AdjacencyMatrix::new(),
             held_out_since_live: AdjacencyMatrix::new(),
             timelines: Vec::new(),
-            user_hashes: Vec::with_capacity(users.len()),
+            user_hashes: users.iter().map(|user| hasher.hash(&[&user.id])).collect(),
             truncated: TruncationCounts::default(),
         };
-        let hasher = SeededHasher::new(options.seed);
         let live_position = options.live_snapshot_positions.get(usize::from(virtual_worker)).copied();
         let parent_position = options.parent_snapshot_positions.get(usize::from(virtual_worker));
         let mut new_likes = NewLikeSampler::new(parent_position.copied().unwrap_or(u64::MAX));
-        // One user in eight is a cold-start user, up to 4 per virtual worker (256 in total). Users are ordered by slot,
-        // which is a hash, so the first ones are a random sample.
-        let has_cold_start_users = options.holds_out_cold_start_users && options.needs_event_order;
-        let cold_start_count = if has_cold_start_users { ((users.len() + 4) / 8).min(4) } else { 0 };
+        let cold_start_users = choose_cold_start_users(&split.user_hashes, options);
 
         for (index, user) in users.iter_mut().enumerate() {
             items.renumber(&mut user.positives)?;
@@ -159,48 +166,91 @@ impl SplitUsers {
             }
             let positives = newest.as_deref().unwrap_or(&user.positives);
 
-            if index < cold_start_count {
-                split.push_cold_start_user(user, positives, items.keys);
-            } else {
-                let held_out = match options.hold_out {
-                    Some(HoldoutStrategy::SinceParent) => new_likes.choose(positives, || hasher.hash(&[&user.id, ""])),
-                    strategy => choose_holdout(&user.id, positives, items.keys, strategy, &hasher),
-                };
-                split.push_user(positives, &held_out, live_position);
-                if options.needs_event_order {
-                    split.push_timeline(user, positives, &held_out, items.keys);
+            let timeline = match (options.hold_out, options.time_cut) {
+                _ if cold_start_users.contains(&index) => {
+                    split_by_index(user, positives, &Vec::from_iter(0..positives.len()))
                 }
+                (Some(HoldoutStrategy::Time(fraction)), Some(cut)) => match cut.for_user(user, fraction) {
+                    Some(cut_ms) => split_at_time(user, positives, cut_ms, items.keys),
+                    None => split_by_index(user, positives, &[]),
+                },
+                (Some(HoldoutStrategy::SinceParent), _) => {
+                    split_by_index(user, positives, &new_likes.choose(positives, || hasher.hash(&[&user.id, ""])))
+                }
+                (strategy, _) => {
+                    split_by_index(user, positives, &choose_holdout(&user.id, positives, items.keys, strategy, &hasher))
+                }
+            };
+            split.push_rows(&timeline, live_position);
+            if options.needs_event_order {
+                split.timelines.push(timeline.into_chronological(items.keys));
             }
-            split.user_hashes.push(hasher.hash(&[&user.id]));
         }
         Ok(split)
     }
 
-    /// Appends a user's matrix rows. `held_out` holds ascending indexes into `positives`.
-    fn push_user(&mut self, positives: &[Positive], held_out: &[usize], live_position: Option<u64>) {
-        self.train.push_row(training_positives(positives, held_out).map(matrix_entry));
-        let held_out = held_out.iter().map(|index| &positives[*index]);
-        self.held_out.push_row(held_out.clone().map(matrix_entry));
-        let since_live =
-            held_out.filter(|positive| live_position.is_some_and(|position| positive.first_log_index > position));
-        self.held_out_since_live.push_row(since_live.map(matrix_entry));
+    /// Appends a user's matrix rows. The user's positives must be sorted by item.
+    fn push_rows(&mut self, user: &UserTimeline, live_position: Option<u64>) {
+        self.train.push_row(user.trained.iter().map(matrix_entry));
+        self.held_out.push_row(user.held_out.iter().map(matrix_entry));
+        self.held_out_repeats.push_row(user.held_out_repeats.iter().map(matrix_entry));
+        // Without a history there is nothing from which the two versions could rank.
+        let live_position = live_position.filter(|_| !user.trained.is_empty());
+        let is_since_live = |positive: &&Positive| live_position.is_some_and(|at| positive.first_log_index > at);
+        self.held_out_since_live.push_row(user.held_out.iter().filter(is_since_live).map(matrix_entry));
     }
+}
 
-    fn push_timeline(&mut self, user: &UserHistory, positives: &[Positive], held_out: &[usize], keys: &[ItemKey]) {
-        let mut trained = Vec::with_capacity(positives.len() - held_out.len());
-        trained.extend(training_positives(positives, held_out));
-        let held_out = held_out.iter().map(|index| positives[*index]).collect();
-        self.timelines.push(UserTimeline::new(user.id.clone(), trained, held_out, user.side_features.clone(), keys));
+/// Returns the indexes of the users of a virtual worker who are held out entirely: one in eight, and at most 4, which
+/// makes 256 in total.
+fn choose_cold_start_users(user_hashes: &[u64], options: SplitOptions<'_>) -> Vec<usize> {
+    let has_new_users = options.time_cut.is_some_and(|cut| cut.has_new_users);
+    if !options.holds_out_cold_start_users || !options.needs_event_order || has_new_users {
+        return Vec::new();
     }
+    let mut indexes = Vec::from_iter(0..user_hashes.len());
+    // The users with the smallest hashes are the ones who are evaluated.
+    indexes.sort_unstable_by_key(|index| Reverse((user_hashes[*index], *index)));
+    indexes.truncate(((user_hashes.len() + 4) / 8).min(4));
+    indexes
+}
 
-    /// Appends a user with empty matrix rows, whose positives are all in the held-out part of the timeline.
-    fn push_cold_start_user(&mut self, user: &UserHistory, positives: &[Positive], keys: &[ItemKey]) {
-        let side_features = user.side_features.clone();
-        self.timelines.push(UserTimeline::new(user.id.clone(), Vec::new(), positives.to_vec(), side_features, keys));
-        self.train.push_row([]);
-        self.held_out.push_row([]);
-        self.held_out_since_live.push_row([]);
+/// Holds out the positives at the ascending indexes `held_out`.
+fn split_by_index(user: &UserHistory, positives: &[Positive], held_out: &[usize]) -> UserTimeline {
+    let mut trained = Vec::with_capacity(positives.len() - held_out.len());
+    trained.extend(training_positives(positives, held_out));
+    UserTimeline {
+        id: user.id.clone(),
+        trained,
+        held_out: held_out.iter().map(|index| positives[*index]).collect(),
+        side_features: user.side_features.clone(),
+        ..UserTimeline::default()
     }
+}
+
+/// Holds out all events from `cut_ms` on. An item with events on both sides is trained on as it was before that time.
+fn split_at_time(user: &UserHistory, positives: &[Positive], cut_ms: i64, keys: &[ItemKey]) -> UserTimeline {
+    let mut timeline = UserTimeline { cut_ms: Some(cut_ms), ..split_by_index(user, &[], &[]) };
+    for positive in positives {
+        if positive.last_ts_ms < cut_ms {
+            timeline.trained.push(*positive);
+            continue;
+        }
+        let earlier = earlier_events(user.side_features.as_deref(), || fingerprint(&keys[positive.item as usize].1));
+        let before_cut = &earlier[..earlier.partition_point(|event| event.timestamp_ms < cut_ms)];
+        let Some(newest) = before_cut.last() else {
+            timeline.held_out.push(*positive);
+            continue;
+        };
+        timeline.trained.push(Positive {
+            confidence: before_cut.iter().map(|event| event.weight).fold(0.0, f32::max),
+            last_ts_ms: newest.timestamp_ms,
+            details: newest.details,
+            ..*positive
+        });
+        timeline.held_out_repeats.push(*positive);
+    }
+    timeline
 }
 
 fn matrix_entry(positive: &Positive) -> (u32, f32) {
@@ -227,9 +277,9 @@ fn choose_holdout(
     let count = match strategy {
         None | Some(HoldoutStrategy::SinceParent) => 0,
         Some(HoldoutStrategy::LastOne) => 1,
-        Some(HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction)) => {
-            (positives.len() as f64 * f64::from(fraction)).round() as usize
-        }
+        Some(
+            HoldoutStrategy::Newest(fraction) | HoldoutStrategy::Random(fraction) | HoldoutStrategy::Time(fraction),
+        ) => (positives.len() as f64 * f64::from(fraction)).round() as usize,
     };
     let count = count.min(positives.len().saturating_sub(1));
     if count == 0 {
@@ -354,6 +404,7 @@ pub(crate) fn build_user_side(
     let mut timelines = Vec::new();
     let mut train = Vec::new();
     let mut held_out = Vec::new();
+    let mut held_out_repeats = Vec::new();
     let mut held_out_since_live = Vec::new();
     let mut truncated = TruncationCounts::default();
     for result in splits {
@@ -366,6 +417,7 @@ pub(crate) fn build_user_side(
         }
         train.push(split.train);
         held_out.push(split.held_out);
+        held_out_repeats.push(split.held_out_repeats);
         held_out_since_live.push(split.held_out_since_live);
         timelines.extend(split.timelines);
         truncated.users += split.truncated.users;
@@ -373,11 +425,13 @@ pub(crate) fn build_user_side(
     }
     let adjacency = AdjacencyMatrix::concat(threads, &train);
     let held_out = AdjacencyMatrix::concat(threads, &held_out);
+    let held_out_repeats = AdjacencyMatrix::concat(threads, &held_out_repeats);
     let held_out_since_live = AdjacencyMatrix::concat(threads, &held_out_since_live);
     if u32::try_from(adjacency.row_count()).is_err() {
         return Err(TrainError::Input("this worker has more than 2^32 users".into()));
     }
 
+    let has_history = (0..adjacency.row_count()).map(|user| !adjacency.row(user).0.is_empty()).collect();
     let by_item = adjacency.transposed(referenced_items.len());
     let referenced_items = Arc::new(referenced_items);
     let timelines = Arc::new(UserTimelines { users: timelines, items: referenced_items.clone() });
@@ -386,6 +440,8 @@ pub(crate) fn build_user_side(
         adjacency,
         by_item,
         held_out,
+        held_out_repeats,
+        has_history,
         held_out_since_live,
         timelines,
         truncated,
@@ -420,8 +476,8 @@ impl UserSide {
         timeline.trained.iter().filter_map(|positive| self.referenced_item(user, positive.item)).collect()
     }
 
-    /// Converts the index of one of a user's training items from the timelines' items to `referenced_items`. Returns
-    /// `None` if item selection has left the item out.
+    /// Converts a training item of a user's timeline to an index into `referenced_items`. Returns `None` if item
+    /// selection has left it out.
     pub fn referenced_item(&self, user: usize, timeline_item: u32) -> Option<u32> {
         if Arc::ptr_eq(&self.timelines.items, &self.referenced_items) {
             return Some(timeline_item);
@@ -433,12 +489,9 @@ impl UserSide {
         Some(selected[index])
     }
 
-    /// Returns all positives of a cold-start user, and nothing for any other user.
-    fn cold_start_positives(&self, user: usize) -> &[Positive] {
-        match self.timelines.users.get(user) {
-            Some(timeline) if timeline.trained.is_empty() => &timeline.held_out,
-            _ => &[],
-        }
+    /// Returns true if a user has both a history and a held-out item that is new to them.
+    pub fn is_evaluated(&self, user: usize) -> bool {
+        self.has_history[user] && !self.held_out.row(user).0.is_empty()
     }
 
     /// Returns a copy in which the held-out positives are merged back into the training data.
@@ -446,9 +499,12 @@ impl UserSide {
         let mut adjacency = AdjacencyMatrix::new();
         let mut empty_rows = AdjacencyMatrix::new();
         for user in 0..self.adjacency.row_count() {
-            let mut entries: Vec<(u32, f32)> = row_entries(&self.adjacency, user).collect();
+            let (repeated, _) = self.held_out_repeats.row(user);
+            let unchanged =
+                row_entries(&self.adjacency, user).filter(|(item, _)| repeated.binary_search(item).is_err());
+            let mut entries: Vec<(u32, f32)> = unchanged.collect();
+            entries.extend(row_entries(&self.held_out_repeats, user));
             entries.extend(row_entries(&self.held_out, user));
-            entries.extend(self.cold_start_positives(user).iter().map(matrix_entry));
             entries.sort_unstable_by_key(|(item, _)| *item);
             adjacency.push_row(entries);
             empty_rows.push_row([]);
@@ -458,6 +514,8 @@ impl UserSide {
             by_item: adjacency.transposed(self.referenced_items.len()),
             adjacency,
             held_out: empty_rows.clone(),
+            held_out_repeats: empty_rows.clone(),
+            has_history: vec![true; self.has_history.len()],
             held_out_since_live: empty_rows,
             timelines: Arc::new(self.timelines.without_holdout()),
             truncated: self.truncated,
@@ -487,6 +545,8 @@ impl UserSide {
             by_item: adjacency.transposed(referenced_items.len()),
             adjacency,
             held_out: map_columns(&self.held_out, |item| new_numbers[item]),
+            held_out_repeats: map_columns(&self.held_out_repeats, |item| new_numbers[item]),
+            has_history: self.has_history.clone(),
             held_out_since_live: map_columns(&self.held_out_since_live, |item| new_numbers[item]),
             timelines: self.timelines.clone(),
             truncated: self.truncated,
@@ -496,13 +556,11 @@ impl UserSide {
     }
 
     pub(crate) fn counts(&self) -> DatasetCounts {
-        let cold_start_positive_count: usize =
-            (0..self.timelines.users.len()).map(|user| self.cold_start_positives(user).len()).sum();
         DatasetCounts {
             users: self.adjacency.row_count() as u64,
             items: 0,
             positives: self.adjacency.entry_count() as u64,
-            held_out: (self.held_out.entry_count() + cold_start_positive_count) as u64,
+            held_out: self.held_out.entry_count() as u64,
             truncated_users: self.truncated.users,
             truncated_positives: self.truncated.positives,
             has_side_information: self.timelines.users.iter().any(UserTimeline::has_side_information),
@@ -556,6 +614,8 @@ impl UserSide {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::timeline::TimelineEvent;
+    use docent_types::context::{RepeatedEvent, UserSideFeatures};
 
     /// Returns a user of virtual worker 0 with one item per timestamp.
     fn user(items: &mut ItemInterner, times: &[i64]) -> UserHistory {
@@ -578,6 +638,7 @@ mod tests {
     fn split_options(hold_out: Option<HoldoutStrategy>, seed: u64) -> SplitOptions<'static> {
         SplitOptions {
             hold_out,
+            time_cut: None,
             seed,
             history_max: 10,
             live_snapshot_positions: &[],
@@ -645,6 +706,31 @@ mod tests {
             (&put_back.referenced_items, &put_back.virtual_workers),
             (&whole.referenced_items, &whole.virtual_workers)
         );
+    }
+
+    #[test]
+    fn an_item_that_is_liked_again_after_the_cut_is_trained_on_as_it_was_before() {
+        let mut items = ItemInterner::default();
+        let mut user = user(&mut items, &[1, 8, 9]);
+        user.positives[1].confidence = 20.0;
+        let item_fingerprint = fingerprint("i1");
+        let view = RepeatedEvent { item_fingerprint, timestamp_ms: 2, weight: 1.0, details: Default::default() };
+        user.side_features = Some(Arc::new(UserSideFeatures { repeated_events: vec![view], ..Default::default() }));
+        let loaded = vec![validate_and_sort_users(0, vec![user]).unwrap()];
+        let cut = TimeCut { cut_ms: 5, separate_from_ms: 5, replay_from_ms: 0, has_new_users: true };
+        let options = SplitOptions { time_cut: Some(cut), ..split_options(Some(HoldoutStrategy::Time(0.1)), 1) };
+        let side = build_user_side(1, vec![LoadedBatch { items, loaded }], options, 0).unwrap().0;
+
+        assert_eq!(side.adjacency.row(0), (&[0, 1][..], &[1.0, 1.0][..]));
+        assert_eq!(side.held_out.row(0).0, [2]);
+        let timeline = &side.timelines.users[0];
+        let fingerprint = |positive: &Positive| fingerprint(side.timelines.item_id(positive));
+        let times = |events: Vec<TimelineEvent>| Vec::from_iter(events.iter().map(|event| event.timestamp_ms));
+        assert_eq!(times(timeline.trained_events(fingerprint)), [1, 2]);
+        assert_eq!(times(timeline.held_out_events(fingerprint)), [8, 9]);
+        let whole = side.without_holdout();
+        assert_eq!(whole.adjacency.row(0).1, [1.0, 20.0, 1.0]);
+        assert_eq!(times(whole.timelines.users[0].trained_events(fingerprint)), [1, 2, 8, 9]);
     }
 
     #[test]

@@ -632,8 +632,7 @@ pub enum ExportPage {
 pub struct FoldInRequest {
     pub tenant: TenantId,
     pub version: u64,
-    /// Items with the weight of a like (negative for a dislike) and its time in milliseconds since 1970.
-    pub signals: Vec<(ItemId, f32, i64)>,
+    pub signals: Vec<docent_types::query::EventSignal>,
     pub context: RequestContext,
     /// The items whose scores are to be explained.
     pub candidates: Vec<ItemId>,

@@ -1,6 +1,6 @@
 //! Training settings as clients send and receive them: one flat map.
 
-use super::{ALGORITHM_KEY, FromValue, HoldoutSplit, TrainSettings};
+use super::{ALGORITHM_KEY, FromValue, TrainSettings};
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl From<&TrainSettings> for RawSettings {
             .with(ALGORITHM_KEY, SettingValue::Text(algorithm.name))
             .with("seed", SettingValue::Integer(seed))
             .with("holdout", SettingValue::Number(holdout))
-            .with("split", SettingValue::Text(if split == HoldoutSplit::Time { "time" } else { "random" }.to_owned()))
+            .with("split", SettingValue::Text(split.name().to_owned()))
             .with("min_positives", SettingValue::Integer(data_limits.min_positives.into()))
             .with("history_max", SettingValue::Integer(data_limits.history_max.into()))
             .with("refit", SettingValue::Flag(refit))

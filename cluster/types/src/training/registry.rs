@@ -13,10 +13,11 @@ crate::settings! {
     struct CommonOptions {
         /// Random seed: the same data, settings and seed give the same model
         seed: u64 = integer(0, u64::MAX), Fixed("42");
-        /// Share of each user's positives held out for the evaluation
+        /// Share of the positives held out for the evaluation. A split by time holds out at most about 65,000 events
         holdout: f64 = number(0.0, 0.5), Fixed("0.1");
-        /// Positives to hold out: the newest ones, or random ones
-        split: String = choice(&["time", "random"]), Fixed("time");
+        /// Positives to hold out: all after one time, each user's newest ones, or random ones. Data without times is
+        /// split like newest
+        split: String = choice(&["time", "newest", "random"]), Fixed("time");
         /// Minimum positives for an item to be in the model; other items are served like new items
         min_positives: u32 = integer(1, 1_000_000), Fixed("1");
         /// Maximum number of items in the model; the most liked are kept
@@ -296,7 +297,11 @@ pub(super) fn take_common_settings(given: &mut RawSettings) -> Result<TrainSetti
     take_settings(&[COMMON_SETTINGS], given, &mut values)?;
     let CommonOptions { seed, holdout, split, min_positives, items_max, history_max, refit, activate } =
         CommonOptions::read(&values)?;
-    let split = if split == "time" { HoldoutSplit::Time } else { HoldoutSplit::Random };
+    let split = match split.as_str() {
+        "time" => HoldoutSplit::Time,
+        "newest" => HoldoutSplit::Newest,
+        _ => HoldoutSplit::Random,
+    };
     let data_limits = TrainingDataLimits { min_positives, items_max, history_max };
     Ok(TrainSettings { algorithm: AlgorithmSettings::default(), seed, holdout, split, data_limits, refit, activate })
 }

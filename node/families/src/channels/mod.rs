@@ -5,10 +5,13 @@
 //! | [`graph`] | items that co-occur with the history | an item-item graph filter, of which item-kNN is a special case |
 //! | [`transitions`] | items that follow the last likes | decayed counts of which item follows which |
 //! | [`sequence`] | items that a recurrent network predicts next | the parameter server of [`gradient`] |
+//! | [`orders`] | items that are bought with those of the latest visit | the graph filter, over orders |
 //! | [`vectors`] | items with a large inner product | [`ials`], or the parameter server of [`gradient`] |
 //! | [`content`] | items with similar metadata, including new ones | |
 //! | [`nearby`] | items near the request's location | |
 //! | [`popular`] | popular items, overall and in the request's context | |
+//! | [`trending`] | the most liked items of the last hours and days, from live counts | |
+//! | [`repeats`] | the user's own items | |
 //!
 //! To add a channel, implement [`Channel`] in a new folder, add its scores to [`ChannelScores`], give the ranker a
 //! [feature](crate::ranker::features) that reads them, and list the channel in a [preset](crate::presets).
@@ -16,20 +19,26 @@
 mod candidates;
 pub mod content;
 mod continuation;
+mod event_types;
 pub mod gradient;
 pub mod graph;
 pub mod ials;
 pub mod nearby;
+pub mod orders;
 pub mod popular;
+pub mod repeats;
 pub mod sequence;
 pub mod transitions;
+pub mod trending;
 pub mod vectors;
 
 pub use candidates::{Candidate, CandidateList, CandidateRequest};
 pub use continuation::{Continuation, EarlierParts};
+pub(crate) use event_types::EventTypeTable;
 
-use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters, PastLikes};
 use crate::part::PartRange;
+use docent_model::trend::Trend;
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::memory::{MemoryEstimate, WorkerShare};
@@ -201,6 +210,12 @@ pub trait ChannelSearch {
     /// `Invalid` if the query does not fit the model.
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>>;
 
+    /// Returns true if the channel proposes items that the user has liked. If a model has such a channel, the requests
+    /// to all others exclude those items.
+    fn proposes_own_items(&self) -> bool {
+        false
+    }
+
     /// Starts loading the memory that [`Self::score`] will read for an item; see [`docent_index::prefetch`]. It is
     /// called for all candidates before the first is scored.
     fn prefetch(&self, _number: u32) {}
@@ -214,6 +229,10 @@ pub trait ChannelSearch {
 pub struct ChannelScores {
     /// The sum of the graph filter's edges from the history.
     pub graph: f32,
+    /// The recency-weighted sum of its edges from the last few likes.
+    pub recent_graph: f32,
+    /// The mean weight of the edges from the items of the latest visit, in the graph filter over orders.
+    pub orders: f32,
     /// The recency-weighted sum of the transitions from the history, for the short and the long term.
     pub transitions: [f32; 2],
     /// The inner product of the user's vector and the item's.
@@ -234,6 +253,8 @@ pub struct ChannelScores {
     pub attribute_log_lift: f32,
     /// The same for likes in the request's context.
     pub context_log_lift: f32,
-    /// The same for likes in the last trend window.
-    pub trend_log_lift: f32,
+    /// `None` if there are no live counts for the request's time.
+    pub trend: Option<Trend>,
+    /// `None` unless the user has liked the item.
+    pub past_likes: Option<PastLikes>,
 }

@@ -2,6 +2,7 @@
 //! ranker orders them.
 
 use super::items::{IndexedItems, ItemEntry};
+use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
@@ -9,13 +10,15 @@ use super::serving_model::CONTENT_UNIT;
 use crate::channels::vectors::ItemVectors;
 use crate::channels::{CandidateList, CandidateRequest, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
-use crate::ranker::features::{self, FeatureInput};
+use crate::ranker::RankerKind;
+use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
 use docent_index::{Exclusions, ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
+use docent_model::trend::DecayedLikes;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    ItemPayloadKind, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ShardItems, UserFeedback, excluded_item_ids,
-    to_index_exclusions,
+    ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ShardItems, UserFeedback,
+    excluded_item_ids, to_index_exclusions,
 };
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
@@ -31,6 +34,9 @@ use std::sync::Arc;
 
 /// The number of deleted cold-start items below which an index is never rebuilt.
 const MIN_DELETIONS_FOR_REBUILD: usize = 4_096;
+/// The extra weight of orders in a bought-together list. The ranker alone predicts the next like of any type, and would
+/// prefer the alternatives that visitors look at.
+const BOUGHT_TOGETHER_WEIGHT: f32 = 0.5;
 
 /// The indexes of all channels for one model version on one shard.
 #[derive(Debug)]
@@ -111,7 +117,9 @@ impl CompositeIndex {
             first_numbers.push(items.len() as u32);
             for index in items_in_slots(vector_part, shard.slots) {
                 let item = &vector_part.items[index as usize];
-                items.push(item.id.clone(), item.positives, std::mem::take(&mut part.activity[index as usize]));
+                let activity = std::mem::take(&mut part.activity[index as usize]);
+                let number = items.push(item.id.clone(), item.positives, activity);
+                items.entry_mut(number).repeaters = part.repeaters[index as usize];
             }
         }
         let head_size = model.search_limits.vector_head_size();
@@ -179,6 +187,14 @@ impl CompositeIndex {
         }
     }
 
+    /// Makes the index count likes as they were at the time of each query. `states` returns the chronological counts of
+    /// the item with a fingerprint, and `catalog` holds those of all items together.
+    pub(super) fn replay_likes(&self, states: impl Fn(u64) -> Vec<DecayedLikes>, catalog: Vec<DecayedLikes>) {
+        let items = &mut self.state.write().items;
+        let item_states = items.iter().map(|(_, entry)| states(entry.fingerprint)).collect();
+        items.like_counts = LikeCounts::Replayed(CountHistory::new(item_states, catalog));
+    }
+
     /// Keeps the items' metadata from changing until the result is dropped.
     pub(super) fn lock(&self) -> LockedIndex<'_> {
         LockedIndex { index: self, state: self.state.read() }
@@ -193,6 +209,10 @@ impl CompositeIndex {
         let mut scored: Vec<_> = if query.is_anonymous_similarity() {
             let scores = numbers.iter().map(|number| anonymous_similarity(&search.channel_scores(*number)));
             ids.zip(scores).filter(|(_, score)| *score > 0.0).collect()
+        } else if query.is_bought_together {
+            ids.zip(self.bought_together_scores(&search, &numbers))
+                .filter_map(|(id, score)| Some((id, score?)))
+                .collect()
         } else {
             ids.zip(self.model.ranker.scores(&query, &search.features(&numbers))).collect()
         };
@@ -202,6 +222,21 @@ impl CompositeIndex {
             prefetch::<str>(id);
         }
         Ok(scored.into_iter().map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
+    }
+
+    /// Scores candidates as additions to an order. An item that was never in one with the query's items gets `None`.
+    fn bought_together_scores(&self, search: &IndexSearch<'_>, numbers: &[u32]) -> Vec<Option<f32>> {
+        let candidates = search.features(numbers);
+        let ranker_scores = self.model.ranker.scores(search.query, &candidates);
+        let mut scores = Vec::with_capacity(candidates.len());
+        for (features, ranker_score) in candidates.iter().zip(ranker_scores) {
+            let orders = features[BuiltInFeature::Orders as usize];
+            // The ranker also reads vectors and counts, which a single user can change.
+            let is_anonymous = self.model.statistics.has_anonymity_threshold;
+            let score = if is_anonymous { orders } else { ranker_score + BOUGHT_TOGETHER_WEIGHT * orders };
+            scores.push((orders > 0.0 && !features::is_repeat(features)).then_some(score));
+        }
+        scores
     }
 
     /// Returns the edges from `sources` to an item in every channel that has edges, one channel after another.
@@ -263,23 +298,40 @@ impl IndexSearch<'_> {
         is_exhaustive: bool,
     ) -> Result<Vec<Vec<CandidateList>>> {
         let depth = self.index.preset.depth(self.index.slot_count, limit);
-        let mut request = CandidateRequest::new(self.items, exclusions, depth, limit);
+        let excluded_or_own = self.excluded_or_own(exclusions);
+        let new_to_user = Exclusions { fingerprints: &excluded_or_own, ..exclusions };
+        let own_request = CandidateRequest::new(self.items, exclusions, depth, limit);
+        let mut request = CandidateRequest::new(self.items, new_to_user, depth, limit);
         request.is_exhaustive = is_exhaustive;
-        self.channels.iter().map(|channel| channel.propose(&request)).collect()
+        let mut lists = Vec::with_capacity(self.channels.len());
+        for channel in &self.channels {
+            lists.push(channel.propose(if channel.proposes_own_items() { &own_request } else { &request })?);
+        }
+        Ok(lists)
+    }
+
+    /// Returns the ascending fingerprints of the excluded items and of the user's own.
+    fn excluded_or_own(&self, exclusions: Exclusions<'_>) -> Vec<u64> {
+        let mut fingerprints = [exclusions.fingerprints, self.query.own_fingerprints()].concat();
+        // The stable sort merges the two sorted runs in one pass.
+        fingerprints.sort();
+        fingerprints.dedup();
+        fingerprints
     }
 
     /// Returns the ascending numbers of the candidates for a response of `limit` items.
     fn candidates(&self, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<u32>> {
-        let preset = &self.index.preset;
-        let mut request =
-            CandidateRequest::new(self.items, exclusions, preset.depth(self.index.slot_count, limit), limit);
         let mut numbers = Vec::new();
-        for channel in &self.channels {
-            add_candidates(&mut numbers, &channel.propose(&request)?);
+        for lists in self.propose(exclusions, limit, false)? {
+            add_candidates(&mut numbers, &lists);
+        }
+        if numbers.len() >= limit || self.query.is_bought_together {
+            return Ok(numbers);
         }
 
         // Only the vector channel scores every item, so it makes up for a shortage: from its head, then from all items.
-        request.depth = limit.div_ceil(2);
+        let preset = &self.index.preset;
+        let mut request = CandidateRequest::new(self.items, exclusions, limit.div_ceil(2), limit);
         for is_exhaustive in [false, true] {
             if numbers.len() < limit {
                 request.is_exhaustive = is_exhaustive;
@@ -348,7 +400,7 @@ impl Retriever for CompositeIndex {
         let item_id = ItemId::new(id).ok()?;
         let (_, payload) = self.lock().look_up(&[id]).pop()??;
         let rows = RowsByItem::from([(item_id.clone(), payload)]);
-        let liked = vec![Interaction { item_id, confidence: 1.0, last_ms: 0 }];
+        let liked = vec![Interaction::new(item_id, 1.0, 0)];
         let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
         query.into_similar_items_query(evidence).encode()
     }
@@ -385,7 +437,12 @@ impl Retriever for CompositeIndex {
 
     fn probe_query(&self) -> EncodedQuery {
         let vector = self.model.vectors.means.all.clone();
-        EncodedQuery::new(&CompositeQuery { history_len: 1, vector, ..CompositeQuery::default() })
+        EncodedQuery::new(&CompositeQuery {
+            history_len: 1,
+            has_trained_item: true,
+            vector,
+            ..CompositeQuery::default()
+        })
     }
 
     fn item_ids(&self) -> Vec<String> {
@@ -395,6 +452,24 @@ impl Retriever for CompositeIndex {
     fn upsert_item(&self, item: &Item) {
         if self.update_content(item).is_some() {
             self.vectors.upsert(item);
+        }
+    }
+
+    fn uses_live_counts(&self) -> bool {
+        self.preset.ranker == RankerKind::Learned
+    }
+
+    fn update_live_counts(&self, items: &[(&str, Vec<LikeBucket>)], catalog: &[LikeBucket]) {
+        // The write lock stops all searches, so the counts are prepared without it.
+        let numbers: Vec<Option<u32>> = {
+            let state = self.state.read();
+            items.iter().map(|(id, _)| state.items.number(id)).collect()
+        };
+        let known = numbers.into_iter().zip(items).filter_map(|(number, (_, buckets))| Some((number?, buckets)));
+        let likes: Vec<(u32, DecayedLikes)> = known.map(|(number, buckets)| (number, decay_buckets(buckets))).collect();
+        let catalog = decay_buckets(catalog);
+        if let LikeCounts::Live(live) = &mut self.state.write().items.like_counts {
+            live.update(likes, catalog);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The items of one shard by number, with the metadata that all channels share.
 
+use super::like_counts::LikeCounts;
 use crate::part::ItemActivity;
 use crate::ranker::features::windows::GroupHash;
 use docent_model::content::SparseVector;
@@ -14,6 +15,8 @@ pub struct ItemEntry {
     pub fingerprint: u64,
     /// The number of training positives, which is 0 for an item that was not trained.
     pub positives: u32,
+    /// The number of users among those who liked the item at more than one time.
+    pub repeaters: u32,
     /// False for an item that is taken down or deleted.
     pub is_visible: bool,
     /// The TF-IDF vector of the item's current metadata.
@@ -42,11 +45,18 @@ impl ItemEntry {
 pub struct IndexedItems {
     entries: Vec<ItemEntry>,
     numbers: HashMap<Arc<str>, u32>,
+    numbers_by_fingerprint: HashMap<u64, u32>,
+    pub(crate) like_counts: LikeCounts,
 }
 
 impl IndexedItems {
     pub(crate) fn with_capacity(capacity: usize) -> IndexedItems {
-        IndexedItems { entries: Vec::with_capacity(capacity), numbers: HashMap::with_capacity(capacity) }
+        IndexedItems {
+            entries: Vec::with_capacity(capacity),
+            numbers: HashMap::with_capacity(capacity),
+            numbers_by_fingerprint: HashMap::with_capacity(capacity),
+            like_counts: LikeCounts::default(),
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -60,6 +70,11 @@ impl IndexedItems {
     /// Returns an item's number, or `None` if the shard never had the item.
     pub fn number(&self, id: &str) -> Option<u32> {
         self.numbers.get(id).copied()
+    }
+
+    /// Returns the number of the item whose id has this fingerprint.
+    pub fn number_by_fingerprint(&self, fingerprint: u64) -> Option<u32> {
+        self.numbers_by_fingerprint.get(&fingerprint).copied()
     }
 
     /// Returns the item with this number.
@@ -93,10 +108,13 @@ impl IndexedItems {
     pub(crate) fn push(&mut self, id: Arc<str>, positives: u32, activity: ItemActivity) -> u32 {
         let number = self.entries.len() as u32;
         self.numbers.insert(id.clone(), number);
+        let fingerprint = fingerprint(&id);
+        self.numbers_by_fingerprint.insert(fingerprint, number);
         self.entries.push(ItemEntry {
-            fingerprint: fingerprint(&id),
+            fingerprint,
             id,
             positives,
+            repeaters: 0,
             is_visible: false,
             terms: SparseVector::new(),
             location: None,

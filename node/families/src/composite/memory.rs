@@ -2,12 +2,12 @@
 
 use docent_train::memory::{MemoryEstimate, WorkerShare};
 
-/// An item's entry in the index that all channels share, with its content terms and their postings.
-const INDEX_BYTES_PER_ITEM: u64 = 400;
+/// An item's entry in the index that all channels share, with its content terms, their postings and its counts of likes.
+const INDEX_BYTES_PER_ITEM: u64 = 500;
 /// The candidates and features of one user's replay points, which are kept until the ranker is fitted.
-const REPLAY_BYTES_PER_USER: u64 = 48 << 10;
+const REPLAY_BYTES_PER_USER: u64 = 96 << 10;
 /// The number of replay points is limited, and so is their memory.
-const MAX_REPLAY_BYTES: u64 = 320 << 20;
+const MAX_REPLAY_BYTES: u64 = 512 << 20;
 
 /// Combines the estimates of channels that are trained in this order.
 pub(super) fn estimate_composite_memory(share: &WorkerShare, channels: &[MemoryEstimate]) -> MemoryEstimate {

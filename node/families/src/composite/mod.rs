@@ -9,6 +9,8 @@
 //! | `preset` | a list of channels and a kind of ranker, as an algorithm that can be trained and served |
 //! | `parameters` | the global part: statistics of the catalog, the ranker and the vector model's parameters |
 //! | `query` | the query, built from a user's history and the request's context |
+//! | `own_history` | the visits and repeats of a history |
+//! | `like_counts` | the items' decayed likes, live or as they were during a replay |
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index`, `items` | retrieval and ranking on one item shard |
 //! | `memory` | the estimate of the memory that training and serving need |
@@ -16,7 +18,9 @@
 
 mod index;
 mod items;
+mod like_counts;
 mod memory;
+mod own_history;
 mod parameters;
 mod preset;
 mod query;
@@ -24,6 +28,8 @@ mod serving_model;
 mod training;
 
 pub use items::{IndexedItems, ItemEntry};
+pub(crate) use like_counts::{CountsAtRequest, LEADER_HORIZONS};
+pub use own_history::PastLikes;
 pub use parameters::{CompositeGlobal, ModelParameters};
 pub use preset::CompositePreset;
 pub use query::CompositeQuery;

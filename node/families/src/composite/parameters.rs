@@ -1,6 +1,5 @@
 //! The global part of a composite model, which every node holds.
 
-use super::query::trend_window;
 use crate::channels::content::{ItemAttributeTypes, extract_terms};
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
@@ -26,11 +25,12 @@ pub(crate) struct CatalogStatistics {
     /// Reduces item embeddings so that they can be indexed as terms.
     pub(crate) projection: PcaProjection,
     pub(crate) vocabulary: Vocabulary,
-    /// Item popularity conditional on each context feature, user attribute and trend window.
+    /// Item popularity conditional on each context feature and user attribute.
     pub(crate) priors: BTreeMap<ContextFeature, ContextPrior>,
     /// True if the hour and the weekday are context features (the `time_context` setting).
     pub(crate) has_clock: bool,
-    pub(crate) trend_days: u16,
+    /// True if the schema had an anonymity threshold, so that pairs of items come from several users.
+    pub(crate) has_anonymity_threshold: bool,
     pub(crate) windows: FeatureWindows,
 }
 
@@ -129,14 +129,6 @@ impl ModelParameters {
         let CompositeGlobal { statistics, search_limits, ranker, vectors } = CompositeGlobal::decode(global)?;
         let vectors = Arc::new(VectorChannel::load_parameters(&vectors)?);
         Ok(Arc::new(ModelParameters { statistics, search_limits, ranker, vectors }))
-    }
-
-    /// Returns the latest trend window that has a prior and ended before `time_ms`. The window that contains `time_ms`
-    /// would leak future likes into a replay.
-    pub(super) fn trend(&self, time_ms: i64) -> Option<ContextFeature> {
-        let first = trend_window(0, self.statistics.trend_days);
-        let current = trend_window(time_ms, self.statistics.trend_days);
-        self.statistics.priors.range(first..current).next_back().map(|(window, _)| *window)
     }
 
     /// Returns those `features` that have a prior, in ascending order.

@@ -1,14 +1,18 @@
 //! The query of a composite model, which summarizes a user's history and the request's context for the item shards.
 
 use super::items::ItemEntry;
+use super::own_history::{OwnHistory, PastLikes, idle_hours};
 use super::parameters::ModelParameters;
 use crate::channels::graph::GraphQuery;
+use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
 use docent_model::content::{SparseVector, content_profile};
+use docent_model::ranker::QueryFeatures;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{RowsByItem, UserFeedback};
+use docent_shard::Interaction;
 use docent_shard::context_features::context_feature;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{ContextFeature, EncodedContext, HOUR_KEY, WEEKDAY_KEY, WEEKDAYS};
@@ -34,23 +38,28 @@ const MAX_RECENT_PROFILE_TERMS: usize = 96;
 const MAX_PROFILE_ITEMS: usize = 256;
 /// The number of recent locations in a history that are used.
 const MAX_LOCATIONS: usize = 16;
+/// The number of the latest visit's items whose orders are used.
+const MAX_VISIT_ITEMS: usize = 32;
 const HOUR_MS: i64 = 3_600_000;
 
 /// What an item shard returns about an item in a user's history.
 pub(super) struct ContentPayload<'a> {
     pub(super) row: &'a [f32],
+    /// False for a cold-start item.
+    pub(super) is_trained: bool,
     pub(super) location: Option<[f32; 2]>,
     pub(super) groups: Vec<GroupHash>,
     pub(super) terms: SparseVector,
 }
 
 impl<'a> ContentPayload<'a> {
-    /// Packs a payload into floats: the row, the location (infinite if there is none), the number of groups, the
-    /// groups, and then each term with its weight.
+    /// Packs a payload into floats: the row, 1 if the item is trained, the location (infinite if there is none), the
+    /// number of groups, the groups, and then each term with its weight.
     pub(super) fn pack(row: &[f32], entry: &ItemEntry) -> Vec<f32> {
         let ItemEntry { location, groups, terms, .. } = entry;
-        let mut packed = Vec::with_capacity(row.len() + 3 + groups.len() + 2 * terms.len());
+        let mut packed = Vec::with_capacity(row.len() + 4 + groups.len() + 2 * terms.len());
         packed.extend_from_slice(row);
+        packed.push(f32::from(entry.is_trained()));
         packed.extend(location.unwrap_or([f32::INFINITY; 2]));
         packed.push(groups.len() as f32);
         packed.extend(groups.iter().map(|group| *group as f32));
@@ -60,11 +69,17 @@ impl<'a> ContentPayload<'a> {
 
     pub(super) fn unpack(packed: &'a [f32], dim: usize) -> Option<ContentPayload<'a>> {
         let (row, rest) = packed.split_at_checked(dim)?;
-        let (&[lat, lon, groups], rest) = rest.split_first_chunk()?;
+        let (&[trained, lat, lon, groups], rest) = rest.split_first_chunk()?;
         let (groups, terms) = rest.split_at_checked(groups as usize)?;
         let groups = groups.iter().map(|group| *group as GroupHash).collect();
         let terms = terms.as_chunks().0.iter().map(|[term, weight]| (*term as u32, *weight)).collect();
-        Some(ContentPayload { row, location: lat.is_finite().then_some([lat, lon]), groups, terms })
+        Some(ContentPayload {
+            row,
+            is_trained: trained != 0.0,
+            location: lat.is_finite().then_some([lat, lon]),
+            groups,
+            terms,
+        })
     }
 
     /// Extracts just the rows from packed payloads.
@@ -79,7 +94,9 @@ pub(super) struct LikedItem<'a> {
     pub(super) index: usize,
     pub(super) id: &'a ItemId,
     pub(super) content: ContentPayload<'a>,
-    /// Its normalized recency weight in each of the two spans.
+    /// Its weight in the whole history; see [`relative_weights`].
+    pub(super) weight: f32,
+    /// Its normalized weight in each of the two spans: its recency times its confidence.
     pub(super) recency: [f32; 2],
 }
 
@@ -87,11 +104,18 @@ impl<'a> LikedItem<'a> {
     /// Returns the liked items that have a payload in `rows`, newest first. Likes with the same timestamp share their
     /// recency weights equally.
     pub(super) fn from_feedback(feedback: &'a UserFeedback, rows: &'a RowsByItem, dim: usize) -> Vec<LikedItem<'a>> {
+        let weights = relative_weights(&feedback.liked);
         let mut liked = Vec::new();
         for (index, interaction) in feedback.liked.iter().enumerate() {
             if let Some(content) = rows.get(&interaction.item_id).and_then(|packed| ContentPayload::unpack(packed, dim))
             {
-                liked.push(LikedItem { index, id: &interaction.item_id, content, recency: [0.0; 2] });
+                liked.push(LikedItem {
+                    index,
+                    id: &interaction.item_id,
+                    content,
+                    weight: weights[index],
+                    recency: [0.0; 2],
+                });
             }
         }
         let time_ms = |like: &LikedItem<'_>| feedback.liked[like.index].last_ms;
@@ -100,17 +124,28 @@ impl<'a> LikedItem<'a> {
         for (span, decay) in RECENCY_DECAYS.into_iter().enumerate() {
             let mut weights =
                 std::iter::successors(Some(1.0), |weight| Some(weight * decay).filter(|next| *next > 1e-3));
-            let total: f32 = weights.clone().take(liked.len()).sum();
+            let mut total = 0.0;
             for simultaneous in liked.chunk_by_mut(|a, b| time_ms(a) == time_ms(b)) {
-                let weight =
-                    weights.by_ref().take(simultaneous.len()).sum::<f32>() / (total * simultaneous.len() as f32);
+                let weight = weights.by_ref().take(simultaneous.len()).sum::<f32>() / simultaneous.len() as f32;
                 for like in simultaneous {
-                    like.recency[span] = weight;
+                    like.recency[span] = weight * feedback.liked[like.index].confidence;
+                    total += like.recency[span];
                 }
+            }
+            for like in &mut liked {
+                like.recency[span] /= total;
             }
         }
         liked
     }
+}
+
+/// Returns the weight of each liked item relative to the mean. It is the item's confidence times the square root of its
+/// number of likes.
+fn relative_weights(liked: &[Interaction]) -> Vec<f32> {
+    let weight = |like: &Interaction| f64::from(like.confidence) * ((like.earlier_likes.len() + 1) as f64).sqrt();
+    let mean = liked.iter().map(weight).sum::<f64>() / liked.len() as f64;
+    liked.iter().map(|like| (weight(like) / mean) as f32).collect()
 }
 
 /// Everything that a shard needs to compute a candidate's features.
@@ -120,7 +155,17 @@ pub struct CompositeQuery {
     pub(crate) history_len: u32,
     /// What a similar-items query may use. It is `None` for a user's recommendations.
     pub(crate) similarity_evidence: Option<SimilarityEvidence>,
+    /// True if the response may have only items that were in an order with those of the history.
+    pub(crate) is_bought_together: bool,
+    /// False if the history has only cold-start items.
+    pub(crate) has_trained_item: bool,
     pub(crate) history: GraphQuery,
+    /// The weight of each liked item, in the order of `history`. Empty if all weights are 1.
+    pub(crate) history_weights: Vec<f32>,
+    /// The user's likes of each item, in the order of `history`. Empty for a model that knows no repeats.
+    pub(crate) past_likes: Vec<PastLikes>,
+    /// The fingerprints of the newest items of the latest visit, with weights that sum to 1.
+    pub(crate) last_visit: Vec<(u64, f32)>,
     /// For each span, the fingerprints of the most recent items with their recency weights.
     pub(crate) recent: [Vec<(u64, f32)>; 2],
     /// The user's iALS vector. Empty if there is no history.
@@ -133,12 +178,16 @@ pub struct CompositeQuery {
     pub(crate) recent_profile: SparseVector,
     /// The latitude and longitude of the most recent items that have a location.
     pub(crate) history_locations: Vec<[f32; 2]>,
-    /// The number of likes in the hour that ends with the last like.
-    pub(crate) session_len: u32,
-    /// Minutes between the last like and the one before.
-    pub(crate) gap_minutes: f32,
-    /// The last complete trend window before the last like.
-    pub(crate) trend: Option<ContextFeature>,
+    /// The number of likes in the latest visit.
+    pub(crate) last_visit_len: u32,
+    /// The share of the user's likes that were repeats.
+    pub(crate) repeat_share: f32,
+    /// The time of the newest like, in Unix milliseconds.
+    pub(crate) last_like_ms: Option<i64>,
+    /// The hours from that like to the request, or 0 if the visit continues.
+    pub(crate) idle_hours: f32,
+    /// The time for which live counts are read, or `None` to do without them.
+    pub(crate) counts_time_ms: Option<i64>,
     /// The most recent likes, if the schema declares window features. A cached query holds them. Before the query is
     /// sent, [`CompositeQuery::with_request_time`] replaces them by `window_values`.
     pub(crate) likes: Vec<TimedLike>,
@@ -155,14 +204,12 @@ impl CompositeQuery {
         let liked = LikedItem::from_feedback(feedback, rows, dim);
 
         let profile_items = liked.iter().take(MAX_PROFILE_ITEMS);
-        let all_terms: Vec<_> = profile_items.clone().map(|like| (&like.content.terms, 1.0)).collect();
+        let all_terms: Vec<_> = profile_items.clone().map(|like| (&like.content.terms, like.weight)).collect();
         let weighted_terms = profile_items.map(|like| (&like.content.terms, like.recency[SHORT_TERM]));
         let last_terms: Vec<_> = weighted_terms.take_while(|(_, weight)| *weight > 0.0).collect();
-        let times = liked.iter().map(|like| feedback.liked[like.index].last_ms);
-        let last_ms = times.clone().next().unwrap_or(i64::MAX);
-        let mut ages_ms = times.map(|ms| last_ms.saturating_sub(ms));
-        Ok(CompositeQuery {
+        let mut query = CompositeQuery {
             history_len: liked.len() as u32,
+            has_trained_item: liked.iter().any(|like| like.content.is_trained),
             history: GraphQuery::from_feedback(feedback).unwrap_or_default(),
             recent: [SHORT_TERM, LONG_TERM].map(|span| recent_fingerprints(&liked, span)),
             vector: model.vectors.user_vector(feedback, &ContentPayload::rows(rows, dim))?.unwrap_or_default(),
@@ -170,9 +217,6 @@ impl CompositeQuery {
             profile: content_profile(&all_terms, MAX_PROFILE_TERMS),
             recent_profile: content_profile(&last_terms, MAX_RECENT_PROFILE_TERMS),
             history_locations: liked.iter().filter_map(|like| like.content.location).take(MAX_LOCATIONS).collect(),
-            session_len: ages_ms.clone().take_while(|ms| *ms < HOUR_MS).count() as u32,
-            gap_minutes: ages_ms.nth(1).unwrap_or(0) as f32 / 60_000.0,
-            trend: model.trend(last_ms),
             likes: if model.statistics.windows.features.is_empty() {
                 Vec::new()
             } else {
@@ -180,7 +224,55 @@ impl CompositeQuery {
             },
             attributes: model.features_with_priors(&feedback.attribute_features),
             ..CompositeQuery::default()
-        })
+        };
+        match model.ranker.kind() {
+            RankerKind::Learned => query.add_own_history(&feedback.liked),
+            RankerKind::Blend => query.recent = Default::default(),
+        }
+        Ok(query)
+    }
+
+    /// Adds the weights, visits and repeats of the liked items.
+    fn add_own_history(&mut self, liked: &[Interaction]) {
+        let own = OwnHistory::new(liked);
+        let weights = relative_weights(liked);
+        let fingerprints: Vec<u64> = liked.iter().map(|like| fingerprint(like.item_id.as_str())).collect();
+        let mut indexes = Vec::from_iter(0..liked.len());
+        indexes.sort_unstable_by_key(|index| fingerprints[*index]);
+        self.past_likes = indexes.iter().map(|index| own.items[*index]).collect();
+        if weights.iter().any(|weight| *weight != 1.0) {
+            self.history_weights = indexes.iter().map(|index| weights[*index]).collect();
+        }
+
+        indexes.retain(|index| own.items[*index].is_in_last_visit);
+        indexes.sort_by_key(|index| Reverse(liked[*index].last_ms));
+        indexes.truncate(MAX_VISIT_ITEMS);
+        let total: f32 = indexes.iter().map(|index| liked[*index].confidence).sum();
+        self.last_visit =
+            indexes.iter().map(|index| (fingerprints[*index], liked[*index].confidence / total)).collect();
+        self.last_visit_len = own.last_visit_len;
+        self.repeat_share = own.repeat_share;
+        self.last_like_ms = own.last_ms;
+    }
+
+    /// Returns the ascending fingerprints of the items that only the repeats channel may propose.
+    pub(crate) fn own_fingerprints(&self) -> &[u64] {
+        if self.past_likes.is_empty() { &[] } else { self.history.sources().liked }
+    }
+
+    /// Returns true if the user's last visit ended before the request.
+    pub(crate) fn is_visit_start(&self) -> bool {
+        self.idle_hours > 0.0
+    }
+
+    /// Returns the number of likes in the visit to which the request belongs.
+    pub(crate) fn current_visit_len(&self) -> u32 {
+        if self.is_visit_start() { 0 } else { self.last_visit_len }
+    }
+
+    /// Returns what the weights of a learned ranker depend on.
+    pub(crate) fn features(&self) -> QueryFeatures {
+        QueryFeatures { history_len: self.history_len, is_visit_start: self.is_visit_start() }
     }
 
     /// Turns the query of a history of one item into the query for similar items, and drops what it may not use.
@@ -204,10 +296,12 @@ impl CompositeQuery {
         self.similarity_evidence.is_some_and(|evidence| evidence != SimilarityEvidence::All)
     }
 
-    /// Computes the window features for a request at `now_ms`.
+    /// Computes what depends on the time, for a request at `now_ms`.
     #[must_use]
     pub(super) fn with_request_time(mut self, model: &ModelParameters, now_ms: i64) -> CompositeQuery {
         self.window_values = model.statistics.windows.values_at(&std::mem::take(&mut self.likes), now_ms);
+        self.idle_hours = self.last_like_ms.map_or(0.0, |last_ms| idle_hours(last_ms, now_ms));
+        self.counts_time_ms = Some(now_ms);
         self
     }
 
@@ -270,10 +364,4 @@ pub(super) fn with_time_features(mut context: EncodedContext, time_ms: Option<i6
         }
     }
     context
-}
-
-/// Returns the trend window of `days` days that contains `time_ms`, as a context feature. Windows have key 0, and their
-/// values increase with time.
-pub(super) fn trend_window(time_ms: i64, days: u16) -> ContextFeature {
-    (0, u32::try_from(time_ms.max(0) / (24 * HOUR_MS * i64::from(days.max(1)))).unwrap_or(u32::MAX))
 }

@@ -7,11 +7,12 @@ use super::query::{self, CompositeQuery, ContentPayload, LONG_TERM, LikedItem};
 use crate::channels::graph::serving::{graph_contributions, weights_payload};
 use crate::part::CompositePart;
 use crate::ranker::features::{embedding_log_dot, graph, log_scale, transitions_long_term};
-use crate::ranker::{ModelRanker, blend};
+use crate::ranker::{ModelRanker, RankerKind, blend};
 use docent_model::content::similarity;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
+    no_orders_error,
 };
 use docent_shard::context_features;
 use docent_types::anonymity::SimilarityEvidence;
@@ -42,6 +43,14 @@ impl ServingModel for CompositeModel {
         Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode())
     }
 
+    fn bought_together_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
+        if self.preset.ranker != RankerKind::Learned {
+            return Err(no_orders_error());
+        }
+        Ok(CompositeQuery { is_bought_together: true, ..CompositeQuery::new(&self.parameters, feedback, rows)? }
+            .encode())
+    }
+
     fn apply_context(
         &self,
         query: &mut Option<EncodedQuery>,
@@ -52,7 +61,7 @@ impl ServingModel for CompositeModel {
         if !statistics.has_content {
             return Ok(context.keys().cloned().collect());
         }
-        if context.is_empty() && !statistics.has_clock && statistics.windows.features.is_empty() {
+        if query.is_none() && context.is_empty() && !statistics.has_clock {
             return Ok(Vec::new());
         }
         let decoded: CompositeQuery = query.as_ref().map(EncodedQuery::decode).transpose()?.unwrap_or_default();
@@ -75,6 +84,17 @@ impl ServingModel for CompositeModel {
             }
         }
         Ok(unused_keys)
+    }
+
+    /// Leaves out the live counts, because they include the likes that the evaluation is to predict.
+    fn build_offline_query(
+        &self,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
+        now_ms: i64,
+    ) -> Result<Option<EncodedQuery>> {
+        let query = CompositeQuery::new(&self.parameters, feedback, rows)?.with_request_time(&self.parameters, now_ms);
+        Ok(CompositeQuery { counts_time_ms: None, ..query }.encode())
     }
 
     fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
@@ -148,10 +168,10 @@ impl CandidateEvidence<'_> {
         for like in liked {
             let content = self.content.as_ref().map_or(0.0, |content| similarity(&content.terms, &like.content.terms));
             parts_by_like.push([
-                self.graph_weights.get(like.index).copied().unwrap_or(0.0) / liked.len() as f32,
+                self.graph_weights.get(like.index).copied().unwrap_or(0.0) * like.weight / liked.len() as f32,
                 self.transition_weights.get(like.index).copied().unwrap_or(0.0) * like.recency[LONG_TERM],
                 self.from_vectors.get(like.id).map_or(0.0, |contribution| contribution.max(0.0)),
-                content / liked.len() as f32,
+                content * like.weight / liked.len() as f32,
             ]);
         }
 

@@ -38,20 +38,22 @@ pub struct CompositePart {
     pub channels: Vec<Bytes>,
     /// One entry per item. Every entry is empty unless the schema declares a window feature over items.
     pub activity: Vec<ItemActivity>,
+    /// For each item, the number of users who liked it at more than one time.
+    pub repeaters: Vec<u32>,
 }
 
 impl CompositePart {
     /// Encodes the part.
     pub fn encode(&self) -> Vec<u8> {
-        let activity = wire::encode(&self.activity);
+        let statistics = wire::encode(&(&self.activity, &self.repeaters));
         let mut bytes = header(KIND_ITEMS, LAYOUT_COMPOSITE).to_vec();
-        bytes.reserve_exact(4 + 8 * self.channels.len() + self.channel_bytes() + activity.len());
+        bytes.reserve_exact(4 + 8 * self.channels.len() + self.channel_bytes() + statistics.len());
         bytes.extend((self.channels.len() as u32).to_le_bytes());
         for channel in &self.channels {
             bytes.extend((channel.len() as u64).to_le_bytes());
             bytes.extend_from_slice(channel);
         }
-        bytes.extend(activity);
+        bytes.extend(statistics);
         bytes
     }
 
@@ -65,11 +67,14 @@ impl CompositePart {
         for _ in 0..reader.u32().ok_or_else(truncated)? {
             channels.push(bytes.slice_ref(read_nested_part(&mut reader)?));
         }
-        let activity: Vec<ItemActivity> = decode_exact(reader.0)?;
+        let (activity, repeaters): (Vec<ItemActivity>, Vec<u32>) = decode_exact(reader.0)?;
+        if activity.len() != repeaters.len() {
+            return Err(PartFormatError::Corrupt("its statistics are of different numbers of items"));
+        }
         if !activity.iter().all(|days| days.is_sorted()) {
             return Err(PartFormatError::Corrupt("an item's daily counts are not sorted by day"));
         }
-        Ok(Self { channels, activity })
+        Ok(Self { channels, activity, repeaters })
     }
 
     /// Returns the size of the channels' parts.

@@ -27,6 +27,12 @@ const CUTOFF: usize = 20;
 const FULL_WEIGHT: ChannelWeights = ChannelWeights { base: 1.0, slope: 0.0 };
 const NO_WEIGHT: ChannelWeights = ChannelWeights { base: 0.0, slope: 0.0 };
 
+/// Weights with which the two models only order the items that are equally popular.
+const MOSTLY_POPULARITY: [ChannelWeights; SCORE_COUNT] =
+    [ChannelWeights { base: 1e-3, slope: 0.0 }, ChannelWeights { base: 1e-3, slope: 0.0 }, FULL_WEIGHT];
+/// With fewer users than this, a blend is kept even if popularity did better on them.
+const MIN_USERS_FOR_POPULARITY: f64 = 100.0;
+
 /// Returns a candidate's raw scores. The blend itself converts them to a common scale.
 pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
     let mut features = [0.0; FEATURE_COUNT];
@@ -84,7 +90,7 @@ pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings
     let mut top_scores = TopScoreStats::default();
     for example in users.iter().flat_map(|user| &user.examples) {
         let graph_scores = example.candidates.iter().map(|features| features[0]);
-        top_scores.add(graph_scores.fold(0.0, f32::max), example.history_len as usize);
+        top_scores.add(graph_scores.fold(0.0, f32::max), example.query.history_len as usize);
     }
     let scale = ScoreTransform::Logarithm;
     let graph = BlendChannel { scale, unit: top_scores.unit(), is_sum: true, weights: FULL_WEIGHT };
@@ -114,12 +120,19 @@ pub(crate) fn fit_blend(
     for (examples, fitted) in halves.iter().zip(&cross_fitted) {
         gain.add(ndcg_gains(&initial, &[weights(fitted)], examples, threads)[0]);
     }
-    let blend = if gain.is_significant() {
+    let mut blend = if gain.is_significant() {
         search_weights(&initial, &halves.concat(), threads)?
     } else {
         cross_fitted = [initial.clone(), initial.clone()];
         initial
     };
+
+    if is_popularity_better(&halves, &cross_fitted, threads) {
+        for (channel, weights) in blend.channels.iter_mut().zip(MOSTLY_POPULARITY) {
+            channel.weights = weights;
+        }
+        cross_fitted = [blend.clone(), blend.clone()];
+    }
 
     // Each half of the users is compared with its own blend.
     let single_channels = [vec![FULL_WEIGHT, NO_WEIGHT, NO_WEIGHT], vec![NO_WEIGHT, FULL_WEIGHT, NO_WEIGHT]];
@@ -136,15 +149,25 @@ pub(crate) fn fit_blend(
     })
 }
 
+/// Returns true if popularity alone beats the fitted blends. The search cannot get there, because it keeps the weight
+/// of the graph filter.
+fn is_popularity_better(halves: &[Vec<BlendExample>; 2], cross_fitted: &[Blend; 2], threads: usize) -> bool {
+    let mut gain = NdcgGain::default();
+    for (examples, fitted) in halves.iter().zip(cross_fitted) {
+        gain.add(ndcg_gains(fitted, &[MOSTLY_POPULARITY.to_vec()], examples, threads)[0]);
+    }
+    gain.user_count >= MIN_USERS_FOR_POPULARITY && gain.mean() > 0.0
+}
+
 fn to_blend_example(blend: &Blend, example: &RankingExample) -> Result<BlendExample, TrainError> {
     let scores: Vec<f32> = example.candidates.iter().flat_map(|features| &features[..SCORE_COUNT]).copied().collect();
     let mut is_hit = vec![false; example.candidates.len()];
-    for (hit, _) in &example.hits {
-        if let Some(is_hit) = is_hit.get_mut(*hit as usize) {
+    for hit in &example.hits {
+        if let Some(is_hit) = is_hit.get_mut(hit.candidate as usize) {
             *is_hit = true;
         }
     }
-    Ok(BlendExample::new(blend, example.history_len as usize, &scores, is_hit, example.relevant_count as usize)?)
+    Ok(BlendExample::new(blend, example.query.history_len as usize, &scores, is_hit, example.relevant_count as usize)?)
 }
 
 fn weights(blend: &Blend) -> Vec<ChannelWeights> {

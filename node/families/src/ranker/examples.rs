@@ -8,10 +8,14 @@ use serde::{Deserialize, Serialize};
 pub struct ReplayedUser {
     /// The user's cross-validation fold, 0 or 1.
     pub half: u8,
-    /// The examples from held-out likes. Each hit carries its position (from 1) until the learned ranker converts that
-    /// to a weight. An example without a hit teaches that ranker nothing, so it is left out.
+    /// The examples from held-out likes. An example without a hit teaches the learned ranker nothing, so it is left
+    /// out.
     pub examples: Vec<RankingExample>,
     pub logged: Vec<LoggedExample>,
+    /// The replay points that stand for real requests, on which the model is compared with the baselines.
+    pub requests: Vec<ReplayedRequest>,
+    /// True if the user's events were held out from the time that is the same for everybody.
+    pub is_split_at_common_time: bool,
     /// True if the user contributes only stored recommendations, and no held-out like was replayed.
     pub is_logged_only: bool,
     /// The number of replayed examples, including those without a hit.
@@ -29,6 +33,24 @@ impl ReplayedUser {
     pub fn all_examples(&self) -> impl Iterator<Item = &RankingExample> {
         self.examples.iter().chain(self.logged.iter().map(|logged| &logged.example))
     }
+}
+
+/// A request that the user could have made, with what is needed to score its list as it would have been served.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplayedRequest {
+    /// An index into [`ReplayedUser::examples`], or `None` if no candidate was a hit.
+    pub example: Option<u32>,
+    pub is_visit_start: bool,
+    /// The number of the user's requests that this one stands for.
+    pub weight: f32,
+    /// The ascending indexes of the candidates that the user's earlier events hide.
+    pub hidden: Vec<u32>,
+    /// The number of items that the user went on to like for the first time.
+    pub discovery_count: u32,
+    /// The number of items that the user went on to like again.
+    pub repeat_count: u32,
+    /// The number of those repeats that are hidden.
+    pub hidden_repeat_count: u32,
 }
 
 /// A stored recommendation with a click. Its candidates are the items that were shown.

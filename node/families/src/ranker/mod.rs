@@ -13,7 +13,7 @@ mod examples;
 pub mod features;
 pub(crate) mod learned;
 
-pub use examples::{LoggedExample, ReplayedUser};
+pub use examples::{LoggedExample, ReplayedRequest, ReplayedUser};
 pub use learned::LearnedScorer;
 
 use crate::composite::CompositeQuery;
@@ -64,7 +64,7 @@ impl ModelRanker {
     /// Scores the candidates of a query by their [features](RankerKind::features).
     pub(crate) fn scores(&self, query: &CompositeQuery, candidates: &[FeatureVector]) -> Vec<f32> {
         match self {
-            ModelRanker::Learned(fitted) => scorer_for(fitted, query).scores(query.history_len, candidates),
+            ModelRanker::Learned(fitted) => scorer_for(fitted, query).scores(query.features(), candidates),
             ModelRanker::Blend(weights) => blend::scores(weights, query.history_len, candidates),
         }
     }
@@ -72,7 +72,7 @@ impl ModelRanker {
     /// Returns each feature's contribution to a candidate's score, or `None` if the ranker has no named features.
     pub(crate) fn contributions(&self, query: &CompositeQuery, features: &FeatureVector) -> Option<FeatureVector> {
         match self {
-            ModelRanker::Learned(fitted) => Some(scorer_for(fitted, query).contributions(query.history_len, features)),
+            ModelRanker::Learned(fitted) => Some(scorer_for(fitted, query).contributions(query.features(), features)),
             ModelRanker::Blend(_) => None,
         }
     }
@@ -95,12 +95,14 @@ impl ModelRanker {
 }
 
 /// Returns the scorer for a query. The fitted ranker predicts what follows a history, so similar-items queries and
-/// users without a history get fixed weights.
+/// users without a history get fixed weights. So does a history of cold-start items, to which only content applies.
 fn scorer_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Cow<'a, LearnedScorer> {
     if query.similarity_evidence.is_some() {
         Cow::Owned(LearnedScorer::similarity())
     } else if query.history_len == 0 {
         Cow::default()
+    } else if !query.has_trained_item {
+        Cow::Owned(LearnedScorer::by_content())
     } else {
         Cow::Borrowed(fitted)
     }

@@ -11,6 +11,7 @@ use docent_families::ranker::ReplayedUser;
 use docent_index::{IndexSettings, SearchEngineKind};
 use docent_serving::algorithm::{PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback};
 use docent_shard::Interaction;
+use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::{JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection};
 use docent_types::{ItemId, SlotRange, context::RequestContext, item::ItemState};
 use futures::TryStreamExt;
@@ -63,10 +64,11 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
         );
     }
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
-    assert!(examples.all(|example| example.hits[0].1 == 4.0), "every like was in the fourth position");
+    assert!(examples.all(|example| example.hits[0].position == 4), "every like was in the fourth position");
     assert!(replayed.iter().flat_map(|user| &user.logged).count() > 500);
     let examples = replayed.iter().flat_map(ReplayedUser::all_examples);
-    let training_features: Vec<_> = examples.map(|example| example.candidates[example.hits[0].0 as usize]).collect();
+    let training_features: Vec<_> =
+        examples.map(|example| example.candidates[example.hits[0].candidate as usize]).collect();
     assert!(training_features.len() > 1_000, "{} examples", training_features.len());
     let is_unused = |feature: &usize| training_features.iter().all(|values| values[*feature] == 0.0);
     let unused_features: Vec<usize> = (0..training_features[0].len()).filter(is_unused).collect();
@@ -91,8 +93,11 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
         let virtual_workers = if matches!(phase(request), Some(CompositeRequest::FitRanker)) { 64 } else { 0 };
         Box::pin(async move {
             for virtual_worker in 0..virtual_workers {
-                let request =
-                    blob(SessionKey { job: 5, job_epoch: 1, run: 2 }, CompositeBlob::Examples(virtual_worker), 0);
+                let request = blob(
+                    SessionKey { job: 5, job_epoch: 1, run: HYBRID.model_count() - 1 },
+                    CompositeBlob::Examples(virtual_worker),
+                    0,
+                );
                 let pages: Vec<_> =
                     network.read(node, request, Duration::MAX).await.unwrap().pages.try_collect().await.unwrap();
                 captured.lock().unwrap().extend(postcard::from_bytes::<Vec<ReplayedUser>>(&pages.concat()).unwrap());
@@ -136,8 +141,7 @@ fn served_features(
     has_context: bool,
 ) -> Vec<u32> {
     let shard = |id: &str| &shards[usize::from(crate::slot(id) / 1_024)];
-    let interaction =
-        |(id, confidence, last_ms)| Interaction { item_id: ItemId::new(id).unwrap(), confidence, last_ms };
+    let interaction = |(id, confidence, last_ms)| Interaction::new(ItemId::new(id).unwrap(), confidence, last_ms);
     let mut liked: Vec<Interaction> = user.positives[..replay_point].iter().cloned().map(interaction).collect();
     liked.sort_by(|a, b| a.item_id.cmp(&b.item_id));
     let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: user.attributes() };

@@ -130,8 +130,14 @@ impl PostingLists {
     #[must_use]
     pub fn score_history(&self, history: SourceItems<'_>) -> SparseScores {
         let liked: Vec<(u64, f32)> = distinct(history.liked).into_iter().map(|source| (source, 1.0)).collect();
-        let mut scores = self.score_weighted_sources(&liked);
-        for source in distinct(history.disliked) {
+        self.score_weighted_history(&liked, history.disliked)
+    }
+
+    /// Scores the targets of the `liked` (fingerprint, factor) pairs, and lowers those of the `disliked` fingerprints.
+    #[must_use]
+    pub fn score_weighted_history(&self, liked: &[(u64, f32)], disliked: &[u64]) -> SparseScores {
+        let mut scores = self.score_weighted_sources(liked);
+        for source in distinct(disliked) {
             for (target, weight) in self.postings_for(source) {
                 scores.subtract_down_to_zero(*target, DISLIKE_WEIGHT * weight);
             }

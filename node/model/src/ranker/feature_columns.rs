@@ -14,6 +14,7 @@ const MAX_CANDIDATES: usize = 1 << 16;
 struct FeatureColumns<'a> {
     candidate_count: usize,
     /// The features of the first candidate.
+    #[serde(with = "super::feature_array")]
     first: FeatureVector,
     /// The features in which some candidate differs from the first.
     varying: Vec<u8>,
@@ -27,7 +28,7 @@ fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, 
 }
 
 pub(super) fn serialize<S: Serializer>(candidates: &[FeatureVector], serializer: S) -> Result<S::Ok, S::Error> {
-    let first = candidates.first().copied().unwrap_or_default();
+    let first = candidates.first().copied().unwrap_or([0.0; FEATURE_COUNT]);
     let mut varying = Vec::new();
     for feature in 0..FEATURE_COUNT {
         if candidates.iter().any(|other| other[feature].to_bits() != first[feature].to_bits()) {
@@ -74,7 +75,11 @@ mod tests {
             let example = RankingExample { candidates: candidates.collect(), ..RankingExample::default() };
             let bytes = postcard::to_stdvec(&example).unwrap();
             assert_eq!(postcard::from_bytes::<RankingExample>(&bytes).unwrap().candidates, example.candidates);
-            assert!(bytes.len() < 4 * (FEATURE_COUNT + 3 * count) + 16, "{} bytes", bytes.len());
+            assert!(
+                bytes.len() < 4 * (FEATURE_COUNT + FEATURE_COUNT.div_ceil(9) * count) + 24,
+                "{} bytes",
+                bytes.len()
+            );
         }
     }
 }

@@ -1,47 +1,83 @@
-//! Linear weights that shift with the length of the history, fitted by Newton's method.
+//! Linear weights that shift with the length of the history and at the start of a visit, fitted by Newton's method.
 
 use super::{FEATURE_COUNT, FeatureVector, RankingExample};
 use crate::arithmetic::dot;
 use serde::{Deserialize, Serialize};
 
-const PARAMETER_COUNT: usize = 2 * FEATURE_COUNT;
-/// The strength of the ridge penalty towards the initial weights. A feature that never varies keeps its initial weight.
-const RIDGE_PENALTY: f64 = 1.0;
+/// The number of weight vectors in a [`LinearRanker`].
+const TERM_COUNT: usize = 3;
+const PARAMETER_COUNT: usize = TERM_COUNT * FEATURE_COUNT;
+/// The strength of the ridge penalty towards the initial weights, for each weight vector. A feature that never varies
+/// keeps its initial weight.
+const RIDGE_PENALTIES: [f64; TERM_COUNT] = [1.0, 1.0, 2.0];
 /// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
 const MAX_NEWTON_ROUNDS: usize = 24;
 /// Fitting stops after a step that lowers the total loss by less than this many nats.
 const MIN_LOSS_IMPROVEMENT: f64 = 0.5;
 
-/// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LinearRanker {
-    /// The weights for an infinitely long history.
-    pub base: FeatureVector,
-    /// The additional weights for an empty history, which fade as the history grows.
-    pub early: FeatureVector,
+/// What the weights of a [`LinearRanker`] depend on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryFeatures {
+    /// The number of liked items in the history.
+    pub history_len: u32,
+    /// True if the user's last visit has ended.
+    pub is_visit_start: bool,
 }
 
-fn short_history_factor(history_len: u32) -> f32 {
-    1.0 / (1.0 + history_len as f32).sqrt()
+impl QueryFeatures {
+    /// Returns the factors of the three weight vectors.
+    fn factors(self) -> [f32; TERM_COUNT] {
+        [1.0, 1.0 / (1.0 + self.history_len as f32).sqrt(), f32::from(self.is_visit_start)]
+    }
+}
+
+/// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`, plus `visit_start` at the
+/// start of a visit.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LinearRanker {
+    /// The weights for an infinitely long history, within a visit.
+    #[serde(with = "super::feature_array")]
+    pub base: FeatureVector,
+    /// The additional weights for an empty history, which fade as the history grows.
+    #[serde(with = "super::feature_array")]
+    pub early: FeatureVector,
+    /// The additional weights at the start of a visit.
+    #[serde(with = "super::feature_array")]
+    pub visit_start: FeatureVector,
+}
+
+impl Default for LinearRanker {
+    fn default() -> LinearRanker {
+        LinearRanker { base: [0.0; FEATURE_COUNT], early: [0.0; FEATURE_COUNT], visit_start: [0.0; FEATURE_COUNT] }
+    }
 }
 
 impl LinearRanker {
-    /// Returns the feature weights for a user with `history_len` liked items.
-    pub fn weights_for_history(&self, history_len: u32) -> FeatureVector {
-        std::array::from_fn(|feature| self.base[feature] + short_history_factor(history_len) * self.early[feature])
+    /// Returns the feature weights for a query.
+    pub fn weights_for(&self, query: QueryFeatures) -> FeatureVector {
+        let [_, early, visit_start] = query.factors();
+        std::array::from_fn(|feature| {
+            self.base[feature] + early * self.early[feature] + visit_start * self.visit_start[feature]
+        })
     }
 
     /// Returns the weights that minimize the loss of the examples. The current weights are both the starting point and
     /// the center of the ridge penalty.
     #[must_use]
     pub fn fit(&self, examples: &[&RankingExample]) -> LinearRanker {
-        let initial = QuadraticApproximation::new(self, self, examples);
-        let mut best = *self;
+        self.fit_from(self, examples)
+    }
+
+    /// Like [`Self::fit`], but starts from other weights. That takes fewer steps if they are nearer to the result.
+    #[must_use]
+    pub fn fit_from(&self, start: &LinearRanker, examples: &[&RankingExample]) -> LinearRanker {
+        let initial = QuadraticApproximation::new(start, self, examples);
+        let mut best = *start;
         let mut best_loss = initial.loss;
         let mut step = initial.newton_step();
         for _ in 0..MAX_NEWTON_ROUNDS {
             let mut candidate = best;
-            for (weight, change) in candidate.base.iter_mut().chain(&mut candidate.early).zip(step) {
+            for (weight, change) in candidate.parameters_mut().zip(step) {
                 *weight -= change as f32;
             }
 
@@ -61,8 +97,12 @@ impl LinearRanker {
         best
     }
 
-    fn parameters(&self) -> impl Iterator<Item = f64> {
-        self.base.into_iter().chain(self.early).map(f64::from)
+    pub(super) fn parameters(&self) -> impl Iterator<Item = &f32> {
+        self.base.iter().chain(&self.early).chain(&self.visit_start)
+    }
+
+    fn parameters_mut(&mut self) -> impl Iterator<Item = &mut f32> {
+        self.base.iter_mut().chain(&mut self.early).chain(&mut self.visit_start)
     }
 }
 
@@ -70,7 +110,8 @@ impl LinearRanker {
 struct QuadraticApproximation {
     loss: f64,
     gradient: [f64; PARAMETER_COUNT],
-    hessian: [[f64; PARAMETER_COUNT]; PARAMETER_COUNT],
+    /// One row for each parameter.
+    hessian: Vec<[f64; PARAMETER_COUNT]>,
 }
 
 impl QuadraticApproximation {
@@ -78,18 +119,34 @@ impl QuadraticApproximation {
         let mut sum = QuadraticApproximation {
             loss: 0.0,
             gradient: [0.0; PARAMETER_COUNT],
-            hessian: [[0.0; PARAMETER_COUNT]; PARAMETER_COUNT],
+            hessian: vec![[0.0; PARAMETER_COUNT]; PARAMETER_COUNT],
         };
         for (index, (weight, initial_weight)) in weights.parameters().zip(initial.parameters()).enumerate() {
-            let distance = weight - initial_weight;
-            sum.loss += RIDGE_PENALTY * distance * distance / 2.0;
-            sum.gradient[index] = RIDGE_PENALTY * distance;
-            sum.hessian[index][index] = RIDGE_PENALTY;
+            let distance = f64::from(weight - initial_weight);
+            let penalty = RIDGE_PENALTIES[index / FEATURE_COUNT];
+            sum.loss += penalty * distance * distance / 2.0;
+            sum.gradient[index] = penalty * distance;
+            sum.hessian[index][index] = penalty;
         }
         for example in examples.iter().filter(|example| !example.hits.is_empty()) {
-            sum.add(&weights.weights_for_history(example.history_len), example);
+            sum.add(&weights.weights_for(example.query), example);
         }
+        sum.mirror_hessian();
         sum
+    }
+
+    /// Fills the cells of the Hessian that [`Self::add`] leaves out. Each of its blocks is symmetric, and so is the
+    /// arrangement of the blocks.
+    fn mirror_hessian(&mut self) {
+        for row in 0..PARAMETER_COUNT {
+            for column in 0..PARAMETER_COUNT {
+                let terms = [row / FEATURE_COUNT, column / FEATURE_COUNT];
+                let features = [row % FEATURE_COUNT, column % FEATURE_COUNT];
+                let source_row = terms[0].max(terms[1]) * FEATURE_COUNT + features[0].max(features[1]);
+                let source_column = terms[0].min(terms[1]) * FEATURE_COUNT + features[0].min(features[1]);
+                self.hessian[row][column] = self.hessian[source_row][source_column];
+            }
+        }
     }
 
     /// Adds one example. Its Hessian is the covariance of the candidates' features under the softmax distribution.
@@ -104,8 +161,8 @@ impl QuadraticApproximation {
         let varying = (0..FEATURE_COUNT)
             .filter(|feature| example.candidates.iter().any(|other| other[*feature] != first[*feature]));
         let varying: Vec<usize> = varying.collect();
-        // By the chain rule, the `base` parameters get the factor 1 and the `early` ones the short-history factor.
-        let early_factor = f64::from(short_history_factor(example.history_len));
+        // By the chain rule, the derivatives of each weight vector get that vector's factor.
+        let factors = example.query.factors().map(f64::from);
 
         // Each column holds a feature's deviations from its mean, scaled so that a dot product gives a covariance.
         let scales: Vec<f32> = derivatives.iter().map(|(_, mass)| (*mass as f32).sqrt()).collect();
@@ -117,8 +174,9 @@ impl QuadraticApproximation {
                 gradient += slope * f64::from(features[feature]);
                 weighted_sum += mass * f64::from(features[feature]);
             }
-            self.gradient[feature] += gradient;
-            self.gradient[FEATURE_COUNT + feature] += early_factor * gradient;
+            for (term, factor) in factors.iter().enumerate() {
+                self.gradient[term * FEATURE_COUNT + feature] += factor * gradient;
+            }
             let mean = (weighted_sum / weight) as f32;
             let deviations = example.candidates.iter().map(|features| features[feature] - mean);
             columns.push(deviations.zip(&scales).map(|(deviation, scale)| deviation * scale).collect());
@@ -127,20 +185,19 @@ impl QuadraticApproximation {
         for (index, (&feature, column)) in varying.iter().zip(&columns).enumerate() {
             for (&other, other_column) in varying.iter().zip(&columns).take(index + 1) {
                 let covariance = f64::from(dot(column, other_column));
-                self.add_covariance(feature, other, covariance, early_factor);
-                if other != feature {
-                    self.add_covariance(other, feature, covariance, early_factor);
-                }
+                self.add_covariance(feature, other, covariance, &factors);
             }
         }
     }
 
-    /// Adds the covariance of two features to the four cells of their `base` and `early` parameters.
-    fn add_covariance(&mut self, row: usize, column: usize, covariance: f64, early_factor: f64) {
-        self.hessian[row][column] += covariance;
-        self.hessian[row][FEATURE_COUNT + column] += early_factor * covariance;
-        self.hessian[FEATURE_COUNT + row][column] += early_factor * covariance;
-        self.hessian[FEATURE_COUNT + row][FEATURE_COUNT + column] += early_factor * early_factor * covariance;
+    /// Adds the covariance of two features to the blocks on and below the diagonal. `column` must not exceed `row`.
+    fn add_covariance(&mut self, row: usize, column: usize, covariance: f64, factors: &[f64; TERM_COUNT]) {
+        for (row_term, row_factor) in factors.iter().enumerate() {
+            let cells = &mut self.hessian[row_term * FEATURE_COUNT + row];
+            for (column_term, column_factor) in factors.iter().enumerate().take(row_term + 1) {
+                cells[column_term * FEATURE_COUNT + column] += row_factor * column_factor * covariance;
+            }
+        }
     }
 
     /// Solves `hessian * step = gradient` by Gauss-Jordan elimination. The Hessian is positive definite, so no pivoting
@@ -164,28 +221,27 @@ impl QuadraticApproximation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ranker::Hit;
 
     #[test]
     fn fitted_weights_are_the_debiased_log_odds_and_unused_features_keep_their_weights() {
-        let example = |history_len, is_marked: bool| {
+        let example = |query, is_marked: bool| {
             let marked = std::array::from_fn(|feature| f32::from(feature == 0));
             // Marked items are looked at half as often.
-            let hit = if is_marked { (1, 2.0) } else { (0, 1.0) };
-            RankingExample {
-                history_len,
-                candidates: vec![[0.0; FEATURE_COUNT], marked],
-                hits: vec![hit],
-                relevant_count: 1,
-            }
+            let hit = if is_marked { Hit { inverse_propensity: 2.0, ..Hit::new(1) } } else { Hit::new(0) };
+            RankingExample { query, candidates: vec![[0.0; FEATURE_COUNT], marked], hits: vec![hit], relevant_count: 1 }
         };
-        let examples: Vec<_> = (0..4_000).flat_map(|n| [example(0, n % 4 > 0), example(99, n % 5 == 0)]).collect();
+        let new = QueryFeatures::default();
+        let regular = QueryFeatures { history_len: 99, is_visit_start: false };
+        let returning = QueryFeatures { is_visit_start: true, ..regular };
+        let examples = (0..4_000)
+            .flat_map(|n| [example(new, n % 4 > 0), example(regular, n % 5 == 0), example(returning, n % 2 == 0)]);
+        let examples: Vec<_> = examples.collect();
         let fitted = LinearRanker { base: [4.0; FEATURE_COUNT], ..LinearRanker::default() }
             .fit(&examples.iter().collect::<Vec<_>>());
-        assert!(
-            (fitted.weights_for_history(0)[0] - 6f32.ln()).abs() < 0.03
-                && (fitted.weights_for_history(99)[0] + 2f32.ln()).abs() < 0.03,
-            "{fitted:?}"
-        );
-        assert_eq!(fitted.weights_for_history(5)[1], 4.0);
+        for (query, odds) in [(new, 6f32), (regular, 0.5), (returning, 2.0)] {
+            assert!((fitted.weights_for(query)[0] - odds.ln()).abs() < 0.03, "{query:?}: {fitted:?}");
+        }
+        assert_eq!(fitted.weights_for(returning)[1], 4.0);
     }
 }

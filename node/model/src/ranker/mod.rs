@@ -4,52 +4,79 @@
 //! listwise approach*, 2007), so a score is a log-probability plus a constant of the list. A candidate's score depends
 //! on no other candidate, so lists from different shards can be merged by score.
 
+mod feature_array;
 mod feature_columns;
 mod linear;
 
-pub use linear::LinearRanker;
+pub use linear::{LinearRanker, QueryFeatures};
 
 use crate::arithmetic::{dot, exp};
 use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
 
 /// The number of features of a candidate.
-pub const FEATURE_COUNT: usize = 27;
+pub const FEATURE_COUNT: usize = 45;
 /// The number of splits between a tree's root and each of its leaves.
 pub const TREE_DEPTH: usize = 4;
 /// The number of inner nodes of a tree.
 pub const SPLITS_PER_TREE: usize = (1 << TREE_DEPTH) - 1;
 /// Rankers are compared by NDCG at this cutoff.
-const NDCG_CUTOFF: usize = 20;
+pub const NDCG_CUTOFF: usize = 20;
 
 /// One finite number for each feature.
 pub type FeatureVector = [f32; FEATURE_COUNT];
 
+/// A candidate that the user went on to like.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Hit {
+    /// An index into [`RankingExample::candidates`].
+    pub candidate: u32,
+    /// How much the like counts, above 0 and at most 1. The next like counts more than later ones.
+    pub relevance: f32,
+    /// The position in a list at which the user saw the item, from 1.
+    pub position: u32,
+    /// The reciprocal of the probability that the user looked at that position (Joachims, Swaminathan and Schnabel,
+    /// *Unbiased learning-to-rank with biased feedback*, 2017).
+    pub inverse_propensity: f32,
+}
+
+impl Hit {
+    /// Returns a fully relevant hit at the first position.
+    pub fn new(candidate: u32) -> Hit {
+        Hit { candidate, relevance: 1.0, position: 1, inverse_propensity: 1.0 }
+    }
+
+    fn weight(&self) -> f64 {
+        f64::from(self.relevance) * f64::from(self.inverse_propensity)
+    }
+}
+
 /// The candidates of one query, and those that the user went on to like.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RankingExample {
-    /// The number of liked items in the query's history.
-    pub history_len: u32,
+    pub query: QueryFeatures,
     #[serde(with = "feature_columns")]
     pub candidates: Vec<FeatureVector>,
-    /// The liked candidates, as an index into `candidates` and an inverse propensity weight: the reciprocal of the
-    /// probability that the user looked at that position (Joachims, Swaminathan and Schnabel, *Unbiased
-    /// learning-to-rank with biased feedback*, 2017).
-    pub hits: Vec<(u32, f32)>,
+    pub hits: Vec<Hit>,
     /// The number of items that the user went on to like, including those that are not candidates.
     pub relevant_count: u32,
 }
 
 impl RankingExample {
-    /// Returns the weight of this example's loss. The hits of one list are correlated, so it grows only with the square
-    /// root of their number.
+    /// Returns the factor of each hit's weight. The hits of one list are correlated, so the example's weight grows only
+    /// with the square root of their number.
+    fn hit_scale(&self) -> f64 {
+        1.0 / self.hits.iter().map(|hit| f64::from(hit.relevance)).sum::<f64>().max(1.0).sqrt()
+    }
+
+    /// Returns the weight of this example's loss.
     fn weight(&self) -> f64 {
-        self.mean_weight() * (self.hits.len() as f64).sqrt()
+        self.hit_scale() * self.hits.iter().map(Hit::weight).sum::<f64>()
     }
 
     /// Returns the mean inverse propensity weight of the hits.
     pub fn mean_weight(&self) -> f64 {
-        self.hits.iter().map(|(_, weight)| f64::from(*weight)).sum::<f64>() / self.hits.len().max(1) as f64
+        self.hits.iter().map(|hit| f64::from(hit.inverse_propensity)).sum::<f64>() / self.hits.len().max(1) as f64
     }
 
     /// Returns the loss for these scores, one for each candidate. For each score it also returns the first derivative
@@ -64,18 +91,24 @@ impl RankingExample {
         let masses = exponentials.into_iter().map(|exponential| exponential * (weight / sum));
         let mut derivatives: Vec<_> = masses.map(|mass| (mass, mass)).collect();
         let mut loss = weight * crate::arithmetic::ln(sum.max(1.0));
-        for (hit, propensity_weight) in self.hits.iter().filter(|(hit, _)| (*hit as usize) < scores.len()) {
-            let hit_weight = f64::from(*propensity_weight) / (self.hits.len() as f64).sqrt();
-            derivatives[*hit as usize].0 -= hit_weight;
-            loss += hit_weight * f64::from(max_score - scores[*hit as usize]);
+        let hit_scale = self.hit_scale();
+        for hit in self.hits.iter().filter(|hit| (hit.candidate as usize) < scores.len()) {
+            let hit_weight = hit.weight() * hit_scale;
+            derivatives[hit.candidate as usize].0 -= hit_weight;
+            loss += hit_weight * f64::from(max_score - scores[hit.candidate as usize]);
         }
         (loss, derivatives)
+    }
+
+    /// Returns true if the user went on to like the candidate with this index.
+    pub fn is_hit(&self, candidate: u32) -> bool {
+        self.hits.iter().any(|hit| hit.candidate == candidate)
     }
 
     /// Returns the NDCG@20 of the candidates when ranked by these scores.
     pub fn ndcg(&self, scores: &[f32]) -> f64 {
         let ranked = crate::blend::top_n((0..).zip(scores.iter().copied()).collect(), NDCG_CUTOFF);
-        let is_hit_by_rank = ranked.iter().map(|(candidate, _)| self.hits.iter().any(|(hit, _)| hit == candidate));
+        let is_hit_by_rank = ranked.iter().map(|(candidate, _)| self.is_hit(*candidate));
         RankingMetrics::from_hits(is_hit_by_rank, self.relevant_count as usize, NDCG_CUTOFF).ndcg
     }
 }
@@ -137,9 +170,9 @@ impl From<LinearRanker> for Ranker {
 }
 
 impl Ranker {
-    /// Scores the candidates for a user with `history_len` liked items.
-    pub fn scores(&self, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
-        let weights = self.linear.weights_for_history(history_len);
+    /// Scores the candidates of a query.
+    pub fn scores(&self, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
+        let weights = self.linear.weights_for(query);
         let mut scores: Vec<f32> = candidates.iter().map(|features| dot(&weights, features)).collect();
         for tree in &self.trees {
             tree.add_to(&mut scores, candidates);
@@ -149,8 +182,8 @@ impl Ranker {
 
     /// Returns each feature's contribution to a candidate's score. In a tree, each change of value along the path is
     /// credited to the feature of that split (Saabas, 2014).
-    pub fn contributions(&self, history_len: u32, features: &FeatureVector) -> FeatureVector {
-        let weights = self.linear.weights_for_history(history_len);
+    pub fn contributions(&self, query: QueryFeatures, features: &FeatureVector) -> FeatureVector {
+        let weights = self.linear.weights_for(query);
         let mut contributions: FeatureVector = std::array::from_fn(|feature| weights[feature] * features[feature]);
         for tree in &self.trees {
             let mut node = 0;
@@ -168,7 +201,7 @@ impl Ranker {
     /// Returns true if every weight and tree value is finite and every split refers to an existing feature.
     pub fn is_valid(&self) -> bool {
         let values = self.trees.iter().flat_map(|tree| &tree.values);
-        values.chain(&self.linear.base).chain(&self.linear.early).all(|value| value.is_finite())
+        values.chain(self.linear.parameters()).all(|value| value.is_finite())
             && self.trees.iter().flat_map(|tree| tree.splits).all(|(feature, _)| usize::from(feature) < FEATURE_COUNT)
     }
 }

@@ -320,7 +320,7 @@ pub(crate) async fn fold_in_basket(
     let backend = context.backend;
     let shard = backend.item_shard(&first_event.item_id)?;
     let signals = basket::signals(events, context.schema(), context.basket_end_ms())
-        .map(|signal| (signal.event.item_id.clone(), signal.weight, signal.timestamp_ms))
+        .map(|signal| signal.to_event_signal(context.schema()))
         .collect();
     let basket = FoldInRequest {
         tenant: backend.tenant(),

@@ -85,7 +85,7 @@ fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
 fn a_positive_event_restarts_the_count_towards_fatigue() {
     let recommendations = [4, 3, 2, 1].map(recommendation);
     let fatigue_after_like_at = |last_ms| {
-        let liked = [Interaction { item_id: item_id(0), confidence: 1.0, last_ms }];
+        let liked = [Interaction::new(item_id(0), 1.0, last_ms)];
         fatigued_items(&recommendations, &liked, 3).into_values().next()
     };
     assert_eq!([0, 1, 2].map(fatigue_after_like_at), [Some(4), Some(3), None]);

@@ -56,7 +56,7 @@ fn training(state: &InMemoryView) -> Training {
     for user in users {
         let mut positives = Vec::new();
         for PositivePair { item, confidence, last_ms, .. } in user.positives {
-            positives.push(Interaction { item_id: items[item as usize].clone(), confidence, last_ms });
+            positives.push(Interaction::new(items[item as usize].clone(), confidence, last_ms));
         }
         positives.sort_by(|a, b| a.item_id.cmp(&b.item_id));
         training.push((user.slot, user.user_id, positives));
@@ -100,7 +100,7 @@ fn assert_matches_model(state: &InMemoryView, model: &Model) {
         assert_eq!((user.events, &user.blocks), (expected.events.len() as u64, &blocks));
         assert_eq!((history.consent, &history.blocks), (expected.consent, &blocks));
         assert_eq!(history.hidden, hidden(expected));
-        assert_eq!(history.positives, positives(expected));
+        assert_eq!(newest_only(&history.positives), positives(expected));
         let mut events: Vec<SequencedEvent> = expected.events.values().cloned().collect();
         events.sort_by_key(|stored| stored.sequence);
         assert_eq!(shard.user_events(state, &tenant(), &user_id).unwrap(), events);
@@ -156,6 +156,11 @@ fn is_overridden_by_low_rating(user: &ModelUser, event: &Event) -> bool {
     })
 }
 
+/// Drops the sessions, types and earlier likes of some interactions.
+fn newest_only(likes: &[Interaction]) -> Vec<Interaction> {
+    likes.iter().map(|like| Interaction::new(like.item_id.clone(), like.confidence, like.last_ms)).collect()
+}
+
 /// Restates the default schema's rules for positives: a view, a purchase or a rating of at least 3.5, with no lower
 /// rating at the same time or later.
 fn positives(user: &ModelUser) -> Vec<Interaction> {
@@ -167,7 +172,7 @@ fn positives(user: &ModelUser) -> Vec<Interaction> {
             *last_ms = event.timestamp_ms.max(*last_ms);
         }
     }
-    newest.into_iter().map(|(item_id, last_ms)| Interaction { item_id, confidence: 1.0, last_ms }).collect()
+    newest.into_iter().map(|(item_id, last_ms)| Interaction::new(item_id, 1.0, last_ms)).collect()
 }
 
 proptest! {
@@ -482,7 +487,7 @@ fn the_strongest_event_sets_the_confidence_and_the_last_hiding_event_sets_the_ex
     for (weight, confidence) in [(1.0, 1.0), (3.5, 3.5), (0.5, 1.0)] {
         schema.types.get_mut("purchase").unwrap().weight = weight;
         let history = read_history(&state, &user_id(0), &schema).unwrap();
-        assert_eq!(history.positives, [Interaction { item_id: item_id(1), confidence, last_ms: 14 }]);
+        assert_eq!(newest_only(&history.positives), [Interaction::new(item_id(1), confidence, 14)]);
         assert_eq!((history.hidden, history.hidden_until_ms), (vec![item_id(1)], NOW_MS + 7));
     }
     schema.types.remove("view");

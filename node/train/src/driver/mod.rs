@@ -16,7 +16,8 @@ use crate::{
     algorithm::{self, DriverTrainer, TrainableAlgorithm, TrainableAlgorithms},
     blob,
     message::{AlgorithmMessage, BlobId, OpenSessionRequest, ReadBlobRequest, ReadSource, SessionKey, WorkerTransport},
-    plan::{DatasetCounts, EVALUATION_RUN, FINAL_RUN, TrainingPhase},
+    plan::{DatasetCounts, EVALUATION_RUN, FINAL_RUN, HoldoutStrategy, TrainingPhase},
+    time_split::TimeCut,
     wire,
 };
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use docent_model::{
     evaluation::{EvaluationReport, MetricSums},
     reduction_tree::{self, ReductionNode},
 };
+use docent_types::quality::HOLDOUT_START_METRIC;
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -124,6 +126,8 @@ pub struct JobContext<'a> {
     driver: &'a TrainingDriver,
     /// True if the job only measures its dataset.
     is_counting: bool,
+    /// True once the workers know where a split by time cuts the data.
+    has_chosen_time_cut: bool,
     /// The run in progress.
     run: u8,
     /// The number of epochs in that run.
@@ -182,6 +186,7 @@ impl<'a> JobContext<'a> {
             progress,
             driver,
             is_counting: false,
+            has_chosen_time_cut: false,
             run: EVALUATION_RUN,
             epochs: 0,
             activity: "",
@@ -287,16 +292,40 @@ impl<'a> JobContext<'a> {
 
     async fn load_users(&mut self, request: OpenSessionRequest) -> Result<DatasetCounts, TrainError> {
         let key = request.key;
+        let hold_out = request.hold_out;
         self.broadcast(&self.plan.nodes(), &TrainRequest::Open(Box::new(request))).await?;
+        let mut span = self.load_span();
+        if let Some(HoldoutStrategy::Time(fraction)) = hold_out
+            && !self.has_chosen_time_cut
+        {
+            self.choose_time_cut(key, fraction).await?;
+            span.shares.start = span.shares.end;
+        }
         let mut counts = DatasetCounts::default();
         let user_nodes = self.plan.assignment.user_nodes();
-        for (node, response) in
-            self.broadcast_with_progress(&user_nodes, &TrainRequest::Load(key), self.load_span()).await?
-        {
+        for (node, response) in self.broadcast_with_progress(&user_nodes, &TrainRequest::Load(key), span).await? {
             let TrainResponse::Loaded(worker_counts) = response else { return Err(unexpected_response(node)) };
             counts.add(worker_counts);
         }
         Ok(counts)
+    }
+
+    /// Has the workers read their users, and tells them the time from which to hold out `fraction` of the events.
+    async fn choose_time_cut(&mut self, key: SessionKey, fraction: f32) -> Result<(), TrainError> {
+        let user_nodes = self.plan.assignment.user_nodes();
+        let mut samples = BTreeMap::new();
+        let request = TrainRequest::SampleTimes(key);
+        for (node, response) in self.broadcast_with_progress(&user_nodes, &request, self.load_span()).await? {
+            let TrainResponse::TimesSampled(sampled) = response else { return Err(unexpected_response(node)) };
+            samples.extend(sampled);
+        }
+        let cut = TimeCut::choose(&samples.into_values().collect::<Vec<_>>(), fraction);
+        self.broadcast(&self.plan.nodes(), &TrainRequest::SetTimeCut { key, cut }).await?;
+        self.has_chosen_time_cut = true;
+        if let Some(cut) = cut {
+            self.evaluation_results.metrics.insert(HOLDOUT_START_METRIC.to_owned(), cut.cut_ms as f64);
+        }
+        Ok(())
     }
 
     /// Asks the owners to build their item-user matrices. Returns the number of items in each virtual worker and the

@@ -108,6 +108,7 @@ impl TrainingSession {
         let exposure_bytes: Vec<u8> = exposure_counts.into_iter().flat_map(u32::to_le_bytes).collect();
         self.state().exposure_counts = Some(exposure_bytes.into());
 
+        let ranker = ranker.for_live_comparison().unwrap_or(ranker);
         let live_comparison = self.compare_with_live(numbering, evaluation, ranker).await?;
         Ok(TrainResponse::Evaluated { sums, live_comparison, bytes_pulled: self.take_bytes_pulled() })
     }
@@ -222,7 +223,7 @@ impl EvaluationInput {
             return Err(TrainError::Cancelled);
         }
         let side = &self.users.side;
-        let mut users: Vec<usize> = range.filter(|user| !side.held_out.row(*user).0.is_empty()).collect();
+        let mut users: Vec<usize> = range.filter(|user| side.is_evaluated(*user)).collect();
         if users.len() > self.users_max {
             users.sort_unstable_by_key(|user| (side.user_hashes[*user], *user));
             users.truncate(self.users_max);

@@ -143,7 +143,9 @@ impl TrainingWorker {
                 Ok(TrainResponse::Checkpoints(self.context.checkpoint_index.list(job)))
             }
             TrainRequest::GetProgress => Ok(TrainResponse::Progress(self.context.phase_progress.share())),
-            TrainRequest::Load(key)
+            TrainRequest::SampleTimes(key)
+            | TrainRequest::SetTimeCut { key, .. }
+            | TrainRequest::Load(key)
             | TrainRequest::CountPositives(key)
             | TrainRequest::SelectItems { key, .. }
             | TrainRequest::Shuffle(key)

@@ -3,16 +3,17 @@ use super::{
     WorkerContext,
     item_numbering::{ItemNumbering, ItemOwners},
     live_comparison,
-    users::{PreviousRunUsers, WorkerUsers},
+    users::{self, PreviousRunUsers, UserSource, WorkerUsers},
 };
 use crate::{
     ItemInput, TrainError, TrainRequest, TrainResponse, UserInput, VIRTUAL_WORKERS,
     algorithm::{self, TrainableAlgorithm, WorkerTrainer},
     blob::{self, BlobContent},
     message::{BlobId, BlobStream, OpenSessionRequest, PartialSums, ReadBlobRequest, ReadSource},
-    plan::{ParentVersion, WorkerAssignment},
+    plan::{HoldoutStrategy, ParentVersion, WorkerAssignment},
     shuffle::{self, ItemSide},
-    user_side::ItemKey,
+    time_split::{TimeCut, TimeSample},
+    user_side::{ItemKey, LoadedBatch},
 };
 use bytes::Bytes;
 use docent_model::{TrainingKernel, reduction_tree::ReductionNode};
@@ -61,6 +62,10 @@ pub(super) struct SessionHandle {
 pub(super) struct JobScratchState {
     /// The users that were loaded most recently.
     users: Mutex<PreviousRunUsers>,
+    /// The users that were read to sample their times, until they are split.
+    unsplit_users: Mutex<Option<Vec<LoadedBatch>>>,
+    time_samples: OnceLock<Vec<(u16, TimeSample)>>,
+    time_cut: OnceLock<Option<TimeCut>>,
     algorithm_state: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// The first run that this worker trains in the attempt.
     pub(super) first_run: OnceLock<u8>,
@@ -208,6 +213,11 @@ impl TrainingSession {
         }
         self.context.phase_progress.reset();
         let response = match &request {
+            TrainRequest::SampleTimes(_) => self.sample_times().await,
+            TrainRequest::SetTimeCut { cut, .. } => {
+                self.job_state.time_cut.get_or_init(|| *cut);
+                Ok(TrainResponse::Done)
+            }
             TrainRequest::Load(_) => self.load_users().await,
             TrainRequest::CountPositives(_) => self.count_positives().await,
             TrainRequest::SelectItems { items, min_positives, .. } => {
@@ -271,12 +281,39 @@ impl TrainingSession {
         self.bytes_pulled.swap(0, Ordering::Relaxed)
     }
 
+    /// Returns where this run's data is split, or `None` unless it is split by time.
+    pub fn time_cut(&self) -> Option<TimeCut> {
+        let is_split_by_time = matches!(self.request.hold_out, Some(HoldoutStrategy::Time(_)));
+        self.job_state.time_cut.get().copied().flatten().filter(|_| is_split_by_time)
+    }
+
+    async fn sample_times(&self) -> Result<TrainResponse, TrainError> {
+        let context = self.context.clone();
+        let request = self.request.clone();
+        let stop = self.stop.clone();
+        let job_state = self.job_state.clone();
+        let work = move || {
+            if let Some(samples) = job_state.time_samples.get() {
+                return Ok(samples.clone());
+            }
+            let batches = users::read_users(&context, &request, &stop)?;
+            let samples = users::sample_times(context.options.threads, &batches);
+            *job_state.unsplit_users.lock() = Some(batches);
+            Ok(job_state.time_samples.get_or_init(|| samples).clone())
+        };
+        self.compute(work).await?.map(TrainResponse::TimesSampled)
+    }
+
     async fn load_users(&self) -> Result<TrainResponse, TrainError> {
         let context = self.context.clone();
         let request = self.request.clone();
         let stop = self.stop.clone();
-        let previous = self.job_state.users.lock().clone();
-        let users = self.compute(move || WorkerUsers::load_or_reuse(previous, &context, &request, &stop)).await??;
+        let source = UserSource {
+            previous: self.job_state.users.lock().clone(),
+            unsplit: self.job_state.unsplit_users.lock().take(),
+            time_cut: self.time_cut(),
+        };
+        let users = self.compute(move || WorkerUsers::load_or_reuse(source, &context, &request, &stop)).await??;
 
         let counts = users.side.counts();
         *self.job_state.users.lock() = Some((self.request.clone(), users.clone()));

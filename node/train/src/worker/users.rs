@@ -4,7 +4,8 @@ use crate::{
     ItemInterner, TrainError, algorithm,
     message::OpenSessionRequest,
     plan::WorkerAssignment,
-    user_side::{self, SplitOptions, UserSide, VirtualWorkerUsers},
+    time_split::{TimeCut, TimeSample},
+    user_side::{self, LoadedBatch, SplitOptions, UserSide, VirtualWorkerUsers},
 };
 use crossbeam::queue::ArrayQueue;
 use docent_model::parallel;
@@ -28,20 +29,34 @@ pub struct WorkerUsers {
 /// The request and the users of the previous run, if there was one.
 pub(super) type PreviousRunUsers = Option<(Arc<OpenSessionRequest>, Arc<WorkerUsers>)>;
 
+/// What earlier phases of an attempt have left for loading a run's users.
+pub(super) struct UserSource {
+    pub(super) previous: PreviousRunUsers,
+    /// The users, if they have been read but not split.
+    pub(super) unsplit: Option<Vec<LoadedBatch>>,
+    pub(super) time_cut: Option<TimeCut>,
+}
+
 impl WorkerUsers {
     /// Returns the users for a run. All runs of an attempt share a training snapshot and a seed, so the previous run's
     /// users can usually be reused.
     pub(super) fn load_or_reuse(
-        previous: PreviousRunUsers,
+        source: UserSource,
         context: &WorkerContext,
         request: &OpenSessionRequest,
         stop: &AtomicBool,
     ) -> Result<Arc<Self>, TrainError> {
         // A provisional algorithm may have split the users differently from the one that was finally chosen.
-        let side = match previous.filter(|(earlier, _)| earlier.algorithm.name == request.algorithm.name) {
+        let side = match source.previous.filter(|(earlier, _)| earlier.algorithm.name == request.algorithm.name) {
             Some((earlier, users)) if earlier.hold_out == request.hold_out => return Ok(users),
             Some((_, users)) if request.hold_out.is_none() => users.side.without_holdout(),
-            _ => read_user_side(context, request, stop)?,
+            _ => {
+                let batches = match source.unsplit {
+                    Some(batches) => batches,
+                    None => read_users(context, request, stop)?,
+                };
+                split_users(context, request, batches, source.time_cut)?
+            }
         };
         Ok(Arc::new(Self::new(side, &request.assignment)))
     }
@@ -57,12 +72,12 @@ fn share_lists(lists: BTreeMap<u64, Vec<u32>>) -> BTreeMap<u64, Arc<Vec<u32>>> {
     lists.into_iter().map(|(node, list)| (node, Arc::new(list))).collect()
 }
 
-/// Reads this worker's users, using the history cache where possible, and builds their matrix.
-fn read_user_side(
+/// Reads this worker's users, using the history cache where possible.
+pub(super) fn read_users(
     context: &WorkerContext,
     request: &OpenSessionRequest,
     stop: &AtomicBool,
-) -> Result<UserSide, TrainError> {
+) -> Result<Vec<LoadedBatch>, TrainError> {
     let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
     let assigned = WorkerAssignment::virtual_workers_on(&request.assignment.users, context.options.node);
     let mut cache = context.history_cache.take(input.schema_revision());
@@ -89,12 +104,30 @@ fn read_user_side(
             context.phase_progress.finish_unit(assigned.len());
             loaded.push(user_side::validate_and_sort_users(virtual_worker, users)?);
         }
-        Ok(user_side::LoadedBatch { items, loaded })
+        Ok(LoadedBatch { items, loaded })
     });
-    let batches = batches.into_iter().collect::<Result<_, _>>()?;
+    batches.into_iter().collect()
+}
 
+/// Returns when the events of each virtual worker happened.
+pub(super) fn sample_times(threads: usize, batches: &[LoadedBatch]) -> Vec<(u16, TimeSample)> {
+    let loaded: Vec<&VirtualWorkerUsers> = batches.iter().flat_map(|batch| &batch.loaded).collect();
+    parallel::map(threads, loaded, |VirtualWorkerUsers(virtual_worker, users)| {
+        (*virtual_worker, TimeSample::new(users))
+    })
+}
+
+/// Builds the users' matrix, and puts their histories into the history cache.
+fn split_users(
+    context: &WorkerContext,
+    request: &OpenSessionRequest,
+    batches: Vec<LoadedBatch>,
+    time_cut: Option<TimeCut>,
+) -> Result<UserSide, TrainError> {
+    let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
+    let options = SplitOptions { time_cut, ..split_options(context, request)? };
     let (side, histories) =
-        user_side::build_user_side(threads, batches, options, context.options.history_cache_bytes_max)?;
+        user_side::build_user_side(context.options.threads, batches, options, context.options.history_cache_bytes_max)?;
 
     let mut cached_users = BTreeMap::new();
     for VirtualWorkerUsers(virtual_worker, users) in histories {
@@ -115,6 +148,7 @@ fn split_options<'a>(context: &WorkerContext, request: &'a OpenSessionRequest) -
         needs_event_order: algorithm.needs_event_order() || live_algorithm.is_some_and(|live| live.needs_event_order()),
         holds_out_cold_start_users: request.hold_out.is_some() && algorithm.holds_out_cold_start_users(request),
         hold_out: request.hold_out,
+        time_cut: None,
         seed: request.seed,
         history_max: request.history_max as usize,
         parent_snapshot_positions: request.parent.as_ref().map_or(&[], |parent| &parent.snapshot_positions),

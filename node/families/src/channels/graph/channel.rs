@@ -5,7 +5,7 @@ use crate::channels::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
     Continuation, EarlierParts,
 };
-use crate::composite::{CompositeQuery, IndexedItems};
+use crate::composite::{CompositeQuery, IndexedItems, SHORT_TERM};
 use crate::part::{EncodedNeighbours, PartRange};
 use docent_index::{NeighbourEdge, PostingLists, SparseScores};
 use docent_train::TrainError;
@@ -73,7 +73,15 @@ struct GraphIndex(PostingLists);
 
 impl ChannelIndex for GraphIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        Box::new(GraphSearch(self.0.score_history(query.history.sources())))
+        let sources = query.history.sources();
+        let history = if query.history_weights.is_empty() {
+            self.0.score_history(sources)
+        } else {
+            let liked: Vec<(u64, f32)> =
+                sources.liked.iter().copied().zip(query.history_weights.iter().copied()).collect();
+            self.0.score_weighted_history(&liked, sources.disliked)
+        };
+        Box::new(GraphSearch { history, recent: self.0.score_weighted_sources(&query.recent[SHORT_TERM]) })
     }
 
     fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {
@@ -82,14 +90,19 @@ impl ChannelIndex for GraphIndex {
 }
 
 /// The scores of the items that the history points to.
-struct GraphSearch(SparseScores);
+struct GraphSearch {
+    history: SparseScores,
+    /// The scores from the last few likes alone.
+    recent: SparseScores,
+}
 
 impl ChannelSearch for GraphSearch {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        Ok(vec![request.top_candidates(2 * request.depth, &self.0)])
+        Ok(vec![request.top_candidates(2 * request.depth, &self.history)])
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {
-        scores.graph = self.0.get(number);
+        scores.graph = self.history.get(number);
+        scores.recent_graph = self.recent.get(number);
     }
 }

@@ -9,7 +9,7 @@
 mod channel;
 mod global;
 pub(crate) mod memory;
-mod ranker;
+pub(crate) mod ranker;
 pub(crate) mod serving;
 mod update;
 pub(crate) mod worker;
@@ -131,7 +131,12 @@ impl TrainableAlgorithm for GraphAlgorithm {
             items,
             positives,
         };
-        Ok(Box::new(NeighbourDriver { name: self.name(), activity: "counting item pairs", global_part }))
+        Ok(Box::new(NeighbourDriver {
+            name: self.name(),
+            activity: "counting item pairs",
+            can_update: true,
+            global_part,
+        }))
     }
 
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
@@ -224,6 +229,8 @@ pub(crate) struct NeighbourDriver<F> {
     pub(crate) name: &'static str,
     /// See [`DriverTrainer::activity`].
     pub(crate) activity: &'static str,
+    /// Whether an incremental job updates the parent's edges. Otherwise it counts all pairs again.
+    pub(crate) can_update: bool,
     /// Builds the global part from the dataset's size.
     pub(crate) global_part: F,
 }
@@ -255,7 +262,7 @@ impl<G: GlobalPart, F: Fn(DatasetCounts) -> G + Send + Sync> DriverTrainer for N
         start: ResumePoint,
     ) -> Result<Vec<f64>, TrainError> {
         job.locate_items(input).await?;
-        if job.plan.settings.is_incremental() {
+        if self.can_update && job.plan.settings.is_incremental() {
             let recounted = select_sources(job, input).await?;
             job.evaluation_results.metrics.insert(format!("{}.recounted_items", self.name), recounted as f64);
         }

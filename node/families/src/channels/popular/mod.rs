@@ -8,14 +8,14 @@ use docent_model::arithmetic::ln;
 use docent_model::priors::ContextPrior;
 use docent_types::Result;
 use docent_types::context::ContextFeature;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The number of popular items that are tested against a filter. If it rejects them all, other channels and backfill
 /// take over.
 const MAX_FILTERED_ITEMS: usize = 1_024;
 
-/// Proposes popular items, and measures their lift for the user's attributes, the request's context and recent trends.
+/// Proposes popular items, and measures their lift for the user's attributes and the request's context.
 pub struct PopularChannel;
 
 impl Channel for PopularChannel {
@@ -25,10 +25,8 @@ impl Channel for PopularChannel {
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
         let items = input.items;
-        let mut numbers_by_fingerprint = HashMap::with_capacity(items.len());
         let mut overall = Vec::with_capacity(items.len());
         for (number, entry) in items.iter() {
-            numbers_by_fingerprint.insert(entry.fingerprint, number);
             overall.push(Candidate::new(items, number, entry.positives as f32));
         }
 
@@ -36,7 +34,7 @@ impl Channel for PopularChannel {
         for (feature, prior) in &input.model.statistics.priors {
             let mut candidates = Vec::new();
             for (fingerprint, _) in &prior.likes {
-                if let Some(&number) = numbers_by_fingerprint.get(fingerprint) {
+                if let Some(number) = items.number_by_fingerprint(*fingerprint) {
                     let positives = items.entry(number).positives;
                     candidates.push(Candidate::new(
                         items,
@@ -77,7 +75,6 @@ impl ChannelIndex for PopularIndex {
             items,
             attribute_priors: statistics.priors_for(&query.attributes),
             context_priors: statistics.priors_for(&query.context),
-            trend_priors: statistics.priors_for(query.trend.as_slice()),
         })
     }
 }
@@ -88,7 +85,6 @@ struct PopularSearch<'a> {
     items: &'a IndexedItems,
     attribute_priors: Vec<&'a ContextPrior>,
     context_priors: Vec<&'a ContextPrior>,
-    trend_priors: Vec<&'a ContextPrior>,
 }
 
 impl PopularSearch<'_> {
@@ -115,8 +111,7 @@ fn log_lift(priors: &[&ContextPrior], entry: &ItemEntry) -> f32 {
 impl ChannelSearch for PopularSearch<'_> {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
         let query = self.query;
-        let features: Vec<&ContextFeature> =
-            query.attributes.iter().chain(&query.context).chain(&query.trend).collect();
+        let features: Vec<&ContextFeature> = query.attributes.iter().chain(&query.context).collect();
         let depth_per_feature = request.depth.div_ceil(features.len().isqrt().max(1));
         let mut lists = Vec::new();
         for feature in features {
@@ -136,6 +131,5 @@ impl ChannelSearch for PopularSearch<'_> {
         let entry = self.items.entry(number);
         scores.attribute_log_lift = log_lift(&self.attribute_priors, entry);
         scores.context_log_lift = log_lift(&self.context_priors, entry);
-        scores.trend_log_lift = log_lift(&self.trend_priors, entry);
     }
 }

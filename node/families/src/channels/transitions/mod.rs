@@ -86,6 +86,7 @@ impl TrainableAlgorithm for TransitionsAlgorithm {
         Ok(Box::new(NeighbourDriver {
             name: self.name(),
             activity: "counting item transitions",
+            can_update: true,
             global_part: move |_| TransitionsModel { recency },
         }))
     }

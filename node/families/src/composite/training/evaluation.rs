@@ -1,14 +1,16 @@
 //! Ranks with a composite model for the offline evaluation, without a request context.
 
 use super::owner_index::ReplayQuery;
-use super::owners::{RemoteOwners, ScoredCandidates};
+use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
 use super::timeline::{TimelineView, into_batches};
+use crate::channels::EventTypeTable;
 use crate::composite::ModelParameters;
 use crate::ranker::ModelRanker;
 use async_trait::async_trait;
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::blend::top_n;
 use docent_model::parallel;
+use docent_shard::Interaction;
 use docent_train::TrainError;
 use docent_train::algorithm::EvaluationRanker;
 use docent_train::worker::{EvaluationInput, TrainingSession};
@@ -16,10 +18,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Ranks by asking the item owners for candidates and their features.
+#[derive(Clone)]
 pub(super) struct CompositeRanker {
     pub(super) model: Arc<ModelParameters>,
     /// The ranker for each of the two cross-validation folds of the users, fitted on the other fold.
     pub(super) rankers: [ModelRanker; 2],
+    pub(super) event_types: EventTypeTable,
+    /// If true, the model does without what the live version cannot be given: repeats, sessions and live counts.
+    pub(super) is_for_live_comparison: bool,
 }
 
 impl CompositeRanker {
@@ -33,19 +39,32 @@ impl CompositeRanker {
         let mut ids = BTreeSet::new();
         for row in &users {
             let user = TimelineView::new(&evaluation.users.side, *row);
-            ids.extend(user.timeline.trained.iter().map(|like| user.item_id(like).clone()));
+            ids.extend(user.timeline.trained.iter().map(|like| user.item_id(like.item).clone()));
         }
         let known = RemoteOwners(session).look_up(ids).await?;
 
-        let model = self.model.clone();
+        let ranker = self.clone();
         let work = move || {
             parallel::map(evaluation.threads, users, |row| {
                 let user = TimelineView::new(&evaluation.users.side, row);
-                let now_ms = user.timeline.held_out.first().map_or(i64::MAX, |next| next.last_ts_ms);
-                user.build_query(&model, &known, &user.timeline.trained, now_ms)
+                ranker.build_query(user, &known)
             })
         };
         session.compute(work).await?.into_iter().collect()
+    }
+
+    fn build_query(&self, user: TimelineView<'_>, known: &KnownItems) -> Result<ReplayQuery, TrainError> {
+        let events = user.events(0);
+        let mut liked = user.interactions(events.trained(), &self.event_types)?;
+        if self.is_for_live_comparison {
+            liked =
+                liked.into_iter().map(|like| Interaction::new(like.item_id, like.confidence, like.last_ms)).collect();
+        }
+        let mut query = user.build_query(&self.model, known, liked, events.holdout_start_ms())?;
+        if self.is_for_live_comparison {
+            query.counts_time_ms = None;
+        }
+        Ok(ReplayQuery::without_repeats(query))
     }
 }
 
@@ -78,5 +97,9 @@ impl EvaluationRanker for CompositeRanker {
             lists.extend(session.compute(work).await?);
         }
         Ok(lists)
+    }
+
+    fn for_live_comparison(&self) -> Option<Arc<dyn EvaluationRanker>> {
+        Some(Arc::new(CompositeRanker { is_for_live_comparison: true, ..self.clone() }))
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// unless stated otherwise.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum CompositeRequest {
-    /// Asks a user worker to build [`CompositeBlob::DailyLikes`] and [`CompositeBlob::ContextUserCounts`].
+    /// Asks a user worker to build [`CompositeBlob::ContextUserCounts`], and the blobs with its counts of each item.
     CountLikes,
     /// Asks a user worker to build [`CompositeBlob::ContextLikes`].
     ShareContextLikes,
@@ -74,6 +74,12 @@ pub enum CompositeBlob {
     Examples(u16),
     /// Served by an owner in an incremental job: the number of positives of each of a virtual worker's items.
     ItemPositives(u16),
+    /// Served by a user worker: how many of its users came back to each of one virtual worker's items.
+    Repeaters(u16),
+    /// Served by a user worker for a replay: the times of its users' likes of one virtual worker's items.
+    ItemLikes(u16),
+    /// Served by a user worker for a replay: the times of all of its users' likes.
+    CatalogLikes,
 }
 
 impl AlgorithmMessage for CompositeBlob {

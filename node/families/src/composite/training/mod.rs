@@ -10,15 +10,19 @@
 //! | `owner_index` | an item owner's share of the evaluated version, which answers the calls of user workers |
 //! | `owners` | a user worker's client of all owners |
 //! | `timeline` | building queries from a user's timeline |
+//! | `like_log` | the times of all likes, from which a replay computes the live counts of its moment |
+//! | `replay_points` | choosing the moments of a timeline to replay, and what each should predict |
 //! | `replay` | generating the ranker's training examples |
 //! | `evaluation` | ranking for the offline evaluation |
 
 mod driver;
 mod evaluation;
+mod like_log;
 mod message;
 mod owner_index;
 mod owners;
 mod replay;
+mod replay_points;
 mod retained;
 mod statistics;
 mod timeline;

@@ -4,6 +4,7 @@
 //! Items are identified by their numbers in the whole model. Every call has the same result however the items are
 //! divided among owners, once the owners' responses are merged.
 
+use super::like_log::LikeLogs;
 use super::statistics::visit_trained_items;
 use crate::channels::CandidateList;
 use crate::composite::index::{CompositeIndex, IndexSearch, LockedIndex, add_candidates};
@@ -29,12 +30,24 @@ use std::sync::Arc;
 /// index is complete, so this bounds the memory that building needs beyond the index itself.
 const SEGMENT_BYTES: usize = 384 << 20;
 
-/// A query, with the items that its user has seen.
+/// A query, with the items that it excludes.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReplayQuery {
     pub(super) query: Arc<CompositeQuery>,
     /// The fingerprints of the items to leave out, in ascending order.
     pub(super) seen: Vec<u64>,
+}
+
+impl ReplayQuery {
+    /// Returns a query that allows the user's own items.
+    pub(super) fn with_repeats(query: CompositeQuery) -> ReplayQuery {
+        ReplayQuery { query: Arc::new(query), seen: Vec::new() }
+    }
+
+    /// Returns a query for items that are new to the user.
+    pub(super) fn without_repeats(query: CompositeQuery) -> ReplayQuery {
+        ReplayQuery { seen: query.history.sources().liked.to_vec(), query: Arc::new(query) }
+    }
 }
 
 /// A call from a user worker. It is sent as the name of a blob, whose content is the response. It contains no user id.
@@ -105,6 +118,8 @@ pub(super) struct OwnerIndexInput<'a> {
     pub(super) side: &'a ItemSide,
     pub(super) metadata: &'a dyn ItemInput,
     pub(super) numbering: &'a ItemNumbering,
+    /// `None` if the replay has no live counts.
+    pub(super) likes: Option<&'a LikeLogs>,
 }
 
 /// The index of all items of one owner.
@@ -263,6 +278,10 @@ impl IndexSegment {
         }
         let index = CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard);
         let index = index.map_err(|error| TrainError::Input(error.message))?;
+        if let Some(LikeLogs { start_ms, items, catalog }) = input.likes {
+            let states = |fingerprint| items.get(&fingerprint).map(|log| log.states(*start_ms)).unwrap_or_default();
+            index.replay_likes(states, catalog.states(*start_ms));
+        }
         Ok(IndexSegment { index, model_numbers, number_ranges })
     }
 

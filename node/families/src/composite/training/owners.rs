@@ -22,6 +22,13 @@ pub(super) struct ScoredCandidates {
     pub(super) features: Vec<FeatureVector>,
 }
 
+impl ScoredCandidates {
+    /// Returns the index of the item with this number, or `None` if it is not a candidate.
+    pub(super) fn index_of(&self, number: u32) -> Option<u32> {
+        self.numbers.binary_search(&number).ok().map(|index| index as u32)
+    }
+}
+
 /// The owners of all items of a session.
 #[derive(Clone, Copy)]
 pub(super) struct RemoteOwners<'a>(pub(super) &'a TrainingSession);

@@ -1,35 +1,40 @@
 //! Generates the ranker's training examples by replaying users' timelines against the item owners.
 //!
-//! A *replay point* lies just before a held-out like. Its query is built from the earlier likes, and its ground truth
+//! A *replay point* lies just before a held-out event. Its query is built from the earlier events, and its ground truth
 //! is the likes from that point on. A stored recommendation is a replay point too, with its clicks as the ground truth.
 //! The channels were not trained on either ground truth.
 //!
-//! A blend is fitted on one example per user, whose ground truth is the whole holdout.
+//! The user's own items are always candidates, even those that serving would hide. A candidate's score does not depend
+//! on the others, so one ranker serves lists both with and without them.
+//!
+//! A blend is fitted on one example per user, whose ground truth is all held-out items that are new to the user.
 
 use super::owner_index::{ChannelLists, ReplayQuery};
 use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
-use super::timeline::{TimelineView, into_batches};
-use crate::channels::CandidateList;
+use super::replay_points::{ChosenPoint, NextLike, PointKind, choose_points, cold_start_points, next_likes};
+use super::timeline::{TimelineView, UserEvents, into_batches};
+use crate::channels::{CandidateList, EventTypeTable};
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
-use crate::ranker::learned::standalone_ndcg;
-use crate::ranker::{LoggedExample, ReplayedUser};
+use crate::ranker::learned::{LearnedRankerOptions, standalone_ndcg};
+use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser};
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::parallel;
-use docent_model::ranker::RankingExample;
-use docent_train::timeline::UserTimeline;
+use docent_model::ranker::{Hit, RankingExample};
+use docent_train::timeline::TimelineEvent;
 use docent_train::worker::{EvaluationInput, TrainingSession};
-use docent_train::{Positive, TrainError, UserInput};
+use docent_train::{TrainError, UserInput, VIRTUAL_WORKERS};
 use docent_types::recommendation_store::ClickedRecommendation;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-/// The approximate number of replay points per virtual worker. The total is about 6,144 for any size of dataset.
-pub(super) const REPLAY_POINTS_PER_VIRTUAL_WORKER: usize = 96;
-/// The maximum number of replay points per user. More would be nearly identical.
-const MAX_REPLAY_POINTS_PER_USER: usize = 6;
-/// The history lengths at which a cold-start user is replayed.
-const COLD_START_REPLAY_POINTS: [usize; 5] = [1, 2, 3, 5, 10];
+/// The number of users per virtual worker on which a blend is fitted, 6,144 in total.
+pub(super) const BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 96;
+/// The number of replay points that a user may have. It is the larger the fewer users there are.
+const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
+/// The approximate number of stored recommendations per virtual worker that become examples.
+const LOGGED_EXAMPLES_PER_VIRTUAL_WORKER: usize = 96;
+const MAX_LOGGED_EXAMPLES_PER_USER: usize = 6;
 /// The maximum number of users per virtual worker whose stored recommendations are read, 131,072 in total.
 const MAX_LOGGED_USERS: usize = 2_048;
 /// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
@@ -41,44 +46,54 @@ pub(super) struct Replayer {
     pub(super) model: Arc<ModelParameters>,
     pub(super) evaluation: EvaluationInput,
     pub(super) input: Arc<dyn UserInput>,
-    /// The number of likes after a replay point that count as its ground truth. `None` replays each user once, against
-    /// the whole holdout.
-    pub(super) horizon: Option<u16>,
+    pub(super) event_types: EventTypeTable,
+    /// The time from which everybody's events are held out, if the data is split by time.
+    pub(super) common_cut_ms: Option<i64>,
+    /// `None` for a blend.
+    pub(super) options: Option<Arc<LearnedRankerOptions>>,
 }
 
 /// A user who is going to be replayed.
 struct SelectedUser {
     row: usize,
-    /// The number of replay points in the holdout. It is 0 if only stored recommendations are used.
-    replay_points: usize,
+    events: UserEvents,
+    /// Empty for a blend, and if only stored recommendations are used.
+    points: Vec<ChosenPoint>,
     clicked: Vec<ClickedRecommendation>,
 }
 
 /// The likes that an example should predict.
 #[derive(Default)]
 struct GroundTruth {
-    /// The item number and the list position (from 1) of each like whose item the model has.
-    known: Vec<(u32, f32)>,
+    /// The likes whose item the model has, with the item's number in place of the candidate's index.
+    known: Vec<Hit>,
     /// The number of all likes.
     count: u32,
 }
 
 impl GroundTruth {
-    fn new(user: TimelineView<'_>, known: &KnownItems, likes: &[Positive]) -> GroundTruth {
-        let numbered =
-            likes.iter().filter_map(|like| Some((known.get(user.item_id(like))?.number, user.position(like))));
-        GroundTruth { known: numbered.collect(), count: likes.len() as u32 }
+    fn new(user: TimelineView<'_>, known: &KnownItems, likes: &[NextLike]) -> GroundTruth {
+        let hits = likes.iter().filter_map(|NextLike { event, relevance }| {
+            let number = known.get(user.item_id(event.item))?.number;
+            Some(Hit { relevance: *relevance, position: user.position(event.details), ..Hit::new(number) })
+        });
+        GroundTruth { known: hits.collect(), count: likes.len() as u32 }
+    }
+
+    /// Returns all held-out items that are new to the user.
+    fn whole_holdout(user: TimelineView<'_>, known: &KnownItems) -> GroundTruth {
+        let held_out = &user.timeline.held_out;
+        let hits = held_out.iter().filter_map(|like| Some(Hit::new(known.get(user.item_id(like.item))?.number)));
+        GroundTruth { known: hits.collect(), count: held_out.len() as u32 }
     }
 
     fn to_example(&self, query: &CompositeQuery, candidates: &ScoredCandidates) -> RankingExample {
         let mut hits = Vec::new();
-        for (number, position) in &self.known {
-            if let Ok(index) = candidates.numbers.binary_search(number) {
-                hits.push((index as u32, *position));
-            }
+        for hit in &self.known {
+            hits.extend(candidates.index_of(hit.candidate).map(|candidate| Hit { candidate, ..*hit }));
         }
         let candidates = candidates.features.clone();
-        RankingExample { history_len: query.history_len, candidates, hits, relevant_count: self.count }
+        RankingExample { query: query.features(), candidates, hits, relevant_count: self.count }
     }
 }
 
@@ -88,15 +103,23 @@ struct ReplayPoint {
     user: usize,
     query: ReplayQuery,
     ground_truth: GroundTruth,
-    /// The user's whole holdout, at the point just after the training likes.
+    /// The user's whole holdout, at the point just after the training events.
     whole_holdout: Option<GroundTruth>,
+    /// Set if the point stands for real requests. Its hidden items are still given by their numbers.
+    request: Option<ReplayedRequest>,
     /// For a stored recommendation, the position at which each item was shown, by item number. These are its
     /// candidates.
     shown: Option<BTreeMap<u32, u32>>,
 }
 
+impl ReplayPoint {
+    fn new(user: usize, query: ReplayQuery, ground_truth: GroundTruth) -> ReplayPoint {
+        ReplayPoint { user, query, ground_truth, whole_holdout: None, request: None, shown: None }
+    }
+}
+
 impl Replayer {
-    /// Replays a virtual worker's evaluated users, cold-start users and stored recommendations.
+    /// Replays a sample of a virtual worker's users and of their stored recommendations.
     pub(super) async fn replay_virtual_worker(
         self: &Arc<Self>,
         session: &TrainingSession,
@@ -116,52 +139,86 @@ impl Replayer {
         TimelineView::new(&self.evaluation.users.side, row)
     }
 
-    fn select_users(&self, virtual_worker: u16, rows: Range<usize>) -> Result<Vec<SelectedUser>, TrainError> {
-        let mut evaluated = self.evaluation.evaluated_users(rows.clone())?;
-        let mut replay_points = 1;
-        let mut clicked_by_row = BTreeMap::new();
-        if self.horizon.is_some() {
-            replay_points =
-                (REPLAY_POINTS_PER_VIRTUAL_WORKER / evaluated.len().max(1)).clamp(1, MAX_REPLAY_POINTS_PER_USER);
-            // A user whose likes have contexts is replayed twice at each point, so half as many users are enough.
-            if evaluated.iter().any(|row| self.model.statistics.has_clock || self.user(*row).has_contexts()) {
-                evaluated.sort_by_key(|row| self.evaluation.users.side.user_hashes[*row]);
-                evaluated.truncate(REPLAY_POINTS_PER_VIRTUAL_WORKER / 2);
-                evaluated.sort_unstable();
-            }
-            evaluated.extend(rows.clone().filter(|row| self.user(*row).timeline.trained.is_empty()));
-            clicked_by_row = self.read_clicked_recommendations(virtual_worker, rows)?;
-        }
-
-        let mut users = Vec::with_capacity(evaluated.len());
-        for row in evaluated {
-            users.push(SelectedUser { row, replay_points, clicked: clicked_by_row.remove(&row).unwrap_or_default() });
-        }
-        users.extend(clicked_by_row.into_iter().map(|(row, clicked)| SelectedUser { row, replay_points: 0, clicked }));
-        Ok(users)
+    fn user_hash(&self, row: usize) -> u64 {
+        self.evaluation.users.side.user_hashes[row]
     }
 
-    /// Reads up to about [`REPLAY_POINTS_PER_VIRTUAL_WORKER`] usable stored recommendations of a virtual worker's
-    /// users. They are keyed by user row.
+    fn without_points(&self, row: usize) -> SelectedUser {
+        SelectedUser {
+            row,
+            events: self.user(row).events(self.user_hash(row)),
+            points: Vec::new(),
+            clicked: Vec::new(),
+        }
+    }
+
+    fn select_users(&self, virtual_worker: u16, rows: Range<usize>) -> Result<Vec<SelectedUser>, TrainError> {
+        let evaluated = self.evaluation.evaluated_users(rows.clone())?;
+        let Some(options) = &self.options else {
+            return Ok(evaluated.into_iter().map(|row| self.without_points(row)).collect());
+        };
+        let mut rows: Vec<usize> = rows.filter(|row| self.user(*row).timeline.has_held_out_events()).collect();
+        rows.sort_by_key(|row| self.user_hash(*row));
+
+        let mut users = self.select_points(&rows, options);
+        for (row, clicked) in self.read_clicked_recommendations(virtual_worker, &rows)? {
+            users.entry(row).or_insert_with(|| self.without_points(row)).clicked = clicked;
+        }
+        Ok(users.into_values().collect())
+    }
+
+    /// Chooses the replay points of a virtual worker from the first of its `rows`, and those of its cold-start users.
+    fn select_points(&self, rows: &[usize], options: &LearnedRankerOptions) -> BTreeMap<usize, SelectedUser> {
+        let mut budget = options.replay_points.div_ceil(u32::from(VIRTUAL_WORKERS)) as usize;
+        // A user whose likes have contexts is replayed twice at each point, so half as many points are enough.
+        if self.model.statistics.has_clock || rows.iter().any(|row| self.user(*row).has_contexts()) {
+            budget = budget.div_ceil(2);
+        }
+        let max_points = (budget / rows.len().max(1)).clamp(*POINTS_PER_USER.start(), *POINTS_PER_USER.end());
+
+        let mut users = BTreeMap::new();
+        for &row in rows {
+            let timeline = self.user(row).timeline;
+            let is_cold_start = timeline.trained.is_empty() && timeline.cut_ms.is_none();
+            if budget == 0 && !is_cold_start {
+                continue;
+            }
+            let mut user = self.without_points(row);
+            if is_cold_start {
+                user.points = cold_start_points(&user.events);
+            } else {
+                user.points = choose_points(&user.events, max_points, self.user_hash(row));
+                budget = budget.saturating_sub(user.points.len());
+            }
+            if !user.points.is_empty() {
+                users.insert(row, user);
+            }
+        }
+        users
+    }
+
+    /// Reads usable stored recommendations of the first of a virtual worker's `rows`. They are keyed by user row.
     fn read_clicked_recommendations(
         &self,
         virtual_worker: u16,
-        rows: Range<usize>,
+        rows: &[usize],
     ) -> Result<BTreeMap<usize, Vec<ClickedRecommendation>>, TrainError> {
-        let mut rows: Vec<usize> = rows.filter(|row| !self.user(*row).timeline.held_out.is_empty()).collect();
-        rows.sort_by_key(|row| self.evaluation.users.side.user_hashes[*row]);
         let mut clicked_by_row = BTreeMap::new();
         let mut count = 0;
-        for row in rows.into_iter().take(MAX_LOGGED_USERS) {
+        for &row in rows.iter().take(MAX_LOGGED_USERS) {
             let user = self.user(row);
             let mut clicked = self.input.clicked_recommendations(virtual_worker, &user.timeline.id)?;
-            clicked.retain(|clicked| split_at_recommendation(user, clicked).is_some());
-            clicked.truncate(MAX_REPLAY_POINTS_PER_USER);
+            if clicked.is_empty() {
+                continue;
+            }
+            let events = user.events(self.user_hash(row));
+            clicked.retain(|clicked| split_at_recommendation(user, &events, clicked).is_some());
+            clicked.truncate(MAX_LOGGED_EXAMPLES_PER_USER);
             count += clicked.len();
             if !clicked.is_empty() {
                 clicked_by_row.insert(row, clicked);
             }
-            if count >= REPLAY_POINTS_PER_VIRTUAL_WORKER {
+            if count >= LOGGED_EXAMPLES_PER_VIRTUAL_WORKER {
                 break;
             }
         }
@@ -209,8 +266,7 @@ impl Replayer {
         let mut ids = BTreeSet::new();
         for selected in users {
             let user = self.user(selected.row);
-            let likes = user.timeline.trained.iter().chain(&user.timeline.held_out);
-            ids.extend(likes.map(|like| user.item_id(like).clone()));
+            ids.extend(user.timeline.all_positives().map(|like| user.item_id(like.item).clone()));
             let shown = selected.clicked.iter().flat_map(|clicked| &clicked.recommendation.items);
             ids.extend(shown.map(|shown| Arc::from(shown.item_id.as_str())));
         }
@@ -218,16 +274,25 @@ impl Replayer {
     }
 
     fn empty_result(&self, user: &SelectedUser) -> ReplayedUser {
-        let half = cross_fit_fold(self.evaluation.users.side.user_hashes[user.row]);
-        ReplayedUser { half, is_logged_only: user.replay_points == 0, ..ReplayedUser::default() }
+        let cut_ms = self.user(user.row).timeline.cut_ms;
+        ReplayedUser {
+            half: cross_fit_fold(self.user_hash(user.row)),
+            is_logged_only: user.points.is_empty() && !user.clicked.is_empty(),
+            is_split_at_common_time: cut_ms.is_some() && cut_ms == self.common_cut_ms,
+            ..ReplayedUser::default()
+        }
     }
 
     /// Builds the queries of all replay points of a batch.
     fn plan_batch(&self, known: &KnownItems, users: &[SelectedUser]) -> Result<Vec<ReplayPoint>, TrainError> {
         let planned = parallel::map(self.evaluation.threads, users.iter().enumerate().collect(), |(index, user)| {
-            let mut points = self.plan_holdout(known, index, user)?;
+            let Some(options) = &self.options else { return Ok(vec![self.plan_whole_holdout(known, index, user)?]) };
+            let mut points = Vec::new();
+            for point in &user.points {
+                points.extend(self.plan_point(known, index, user, point, options.horizon.into())?);
+            }
             for clicked in &user.clicked {
-                points.extend(self.plan_recommendation(known, index, self.user(user.row), clicked)?);
+                points.extend(self.plan_recommendation(known, index, user, clicked)?);
             }
             Ok(points)
         });
@@ -235,49 +300,92 @@ impl Replayer {
         Ok(planned.into_iter().flatten().collect())
     }
 
-    /// Plans the replay points of one user, spread evenly over the held-out likes.
-    fn plan_holdout(
+    fn build_query(
+        &self,
+        user: TimelineView<'_>,
+        known: &KnownItems,
+        past: &[TimelineEvent],
+        now_ms: i64,
+    ) -> Result<CompositeQuery, TrainError> {
+        user.build_query(&self.model, known, user.interactions(past, &self.event_types)?, now_ms)
+    }
+
+    /// Plans a user's one example for a blend.
+    fn plan_whole_holdout(
         &self,
         known: &KnownItems,
         index: usize,
         selected: &SelectedUser,
+    ) -> Result<ReplayPoint, TrainError> {
+        let user = self.user(selected.row);
+        let query = self.build_query(user, known, selected.events.trained(), selected.events.holdout_start_ms())?;
+        let point =
+            ReplayPoint::new(index, ReplayQuery::without_repeats(query), GroundTruth::whole_holdout(user, known));
+        Ok(ReplayPoint { whole_holdout: Some(GroundTruth::whole_holdout(user, known)), ..point })
+    }
+
+    /// Plans the query at one point, and a second one with the context of the next like if the model can use that.
+    /// Requests arrive both with and without a context, so the ranker is trained on both.
+    fn plan_point(
+        &self,
+        known: &KnownItems,
+        index: usize,
+        selected: &SelectedUser,
+        chosen: &ChosenPoint,
+        horizon: usize,
     ) -> Result<Vec<ReplayPoint>, TrainError> {
         let user = self.user(selected.row);
-        let UserTimeline { trained, held_out, .. } = user.timeline;
-        let mut likes = [&trained[..], held_out].concat();
-        // Break ties in time by fingerprint, so that the order of ids is not mistaken for a sequence.
-        likes[trained.len()..].sort_by_cached_key(|like| (like.last_ts_ms, user.item_fingerprint(like)));
+        let past = &selected.events.all[chosen.history_start..chosen.offset];
+        let future = &selected.events.all[chosen.offset..];
+        let next = next_likes(future, chosen.kind, horizon);
+        let query = self.build_query(user, known, past, future[0].timestamp_ms)?;
+        let with_context = self.with_context(user, &query, &next);
 
-        let mut offsets: Vec<usize>;
-        let mut horizon = self.horizon.map_or(usize::MAX, usize::from);
-        if trained.is_empty() {
-            offsets = COLD_START_REPLAY_POINTS.to_vec();
-            // A user's first clicks say little about the very next ones, so cold-start users get a longer horizon
-            // (unless it is 1).
-            horizon = horizon.saturating_mul(horizon);
-        } else {
-            let count = selected.replay_points;
-            offsets = (0..count).map(|point| trained.len() + point * held_out.len() / count).collect();
-            offsets.dedup();
+        let mut point = ReplayPoint::new(index, ReplayQuery::with_repeats(query), GroundTruth::new(user, known, &next));
+        if chosen.offset == selected.events.trained_count
+            && chosen.history_start == 0
+            && !user.timeline.held_out.is_empty()
+        {
+            point.whole_holdout = Some(GroundTruth::whole_holdout(user, known));
         }
-        offsets.retain(|offset| *offset < likes.len());
-
-        let mut points = Vec::new();
-        for offset in offsets {
-            let (past, future) = likes.split_at(offset);
-            let next = &future[..horizon.min(future.len())];
-            let query = user.build_query(&self.model, known, past, future[0].last_ts_ms)?;
-            // Requests arrive both with and without a context, so the ranker is trained on both.
-            let with_context = self.with_context(user, &query, next);
-            let whole_holdout = (offset == trained.len()).then(|| GroundTruth::new(user, known, future));
-            let ground_truth = GroundTruth::new(user, known, next);
-            points.push(ReplayPoint { user: index, query, ground_truth, whole_holdout, shown: None });
-            if let Some((query, likes_in_context)) = with_context {
-                let ground_truth = GroundTruth::new(user, known, &likes_in_context);
-                points.push(ReplayPoint { user: index, query, ground_truth, whole_holdout: None, shown: None });
-            }
+        if chosen.request_weight > 0.0 {
+            point.request = Some(self.describe_request(user, known, chosen, past, &next));
+        }
+        let mut points = vec![point];
+        if let Some((query, likes)) = with_context {
+            points.push(ReplayPoint::new(
+                index,
+                ReplayQuery::with_repeats(query),
+                GroundTruth::new(user, known, &likes),
+            ));
         }
         Ok(points)
+    }
+
+    /// Determines which items serving would have hidden at a point, and which of the `next` likes are repeats.
+    fn describe_request(
+        &self,
+        user: TimelineView<'_>,
+        known: &KnownItems,
+        chosen: &ChosenPoint,
+        past: &[TimelineEvent],
+        next: &[NextLike],
+    ) -> ReplayedRequest {
+        let now_ms = next.first().map_or(i64::MAX, |like| like.event.timestamp_ms);
+        let own: BTreeSet<u32> = past.iter().map(|event| event.item).collect();
+        let hiding = past.iter().filter(|event| self.event_types.hides_at(event, now_ms));
+        let hidden: BTreeSet<u32> = hiding.map(|event| event.item).collect();
+        let count_among =
+            |items: &BTreeSet<u32>| next.iter().filter(|like| items.contains(&like.event.item)).count() as u32;
+        ReplayedRequest {
+            example: None,
+            is_visit_start: chosen.kind == PointKind::VisitStart,
+            weight: chosen.request_weight,
+            hidden: hidden.iter().filter_map(|item| Some(known.get(user.item_id(*item))?.number)).collect(),
+            discovery_count: next.len() as u32 - count_among(&own),
+            repeat_count: count_among(&own),
+            hidden_repeat_count: count_among(&hidden),
+        }
     }
 
     /// Adds the context of the first of the `next` likes to a query, and returns it with those of them that have the
@@ -285,23 +393,25 @@ impl Replayer {
     fn with_context(
         &self,
         user: TimelineView<'_>,
-        query: &ReplayQuery,
-        next: &[Positive],
-    ) -> Option<(ReplayQuery, Vec<Positive>)> {
+        query: &CompositeQuery,
+        next: &[NextLike],
+    ) -> Option<(CompositeQuery, Vec<NextLike>)> {
         let has_clock = self.model.statistics.has_clock;
-        let context = user.encoded_context(next.first()?, has_clock);
-        let mut with_context = CompositeQuery::clone(&query.query);
+        let context_of =
+            |like: &NextLike| user.encoded_context(like.event.details, has_clock.then_some(like.event.timestamp_ms));
+        let context = context_of(next.first()?);
+        let mut with_context = query.clone();
         with_context.apply_context(&self.model, &context);
         if !with_context.has_context() {
             return None;
         }
         let mut likes_in_context = next.to_vec();
         likes_in_context.retain(|like| {
-            let other = user.encoded_context(like, has_clock);
+            let other = context_of(like);
             self.model.features_with_priors(&other.features) == with_context.context
                 && other.location == context.location
         });
-        Some((ReplayQuery { query: Arc::new(with_context), seen: query.seen.clone() }, likes_in_context))
+        Some((with_context, likes_in_context))
     }
 
     /// Plans the replay point of a stored recommendation. Returns `None` unless the model knows both a clicked item and
@@ -310,25 +420,29 @@ impl Replayer {
         &self,
         known: &KnownItems,
         index: usize,
-        user: TimelineView<'_>,
+        selected: &SelectedUser,
         clicked: &ClickedRecommendation,
     ) -> Result<Option<ReplayPoint>, TrainError> {
-        let Some((past, clicks)) = split_at_recommendation(user, clicked) else { return Ok(None) };
+        let user = self.user(selected.row);
+        let Some((past, clicks)) = split_at_recommendation(user, &selected.events, clicked) else { return Ok(None) };
         let mut shown = BTreeMap::new();
         let mut ground_truth = GroundTruth::default();
         for item in &clicked.recommendation.items {
             let Some(found) = known.get(item.item_id.as_str()) else { continue };
             shown.insert(found.number, item.position);
-            if clicks.iter().any(|click| *user.item_id(click) == found.id) {
-                ground_truth.known.push((found.number, item.position as f32));
+            if clicks.iter().any(|click| *user.item_id(click.item) == found.id) {
+                ground_truth.known.push(Hit { position: item.position, ..Hit::new(found.number) });
                 ground_truth.count += 1;
             }
         }
         if ground_truth.known.is_empty() || ground_truth.known.len() == shown.len() {
             return Ok(None);
         }
-        let query = user.build_query(&self.model, known, &past, clicked.recommendation.timestamp_ms)?;
-        Ok(Some(ReplayPoint { user: index, query, ground_truth, whole_holdout: None, shown: Some(shown) }))
+        let query = self.build_query(user, known, &past, clicked.recommendation.timestamp_ms)?;
+        Ok(Some(ReplayPoint {
+            shown: Some(shown),
+            ..ReplayPoint::new(index, ReplayQuery::with_repeats(query), ground_truth)
+        }))
     }
 
     /// Repeats the first few queries with an exhaustive search, and records how many of its nearest vectors the
@@ -362,41 +476,59 @@ impl Replayer {
             user.logged.push(LoggedExample { example, positions: shown.into_values().collect() });
             return;
         }
-        let is_for_learned_ranker = self.horizon.is_some();
+        let is_for_learned_ranker = self.options.is_some();
         if let Some(whole_holdout) = point.whole_holdout {
             let whole = whole_holdout.to_example(&point.query.query, candidates);
             user.candidate_recall = Some(whole.hits.len() as f64 / f64::from(whole.relevant_count.max(1)));
             user.standalone_ndcg = is_for_learned_ranker.then(|| standalone_ndcg(&whole));
         }
+        let is_kept = !example.hits.is_empty() || !is_for_learned_ranker;
+        if let Some(request) = point.request {
+            let mut hidden: Vec<u32> =
+                request.hidden.iter().filter_map(|number| candidates.index_of(*number)).collect();
+            hidden.sort_unstable();
+            user.requests.push(ReplayedRequest {
+                example: is_kept.then_some(user.examples.len() as u32),
+                hidden,
+                ..request
+            });
+        }
         user.replay_point_count += 1;
-        if !example.hits.is_empty() || !is_for_learned_ranker {
+        if is_kept {
             user.examples.push(example);
         }
     }
 }
 
-/// Returns a user's likes before a stored recommendation, and the held-out likes that are its clicks.
+/// Returns a user's events before a stored recommendation, and the held-out events that are its clicks.
 ///
-/// Returns `None` if the channels were trained on one of its clicks or on a later like, and if either list is empty:
+/// Returns `None` if the channels were trained on one of its clicks or on a later event, and if either list is empty:
 /// the fitted ranker is never used without a history, and a click whose event was deleted is no longer a like.
 fn split_at_recommendation(
     user: TimelineView<'_>,
+    events: &UserEvents,
     ClickedRecommendation { recommendation, items }: &ClickedRecommendation,
-) -> Option<(Vec<Positive>, Vec<Positive>)> {
-    let UserTimeline { trained, held_out, .. } = user.timeline;
-    // Clicks are matched by id, not by time: an event's timestamp comes from the client and may be slightly earlier
-    // than the recommendation's.
-    let clicked_ids: Vec<&str> = items.iter().map(|offset| recommendation.items[*offset].item_id.as_str()).collect();
+) -> Option<(Vec<TimelineEvent>, Vec<TimelineEvent>)> {
+    let mut click_indexes = Vec::new();
+    for offset in items {
+        let id = recommendation.items[*offset].item_id.as_str();
+        let on_item: Vec<usize> =
+            (0..events.all.len()).filter(|index| &**user.item_id(events.all[*index].item) == id).collect();
+        // An event's timestamp comes from the client, so a click may seem slightly earlier than its recommendation.
+        let first_after = on_item.iter().find(|index| events.all[**index].timestamp_ms >= recommendation.timestamp_ms);
+        click_indexes.extend(first_after.or(on_item.last()).copied());
+    }
+
     let mut past = Vec::new();
     let mut clicks = Vec::new();
-    for (index, like) in trained.iter().chain(held_out).enumerate() {
-        let is_click = clicked_ids.contains(&&**user.item_id(like));
-        if !is_click && like.last_ts_ms <= recommendation.timestamp_ms {
-            past.push(*like);
-        } else if index < trained.len() {
+    for (index, event) in events.all.iter().enumerate() {
+        let is_click = click_indexes.contains(&index);
+        if !is_click && event.timestamp_ms <= recommendation.timestamp_ms {
+            past.push(*event);
+        } else if index < events.trained_count {
             return None;
         } else if is_click {
-            clicks.push(*like);
+            clicks.push(*event);
         }
     }
     (!past.is_empty() && !clicks.is_empty()).then_some((past, clicks))

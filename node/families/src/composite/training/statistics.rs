@@ -6,7 +6,6 @@
 use super::timeline::TimelineView;
 use crate::channels::content::extract_terms;
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
-use crate::composite::query::trend_window;
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
 use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::learned::LearnedRankerOptions;
@@ -17,6 +16,7 @@ use docent_placement::hash::fingerprint;
 use docent_train::user_side::UserSide;
 use docent_train::{ItemInput, TrainError};
 use docent_types::ItemId;
+use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
 use serde::{Deserialize, Serialize};
@@ -124,18 +124,14 @@ impl ContextLikes {
             let mut budget = MAX_CONTEXT_LIKES;
             for user in rows.clone().map(|row| TimelineView::new(side, row)) {
                 let max_pairs = budget.min(MAX_CONTEXT_LIKES_PER_USER);
-                let has_order = user.timeline.has_order();
                 let mut pair_count = 0;
                 counter.start_user();
                 for like in user.timeline.trained.iter().rev() {
                     features.clear();
                     if options.time_context {
-                        features.extend(user.encoded_context(like, true).features);
-                    } else if let Some(context) = user.recorded_context(like) {
+                        features.extend(user.encoded_context(like.details, Some(like.last_ts_ms)).features);
+                    } else if let Some(context) = user.recorded_context(like.details) {
                         features.extend(&context.features);
-                    }
-                    if has_order {
-                        features.push(trend_window(like.last_ts_ms, options.trend_days));
                     }
                     features.extend(user.attributes());
                     let counted = features.len().min(max_pairs - pair_count);
@@ -215,7 +211,7 @@ pub(super) fn fit_statistics(
         vocabulary,
         priors: context_likes.counts.fit(positives),
         has_clock: options.time_context,
-        trend_days: options.trend_days,
+        has_anonymity_threshold: schema.anonymity_threshold > NO_ANONYMITY_THRESHOLD,
         windows: FeatureWindows { features: schema.features.clone(), end_day: last_day.unwrap_or(0) },
     };
     (statistics, metrics.map(|(name, value)| (name.to_owned(), value)).into())

@@ -1,23 +1,25 @@
 //! Builds the queries that serving would have built at some point of a user's timeline.
 
-use super::owner_index::ReplayQuery;
 use super::owners::KnownItems;
+use crate::channels::EventTypeTable;
 use crate::composite::query::with_time_features;
 use crate::composite::{CompositeQuery, ModelParameters};
 use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::{RowsByItem, UserFeedback};
-use docent_shard::Interaction;
-use docent_train::timeline::{UserTimeline, UserTimelines};
+use docent_shard::{Interaction, LikeEvent};
+use docent_train::timeline::{TimelineEvent, UserTimeline, UserTimelines};
 use docent_train::user_side::UserSide;
 use docent_train::{Positive, TrainError};
 use docent_types::ItemId;
-use docent_types::context::{ContextFeature, EncodedContext};
+use docent_types::context::{ContextFeature, EncodedContext, EventDetails};
 use std::sync::Arc;
 
 /// The maximum number of users whose queries are sent to the owners together.
 const MAX_USERS_PER_BATCH: usize = 64;
 /// A batch ends once its users have this many likes, which bounds the size of its calls and responses.
 const MAX_LIKES_PER_BATCH: usize = 16_384;
+/// The number of a user's training events, and of held-out ones, that are replayed. It bounds the cost of a bot.
+const MAX_EVENTS: usize = 4_096;
 
 /// Divides users into batches, each of which is one round of calls to the owners. `row_of` returns a user's row.
 pub(super) fn into_batches<T>(side: &UserSide, users: Vec<T>, row_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
@@ -49,28 +51,22 @@ impl<'a> TimelineView<'a> {
         TimelineView { timelines: &side.timelines, timeline: &side.timelines.users[row] }
     }
 
-    pub(super) fn item_id(self, like: &Positive) -> &'a Arc<str> {
-        &self.timelines.items[like.item as usize].1
-    }
-
-    pub(super) fn item_fingerprint(self, like: &Positive) -> u64 {
-        fingerprint(self.item_id(like))
+    /// Returns the id of an item of the timeline.
+    pub(super) fn item_id(self, item: u32) -> &'a Arc<str> {
+        &self.timelines.items[item as usize].1
     }
 
     pub(super) fn attributes(self) -> &'a [ContextFeature] {
         self.timeline.side_features.as_ref().map_or(&[], |features| &features.attribute_features)
     }
 
-    /// Returns the context that a like's event recorded, and its hour and weekday if `has_clock` is set.
-    pub(super) fn encoded_context(self, like: &Positive, has_clock: bool) -> EncodedContext {
-        with_time_features(
-            self.recorded_context(like).cloned().unwrap_or_default(),
-            has_clock.then_some(like.last_ts_ms),
-        )
+    /// Returns the context that an event recorded, with the hour and the weekday of `time_ms` if that is given.
+    pub(super) fn encoded_context(self, event: EventDetails, time_ms: Option<i64>) -> EncodedContext {
+        with_time_features(self.recorded_context(event).cloned().unwrap_or_default(), time_ms)
     }
 
-    pub(super) fn recorded_context(self, like: &Positive) -> Option<&'a EncodedContext> {
-        self.timeline.side_features.as_ref()?.context(like.details)
+    pub(super) fn recorded_context(self, event: EventDetails) -> Option<&'a EncodedContext> {
+        self.timeline.side_features.as_ref()?.context(event)
     }
 
     /// Returns true if any of the user's events has a context feature or a location.
@@ -79,35 +75,82 @@ impl<'a> TimelineView<'a> {
         contexts.any(|context| !context.features.is_empty() || context.location.is_some())
     }
 
-    /// Returns the list position, counted from 1, that a like's event recorded. A like without one counts as the first.
-    pub(super) fn position(self, like: &Positive) -> f32 {
-        self.recorded_context(like).and_then(|context| context.position).unwrap_or(1) as f32
+    /// Returns the list position, counted from 1, that an event recorded. An event without one counts as the first.
+    pub(super) fn position(self, event: EventDetails) -> u32 {
+        self.recorded_context(event).and_then(|context| context.position).unwrap_or(1)
     }
 
-    /// Builds the query of a request at `now_ms`, for the history `past`.
+    /// Returns the user's events. Simultaneous ones are in an order that depends only on the items and on `seed`, so
+    /// that the order of ids is not mistaken for a sequence.
+    pub(super) fn events(self, seed: u64) -> UserEvents {
+        let item_fingerprint = |positive: &Positive| fingerprint(self.item_id(positive.item));
+        let mut trained = self.timeline.trained_events(item_fingerprint);
+        let mut held_out = self.timeline.held_out_events(item_fingerprint);
+        for events in [&mut trained, &mut held_out] {
+            events.sort_by_cached_key(|event| (event.timestamp_ms, fingerprint(self.item_id(event.item)) ^ seed));
+        }
+        trained.drain(..trained.len().saturating_sub(MAX_EVENTS));
+        held_out.truncate(MAX_EVENTS);
+        UserEvents { trained_count: trained.len(), all: [trained, held_out].concat() }
+    }
+
+    /// Aggregates events by item, as a user shard does.
+    pub(super) fn interactions(
+        self,
+        events: &[TimelineEvent],
+        event_types: &EventTypeTable,
+    ) -> Result<Vec<Interaction>, TrainError> {
+        let mut events: Vec<&TimelineEvent> = events.iter().collect();
+        events.sort_by_key(|event| (self.item_id(event.item), event.timestamp_ms));
+        let mut liked = Vec::new();
+        for item_events in events.chunk_by(|a, b| a.item == b.item) {
+            let likes = item_events.iter().map(|event| LikeEvent {
+                moment: event.moment(),
+                weight: event.weight,
+                is_purchase: event_types.of(event).is_purchase,
+            });
+            liked.extend(Interaction::from_likes(ItemId::new(self.item_id(item_events[0].item))?, likes));
+        }
+        Ok(liked)
+    }
+
+    /// Builds the query of a request at `now_ms`, for a history that is sorted by item id.
     pub(super) fn build_query(
         self,
         model: &ModelParameters,
         known: &KnownItems,
-        past: &[Positive],
+        liked: Vec<Interaction>,
         now_ms: i64,
-    ) -> Result<ReplayQuery, TrainError> {
-        let mut liked = Vec::with_capacity(past.len());
+    ) -> Result<CompositeQuery, TrainError> {
         let mut rows = RowsByItem::new();
-        for like in past {
-            let item_id = ItemId::new(self.item_id(like))?;
-            if let Some(item) = known.get(item_id.as_str()) {
-                rows.insert(item_id.clone(), item.payload.clone());
+        for like in &liked {
+            if let Some(item) = known.get(like.item_id.as_str()) {
+                rows.insert(like.item_id.clone(), item.payload.clone());
             }
-            liked.push(Interaction { item_id, confidence: like.confidence, last_ms: like.last_ts_ms });
         }
-        liked.sort_unstable_by(|a, b| a.item_id.cmp(&b.item_id));
         let feedback = UserFeedback { liked, disliked: Vec::new(), attribute_features: self.attributes().to_vec() };
 
         let mut query = CompositeQuery::new(model, &feedback, &rows)?;
         // With a random holdout split, the history can contain likes from after `now_ms`.
         query.likes.retain(|(time_ms, _)| *time_ms <= now_ms);
-        let seen = query.history.sources().liked.to_vec();
-        Ok(ReplayQuery { query: Arc::new(query.with_request_time(model, now_ms)), seen })
+        Ok(query.with_request_time(model, now_ms))
+    }
+}
+
+/// A user's positive events.
+pub(super) struct UserEvents {
+    /// The training events and then the held-out ones, each oldest first.
+    pub(super) all: Vec<TimelineEvent>,
+    pub(super) trained_count: usize,
+}
+
+impl UserEvents {
+    pub(super) fn trained(&self) -> &[TimelineEvent] {
+        &self.all[..self.trained_count]
+    }
+
+    /// Returns the time of the first held-out event, or `i64::MAX` if there is none.
+    pub(super) fn holdout_start_ms(&self) -> i64 {
+        self.all.get(self.trained_count).map_or(i64::MAX, |event| event.timestamp_ms)
     }
 }

@@ -4,11 +4,13 @@
 mod incremental;
 
 use super::evaluation::CompositeRanker;
+use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
-use super::replay::{REPLAY_POINTS_PER_VIRTUAL_WORKER, Replayer};
+use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{RetainedParts, RetainingPartSink};
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
+use crate::channels::EventTypeTable;
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
@@ -20,6 +22,7 @@ use crate::ranker::{ModelRanker, RankerKind, ReplayedUser};
 use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::parallel;
+use docent_placement::hash::fingerprint;
 use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
 use docent_train::blob::BlobContent;
 use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
@@ -28,8 +31,9 @@ use docent_train::worker::{ItemNumbering, PartWriter, PublishedOutput, TrainingS
 use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, wire};
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -48,6 +52,16 @@ struct PhaseResults {
     model: Option<Arc<ModelParameters>>,
     index: Option<Arc<OwnerIndex>>,
     cross_fitted_rankers: Option<[ModelRanker; 2]>,
+}
+
+impl PhaseResults {
+    /// Serves one blob for each virtual worker, with the values of its items.
+    fn serve_each<T: Serialize>(&mut self, blob: fn(u16) -> CompositeBlob, mut values: ByVirtualWorker<T>) {
+        for virtual_worker in 0..VIRTUAL_WORKERS {
+            let encoded = wire::encode(&values.remove(&virtual_worker).unwrap_or_default());
+            self.blobs.insert(blob(virtual_worker), encoded.into());
+        }
+    }
 }
 
 /// One worker's state during one run of a composite model.
@@ -118,13 +132,28 @@ impl CompositeWorker {
         Ok(self.options.is_some() && windows::has_item_features(&self.session.item_input()?.schema().features))
     }
 
-    /// Counts this worker's likes by context feature, and by item and day if a window feature needs that.
+    /// Returns the time from which a replay needs the time of every like, or `None` if it has no live counts.
+    fn replay_start_ms(&self) -> Option<i64> {
+        self.session.time_cut().filter(|_| self.options.is_some()).map(|cut| cut.replay_from_ms)
+    }
+
+    /// Counts this worker's likes by context feature and by item.
     async fn count_likes(&self) -> Result<(), TrainError> {
         let Some(options) = self.options.clone() else { return Ok(()) };
         let users = self.session.users()?;
         let needs_daily_likes = self.needs_daily_likes()?;
+        let replay_start_ms = self.replay_start_ms();
+        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
         let results = self.results.clone();
         let work = move || {
+            let repeaters = like_log::count_repeaters(&users.side.timelines);
+            results.lock().serve_each(CompositeBlob::Repeaters, repeaters);
+            if let Some(start_ms) = replay_start_ms {
+                let (items, catalog) = like_log::log_likes(&users.side.timelines, &event_types, start_ms);
+                let mut results = results.lock();
+                results.serve_each(CompositeBlob::ItemLikes, items);
+                results.blobs.insert(CompositeBlob::CatalogLikes, wire::encode(&catalog).into());
+            }
             if needs_daily_likes {
                 let mut days = windows::count_daily_likes(&users.side.timelines);
                 for virtual_worker in 0..VIRTUAL_WORKERS {
@@ -168,11 +197,50 @@ impl CompositeWorker {
         Ok(sum)
     }
 
+    /// Pulls a value for each of this owner's items from every user worker, and combines them by item fingerprint.
+    async fn sum_over_users<T: Default + DeserializeOwned + Send + 'static>(
+        &self,
+        side: &ItemSide,
+        blob: fn(u16) -> CompositeBlob,
+        add: fn(&mut T, &T),
+    ) -> Result<HashMap<u64, T>, TrainError> {
+        let mut sums: HashMap<u64, T> = HashMap::new();
+        for node in self.session.request.assignment.user_nodes() {
+            for (virtual_worker, _) in &side.virtual_workers {
+                let values: Vec<(u64, T)> = self.pull(node, blob(*virtual_worker)).await?;
+                let work = move || {
+                    for (fingerprint, value) in values {
+                        add(sums.entry(fingerprint).or_default(), &value);
+                    }
+                    sums
+                };
+                sums = self.session.compute(work).await?;
+            }
+        }
+        Ok(sums)
+    }
+
+    /// Returns the times of the likes of this owner's items, or `None` if the replay has no live counts.
+    async fn pull_like_logs(&self, side: &ItemSide) -> Result<Option<LikeLogs>, TrainError> {
+        let Some(start_ms) = self.replay_start_ms() else { return Ok(None) };
+        let items = self.sum_over_users(side, CompositeBlob::ItemLikes, LikeLog::merge).await?;
+        let mut catalog = LikeLog::default();
+        for node in self.session.request.assignment.user_nodes() {
+            catalog.merge(&self.pull(node, CompositeBlob::CatalogLikes).await?);
+        }
+        Ok(Some(LikeLogs { start_ms, items, catalog }))
+    }
+
     /// Combines the channels' parts with the items' activity, and summarizes the items for the chief worker.
     async fn assemble_parts(&self) -> Result<(), TrainError> {
         let side = self.session.items()?;
         let input = self.session.item_input()?;
         let days = if self.needs_daily_likes()? { self.sum_daily_likes(&side).await? } else { DailyLikes::new() };
+        let mut repeater_counts = HashMap::new();
+        if self.options.is_some() {
+            let add = |sum: &mut u32, count: &u32| *sum = sum.saturating_add(*count);
+            repeater_counts = self.sum_over_users(&side, CompositeBlob::Repeaters, add).await?;
+        }
         // An incremental job keeps its parent's ranker and vocabulary.
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
@@ -184,6 +252,8 @@ impl CompositeWorker {
             let schema = input.schema();
             parallel::map(threads, side.virtual_workers.clone(), |(virtual_worker, rows): (u16, Range<usize>)| {
                 let ids = side.items[rows].iter().map(|(_, id)| id);
+                let repeaters =
+                    ids.clone().map(|id| repeater_counts.get(&fingerprint(id)).copied().unwrap_or(0)).collect();
                 let activity: Vec<ItemActivity> =
                     ids.map(|id| windows::item_activity(&days, id, &schema.features, is_replayed)).collect();
                 let keys = (virtual_worker, 0)..(virtual_worker + 1, 0);
@@ -194,7 +264,7 @@ impl CompositeWorker {
                     let rows = VectorPart::decode(vector_part)?;
                     summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
                 }
-                Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity }, summary))
+                Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity, repeaters }, summary))
             })
         };
         for assembled in self.session.compute(work).await? {
@@ -251,6 +321,7 @@ impl CompositeWorker {
         let preset = self.preset;
         let side = session.items()?;
         let metadata = session.item_input()?;
+        let likes = self.pull_like_logs(&side).await?;
         let results = self.results.clone();
         let work = move || {
             // An abandoned copy of this request may have used up the parts. It ran earlier on the same thread.
@@ -262,8 +333,14 @@ impl CompositeWorker {
             if parts.is_empty() {
                 return Err(too_early());
             }
-            let input =
-                OwnerIndexInput { preset, model: &model, side: &side, metadata: &*metadata, numbering: &numbering };
+            let input = OwnerIndexInput {
+                preset,
+                model: &model,
+                side: &side,
+                metadata: &*metadata,
+                numbering: &numbering,
+                likes: likes.as_ref(),
+            };
             let index = OwnerIndex::build(&input, parts)?;
             results.lock().index = Some(Arc::new(index));
             Ok(())
@@ -274,13 +351,15 @@ impl CompositeWorker {
     /// Replays a sample of this worker's users against the owners.
     async fn replay(&self, numbering: &ItemNumbering) -> Result<(), TrainError> {
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
-        let users_max = REPLAY_POINTS_PER_VIRTUAL_WORKER as u32 * u32::from(VIRTUAL_WORKERS);
+        let users_max = BLEND_USERS_PER_VIRTUAL_WORKER * u32::from(VIRTUAL_WORKERS);
         let replayer = Arc::new(Replayer {
             preset: self.preset,
             model,
             evaluation: self.session.prepare_evaluation(numbering, users_max).await?,
             input: self.session.user_input()?,
-            horizon: self.options.as_ref().map(|options| options.horizon),
+            event_types: EventTypeTable::new(&self.session.item_input()?.schema()),
+            common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
+            options: self.options.clone(),
         });
         for (virtual_worker, rows) in &replayer.evaluation.users.side.virtual_workers {
             let users = replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
@@ -316,7 +395,7 @@ impl CompositeWorker {
         }
         let mut results = self.results.lock();
         results.cross_fitted_rankers = Some(rankers);
-        results.blobs.retain(|blob, _| !matches!(blob, CompositeBlob::Examples(_)));
+        results.blobs.retain(|blob, _| !matches!(blob, CompositeBlob::Examples(_) | CompositeBlob::ItemLikes(_)));
         Ok(())
     }
 
@@ -399,7 +478,8 @@ impl WorkerTrainer for CompositeWorker {
         let results = self.results.lock();
         let model = results.model.clone().ok_or_else(too_early)?;
         let rankers = results.cross_fitted_rankers.clone().ok_or_else(too_early)?;
-        Ok(Arc::new(CompositeRanker { model, rankers }))
+        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
+        Ok(Arc::new(CompositeRanker { model, rankers, event_types, is_for_live_comparison: false }))
     }
 
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {

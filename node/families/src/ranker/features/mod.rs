@@ -11,24 +11,44 @@ pub(crate) mod embedding_log_dot;
 mod embedding_long_term;
 mod embedding_short_term;
 pub(crate) mod graph;
-mod history_last_gap;
-mod history_last_hour;
+mod graph_recent;
 mod history_length;
 mod lift_attributes;
 mod lift_context;
-mod lift_trend;
+pub(crate) mod orders;
 mod popularity;
+mod popularity_week;
 mod proximity_history;
 mod proximity_request;
+mod repeat;
+mod repeat_age;
+mod repeat_count;
+mod repeat_distance;
+mod repeat_due;
+mod repeat_frequency;
+mod repeat_in_visit;
+mod repeat_item_rate;
+mod repeat_last;
+mod repeat_purchased;
+mod repeat_user_rate;
 pub(crate) mod transitions_long_term;
 pub(crate) mod transitions_short_term;
+mod trend_day;
+mod trend_hours;
+mod trend_month;
+mod trend_surge;
+mod trend_week;
+mod visit_idle_time;
+mod visit_length;
 pub(crate) mod windows;
 
 use crate::channels::ChannelScores;
 use crate::composite::{CompositeQuery, ItemEntry};
 use docent_model::arithmetic::ln;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker};
+use docent_model::trend::Trend;
 use docent_types::schema::feature::MAX_FEATURES;
+use std::ops::RangeInclusive;
 use windows::FeatureWindows;
 
 /// The number of features that every version has. The schema's window features follow them in a feature vector.
@@ -39,6 +59,14 @@ pub(crate) struct FeatureInput<'a> {
     pub(crate) query: &'a CompositeQuery,
     pub(crate) item: &'a ItemEntry,
     pub(crate) scores: ChannelScores,
+}
+
+impl FeatureInput<'_> {
+    /// Returns the item's trend, unless the user has liked the item. Their own like would then be much of a short-term
+    /// trend if it is stored, and none of it if it comes with the request.
+    fn trend_among_others(&self) -> Option<Trend> {
+        self.scores.trend.filter(|_| self.scores.past_likes.is_none())
+    }
 }
 
 /// A number that describes a candidate to the ranker.
@@ -75,6 +103,8 @@ features! {
     EmbeddingCosine => embedding_cosine,
     EmbeddingShortTerm => embedding_short_term,
     EmbeddingLongTerm => embedding_long_term,
+    GraphRecent => graph_recent,
+    Orders => orders,
     Content => content,
     ContentRecent => content_recent,
     Popularity => popularity,
@@ -83,9 +113,34 @@ features! {
     ProximityRequest => proximity_request,
     ProximityHistory => proximity_history,
     HistoryLength => history_length,
-    HistoryLastHour => history_last_hour,
-    HistoryLastGap => history_last_gap,
-    LiftTrend => lift_trend,
+    VisitLength => visit_length,
+    VisitIdleTime => visit_idle_time,
+    PopularityWeek => popularity_week,
+    TrendHours => trend_hours,
+    TrendDay => trend_day,
+    TrendWeek => trend_week,
+    TrendMonth => trend_month,
+    TrendSurge => trend_surge,
+    Repeat => repeat,
+    RepeatCount => repeat_count,
+    RepeatFrequency => repeat_frequency,
+    RepeatLast => repeat_last,
+    RepeatDistance => repeat_distance,
+    RepeatInVisit => repeat_in_visit,
+    RepeatAge => repeat_age,
+    RepeatDue => repeat_due,
+    RepeatPurchased => repeat_purchased,
+    RepeatUserRate => repeat_user_rate,
+    RepeatItemRate => repeat_item_rate,
+}
+
+/// The indexes of the features that come from live counts.
+pub(crate) const LIVE_COUNT_FEATURES: RangeInclusive<usize> =
+    BuiltInFeature::PopularityWeek as usize..=BuiltInFeature::TrendSurge as usize;
+
+/// Returns true if the user has liked a candidate before.
+pub(crate) fn is_repeat(features: &FeatureVector) -> bool {
+    features[BuiltInFeature::Repeat as usize] != 0.0
 }
 
 /// Computes all features of a candidate.

@@ -3,7 +3,7 @@
 
 use docent_model::arithmetic::{exp, ln};
 use docent_model::ranker::{
-    FEATURE_COUNT, LinearRanker, Ranker, RankingExample, RegressionTree, SPLITS_PER_TREE, TREE_DEPTH,
+    FEATURE_COUNT, Hit, LinearRanker, Ranker, RankingExample, RegressionTree, SPLITS_PER_TREE, TREE_DEPTH,
 };
 use docent_train::TrainError;
 use forust_ml::binning::bin_matrix;
@@ -89,21 +89,21 @@ pub(super) fn fit_boosted_trees(
 /// added to its score, so that it stands for the ones that were left out (Bengio and Senécal, *Quick training of
 /// probabilistic neural nets by importance sampling*, 2003). Systematic sampling needs no random numbers.
 fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExample, Vec<f32>) {
-    let scores = ranker.scores(example.history_len, &example.candidates);
+    let scores = ranker.scores(example.query, &example.candidates);
     let max_score = scores.iter().copied().fold(f32::MIN, f32::max);
     let exponentials: Vec<f64> = scores.iter().map(|score| exp(f64::from(score - max_score))).collect();
     let sum: f64 = exponentials.iter().sum();
     let is_short_list = scores.len() as f64 <= SAMPLED_CANDIDATES;
 
-    let RankingExample { history_len, relevant_count, .. } = *example;
-    let mut sample = RankingExample { history_len, relevant_count, ..RankingExample::default() };
+    let RankingExample { query, relevant_count, .. } = *example;
+    let mut sample = RankingExample { query, relevant_count, ..RankingExample::default() };
     let mut sample_scores = Vec::new();
     let mut accumulated_probability = 0.5;
     for (index, features) in example.candidates.iter().enumerate() {
-        let hit = example.hits.iter().find(|(hit, _)| *hit as usize == index);
+        let hit = example.hits.iter().find(|hit| hit.candidate as usize == index);
         let mut probability = 1.0;
-        if let Some((_, weight)) = hit {
-            sample.hits.push((sample.candidates.len() as u32, *weight));
+        if let Some(hit) = hit {
+            sample.hits.push(Hit { candidate: sample.candidates.len() as u32, ..*hit });
         } else if !is_short_list {
             probability = (SAMPLED_CANDIDATES * exponentials[index] / sum).min(1.0);
         }
@@ -153,14 +153,14 @@ mod tests {
     fn trees_fit_a_non_monotonic_feature_and_their_contributions_sum_to_the_score() {
         let candidate = |value: u8| std::array::from_fn(|index| if index == 3 { f32::from(value) } else { 1.0 });
         let example = RankingExample {
-            history_len: 4,
+            query: Default::default(),
             candidates: (0..9).map(candidate).collect(),
-            hits: vec![(4, 1.0)],
+            hits: vec![Hit::new(4)],
             relevant_count: 1,
         };
         let ranker = fit_boosted_trees(LinearRanker::default(), &[&example; 200], 10, &AtomicBool::new(false)).unwrap();
-        let scores = ranker.scores(4, &example.candidates);
+        let scores = ranker.scores(example.query, &example.candidates);
         assert!((0..9).all(|index| index == 4 || scores[index] + 1.0 < scores[4]) && ranker.is_valid(), "{scores:?}");
-        assert!((ranker.contributions(4, &example.candidates[4])[3] - scores[4]).abs() < 1e-4);
+        assert!((ranker.contributions(example.query, &example.candidates[4])[3] - scores[4]).abs() < 1e-4);
     }
 }

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `scorer` | scoring feature vectors, including those of cold-start items |
 //! | `training`, `boosted_trees` | fitting and selecting the ranker |
+//! | `report` | comparing the replayed lists with those of simple baselines |
 //! | `position_bias` | estimating and correcting position bias |
 
 mod boosted_trees;
 mod position_bias;
+mod report;
 mod scorer;
 mod training;
 
@@ -20,19 +22,20 @@ use docent_types::training::{flag, integer, number};
 docent_types::settings! {
     /// The settings of graph and iALS apply too.
     pub(crate) struct LearnedRankerOptions {
-        /// Number of a user's next likes that the ranker learns to predict; 1 for next-item prediction
+        /// Largest number of a user's next likes that the ranker learns to predict; the nearer ones count more
         horizon: u16 = integer(1, 1_000), Fixed("20");
         /// Number of boosted trees in the ranker; they are used only if they beat its linear weights
         trees: u16 = integer(0, 500), Fixed("40");
-        /// Length in days of the windows in which item trends are counted
-        trend_days: u16 = integer(1, 366), Fixed("28");
+        /// Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker
+        replay_points: u32 = integer(64, 65_536), Fixed("8192");
         /// Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10
         position_bias: f64 = number(0.0, position_bias::MAX_BIAS), Fixed("0.5");
         /// Estimate the position bias instead, if at least 100 stored recommendations with a click are usable
         estimate_position_bias: bool = flag(), Fixed("true");
         /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request
         time_context: bool = flag(), Fixed("false");
-        /// Hold out up to 256 users entirely, to learn what suits new users; always false without refit
+        /// Hold out up to 256 users entirely, to learn what suits new users, unless enough begin after the cut;
+        /// always false without refit
         cold_start_holdout: bool = flag(), Fixed("true");
     }
 }

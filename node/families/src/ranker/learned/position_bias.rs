@@ -22,14 +22,11 @@ const MAX_WEIGHT: f64 = 10.0;
 const POSITION_COLUMN: usize = BuiltInFeature::HistoryLength as usize;
 
 impl LoggedExample {
-    /// Returns the example with the position as a feature, and with unweighted hits.
+    /// Returns the example with the position as a feature.
     fn with_position_feature(&self) -> RankingExample {
         let mut example = self.example.clone();
         for (features, position) in example.candidates.iter_mut().zip(&self.positions) {
             features[POSITION_COLUMN] = -ln(f64::from(*position).max(1.0)) as f32;
-        }
-        for (_, weight) in &mut example.hits {
-            *weight = 1.0;
         }
         example
     }
@@ -45,18 +42,15 @@ pub(super) fn estimate(users: &[ReplayedUser], assumed: f64) -> f64 {
     let mut initial = default_weights();
     initial.base[POSITION_COLUMN] = assumed as f32;
     let fitted = initial.fit(&examples.iter().collect::<Vec<_>>());
-    let sum: f64 = examples
-        .iter()
-        .map(|example| f64::from(fitted.weights_for_history(example.history_len)[POSITION_COLUMN]))
-        .sum();
+    let sum: f64 = examples.iter().map(|example| f64::from(fitted.weights_for(example.query)[POSITION_COLUMN])).sum();
     (sum / examples.len() as f64).clamp(0.0, MAX_BIAS)
 }
 
-/// Replaces the position that each of a user's hits carries by its inverse propensity weight.
+/// Sets the inverse propensity weight of each of a user's hits from its position.
 pub(super) fn correct(user: &mut ReplayedUser, bias: f64) {
     let examples = user.examples.iter_mut().chain(user.logged.iter_mut().map(|logged| &mut logged.example));
-    for (_, position) in examples.flat_map(|example| &mut example.hits) {
-        *position = power(f64::from(*position).max(1.0), bias).min(MAX_WEIGHT) as f32;
+    for hit in examples.flat_map(|example| &mut example.hits) {
+        hit.inverse_propensity = power(f64::from(hit.position).max(1.0), bias).min(MAX_WEIGHT) as f32;
     }
 }
 
@@ -64,6 +58,9 @@ pub(super) fn correct(user: &mut ReplayedUser, bias: f64) {
 mod tests {
     use super::super::scorer::feature_vector;
     use super::*;
+    use docent_model::ranker::{Hit, QueryFeatures};
+
+    const QUERY: QueryFeatures = QueryFeatures { history_len: 9, is_visit_start: false };
 
     /// Simulates clicks with a bias of 1. Items with content are liked half as often as the others, but are usually
     /// shown first.
@@ -71,9 +68,9 @@ mod tests {
         let user_with_click = |has_content: [bool; 4], clicked: usize| {
             let candidates = has_content.map(|has| feature_vector([(BuiltInFeature::Content, f32::from(has))])).into();
             let example = RankingExample {
-                history_len: 9,
+                query: QUERY,
                 candidates,
-                hits: vec![(clicked as u32, clicked as f32 + 1.0)],
+                hits: vec![Hit { position: clicked as u32 + 1, ..Hit::new(clicked as u32) }],
                 relevant_count: 1,
             };
             ReplayedUser {
@@ -99,7 +96,7 @@ mod tests {
             users.iter_mut().for_each(|user| correct(user, bias));
             default_weights()
                 .fit(&users.iter().flat_map(ReplayedUser::all_examples).collect::<Vec<_>>())
-                .weights_for_history(9)[BuiltInFeature::Content as usize]
+                .weights_for(QUERY)[BuiltInFeature::Content as usize]
         };
         let bias = estimate(&users, 0.5);
         assert!((bias - 1.0).abs() < 0.05, "{bias}");

@@ -1,8 +1,8 @@
 //! Scores feature vectors with a learned ranker, including those of cold-start items.
 
-use crate::ranker::features::{BuiltInFeature, default_weights};
-use docent_model::arithmetic::dot;
-use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker, Ranker, RankingExample};
+use crate::ranker::features::{BuiltInFeature, LIVE_COUNT_FEATURES, default_weights, is_repeat, log_scale};
+use docent_model::arithmetic::{dot, exp};
+use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker, QueryFeatures, Ranker, RankingExample};
 use serde::{Deserialize, Serialize};
 
 /// Builds a feature vector with the given values, and 0 for all other features.
@@ -14,14 +14,28 @@ pub(super) fn feature_vector<const N: usize>(values: [(BuiltInFeature, f32); N])
     features
 }
 
+/// The weight of [`BuiltInFeature::Repeat`] in a fixed ranker for users who take nothing twice.
+const NO_REPEATS_WEIGHT: f32 = -12.0;
+/// The weight of a surge for a cold-start item, in addition to that of its likes.
+const COLD_START_SURGE_WEIGHT: f32 = 0.5;
+
 /// Returns the rankers that a fitted one has to beat: each main channel almost alone, the default base weights, and the
-/// full default weights.
+/// full default weights. Each also comes in a variant that puts the user's own items last.
 pub(super) fn baseline_rankers() -> impl Iterator<Item = LinearRanker> {
-    let single_channels =
-        [BuiltInFeature::Graph, BuiltInFeature::EmbeddingLogDot, BuiltInFeature::TransitionsShortTerm]
-            .map(weights_dominated_by);
-    let bases = single_channels.into_iter().chain([default_weights().base]);
-    bases.map(|base| LinearRanker { base, ..LinearRanker::default() }).chain([default_weights()])
+    let single_channels = [
+        BuiltInFeature::Graph,
+        BuiltInFeature::EmbeddingLogDot,
+        BuiltInFeature::TransitionsShortTerm,
+        BuiltInFeature::Popularity,
+        BuiltInFeature::PopularityWeek,
+    ];
+    let bases = single_channels.map(weights_dominated_by).into_iter().chain([default_weights().base]);
+    let rankers = bases.map(|base| LinearRanker { base, ..LinearRanker::default() }).chain([default_weights()]);
+    rankers.flat_map(|ranker| {
+        let mut without_repeats = ranker;
+        without_repeats.base[BuiltInFeature::Repeat as usize] = NO_REPEATS_WEIGHT;
+        [ranker, without_repeats]
+    })
 }
 
 /// Returns weights in which one channel dominates. The other channels keep a small weight, to order the items that it
@@ -46,17 +60,32 @@ fn history_bucket(history_len: u32) -> usize {
 ///
 /// The ranker never saw an item without positives, and would rank all such items last. They are scored by their
 /// *affinity* instead: the content similarity plus 0.3 times the cosine of their cold-start vector. A linear regression
-/// maps the affinity to the score that trained candidates with the same affinity receive.
+/// maps the affinity to the score that trained candidates with the same affinity receive. As the item gets likes, its
+/// odds are multiplied by 1 plus its popularity relative to those candidates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LearnedScorer {
     ranker: Ranker,
-    /// The intercept and slope of that regression for each history bucket.
-    cold_start_lines: [[f32; 2]; HISTORY_BUCKETS],
+    /// That regression for each history bucket, within a visit and at the start of one. Scores have no common zero, and
+    /// the two kinds of queries have different weights.
+    cold_start_lines: [[ColdStartLine; HISTORY_BUCKETS]; 2],
 }
+
+/// What a trained candidate typically has, in the queries of one history bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct ColdStartLine {
+    /// The score at an affinity of 0.
+    intercept: f32,
+    /// The rise of the score per unit of affinity.
+    slope: f32,
+    /// The mean of the feature `popularity.week`.
+    typical_log_likes: f32,
+}
+
+const DEFAULT_COLD_START_LINE: ColdStartLine = ColdStartLine { intercept: 0.0, slope: 6.0, typical_log_likes: 2.0 };
 
 impl Default for LearnedScorer {
     fn default() -> LearnedScorer {
-        LearnedScorer { ranker: default_weights().into(), cold_start_lines: [[0.0, 6.0]; HISTORY_BUCKETS] }
+        LearnedScorer::without_cold_start(default_weights().into())
     }
 }
 
@@ -66,88 +95,140 @@ fn affinity(slope: f32) -> FeatureVector {
 }
 
 impl LearnedScorer {
-    /// Returns the scorer for similar items, which has the default weights without popularity.
+    /// Returns the scorer for similar items, which has the default weights without popularity and trends.
     pub(crate) fn similarity() -> LearnedScorer {
-        LearnedScorer {
-            ranker: LinearRanker { base: default_weights().base, ..LinearRanker::default() }.into(),
-            ..LearnedScorer::default()
-        }
+        let mut base = default_weights().base;
+        base[LIVE_COUNT_FEATURES].fill(0.0);
+        base[BuiltInFeature::Orders as usize] = 0.0;
+        LearnedScorer::without_cold_start(LinearRanker { base, ..LinearRanker::default() }.into())
+    }
+
+    /// Returns the scorer for a history that has only cold-start items. Popularity orders equally similar items.
+    pub(crate) fn by_content() -> LearnedScorer {
+        let mut base = default_weights().base;
+        let affinity = affinity(DEFAULT_COLD_START_LINE.slope);
+        let channels = ..BuiltInFeature::Popularity as usize;
+        base[channels].copy_from_slice(&affinity[channels]);
+        base[BuiltInFeature::Popularity as usize] = 0.1;
+        LearnedScorer::without_cold_start(LinearRanker { base, ..LinearRanker::default() }.into())
     }
 
     /// Returns a scorer for a catalog without cold-start items.
     pub(crate) fn without_cold_start(ranker: Ranker) -> LearnedScorer {
-        LearnedScorer { ranker, ..LearnedScorer::default() }
+        LearnedScorer { ranker, cold_start_lines: [[DEFAULT_COLD_START_LINE; HISTORY_BUCKETS]; 2] }
     }
 
     /// Fits the cold-start regressions to the ranker's scores of `examples`.
     pub(crate) fn new(ranker: Ranker, examples: &[&RankingExample]) -> LearnedScorer {
-        let mut sums: [RegressionSums; HISTORY_BUCKETS] = [[0.0; 5]; HISTORY_BUCKETS];
-        for RankingExample { history_len, candidates, .. } in examples {
-            let proximity = proximity_weights(&ranker, *history_len);
-            let bucket_sums = &mut sums[history_bucket(*history_len)];
-            for (features, score) in candidates.iter().zip(ranker.scores(*history_len, candidates)) {
-                let x = f64::from(dot(&affinity(1.0), features));
-                let y = f64::from(score - dot(&proximity, features));
-                for (sum, term) in bucket_sums.iter_mut().zip([1.0, x, y, x * x, x * y]) {
-                    *sum += term;
+        let sampled = examples.iter().step_by(examples.len().div_ceil(MAX_REGRESSION_EXAMPLES).max(1));
+        let mut sums = [[RegressionSums::default(); HISTORY_BUCKETS]; 2];
+        for RankingExample { query, candidates, .. } in sampled {
+            // Each example serves both kinds of queries, because the data may have only one.
+            for is_visit_start in [false, true] {
+                let query = QueryFeatures { is_visit_start, ..*query };
+                let proximity = proximity_weights(&ranker, query);
+                let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
+                let scored = candidates.iter().zip(ranker.scores(query, candidates));
+                for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
+                    bucket_sums.add(features, score - dot(&proximity, features));
                 }
             }
         }
-        LearnedScorer { cold_start_lines: std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)), ranker }
+        let cold_start_lines = sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)));
+        LearnedScorer { cold_start_lines, ranker }
     }
 
-    /// Scores the candidates of a user with `history_len` likes.
-    pub(crate) fn scores(&self, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
-        let scored = self.ranker.scores(history_len, candidates).into_iter().zip(candidates);
+    /// Scores the candidates of a query.
+    pub(crate) fn scores(&self, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
+        let scored = self.ranker.scores(query, candidates).into_iter().zip(candidates);
         scored
             .map(|(score, features)| {
-                self.cold_start_contributions(history_len, features).map_or(score, |parts| parts.iter().sum())
+                self.cold_start_contributions(query, features).map_or(score, |parts| parts.iter().sum())
             })
             .collect()
     }
 
     /// Returns each feature's contribution to a candidate's score.
-    pub(crate) fn contributions(&self, history_len: u32, features: &FeatureVector) -> FeatureVector {
-        self.cold_start_contributions(history_len, features)
-            .unwrap_or_else(|| self.ranker.contributions(history_len, features))
+    pub(crate) fn contributions(&self, query: QueryFeatures, features: &FeatureVector) -> FeatureVector {
+        self.cold_start_contributions(query, features).unwrap_or_else(|| self.ranker.contributions(query, features))
     }
 
-    /// Returns the contributions of a cold-start item, or `None` for an item that has positives.
-    fn cold_start_contributions(&self, history_len: u32, features: &FeatureVector) -> Option<FeatureVector> {
-        if features[BuiltInFeature::Popularity as usize] != 0.0 {
+    /// Returns the contributions of a cold-start item, or `None` for an item that has positives or that the user has
+    /// liked.
+    fn cold_start_contributions(&self, query: QueryFeatures, features: &FeatureVector) -> Option<FeatureVector> {
+        if features[BuiltInFeature::Popularity as usize] != 0.0 || is_repeat(features) {
             return None;
         }
-        let [intercept, slope] = self.cold_start_lines[history_bucket(history_len)];
-        // The intercept is reported as the contribution of popularity.
-        let constant = feature_vector([(BuiltInFeature::Popularity, intercept)]);
-        let affinity = affinity(slope);
-        let proximity = proximity_weights(&self.ranker, history_len);
+        let line = self.cold_start_lines[usize::from(query.is_visit_start)][history_bucket(query.history_len)];
+        let likes = exp(f64::from(features[BuiltInFeature::PopularityWeek as usize])) - 1.0;
+        let typical_likes = exp(f64::from(line.typical_log_likes));
+        let constant = feature_vector([
+            // The intercept is reported as the contribution of popularity.
+            (BuiltInFeature::Popularity, line.intercept),
+            (BuiltInFeature::PopularityWeek, log_scale(likes as f32, typical_likes as f32)),
+            (BuiltInFeature::TrendSurge, COLD_START_SURGE_WEIGHT * features[BuiltInFeature::TrendSurge as usize]),
+        ]);
+        let affinity = affinity(line.slope);
+        let proximity = proximity_weights(&self.ranker, query);
         Some(std::array::from_fn(|index| constant[index] + (affinity[index] + proximity[index]) * features[index]))
     }
 
     pub(crate) fn is_valid(&self) -> bool {
-        self.ranker.is_valid() && self.cold_start_lines.as_flattened().iter().all(|value| value.is_finite())
+        let is_finite =
+            |line: &ColdStartLine| [line.intercept, line.slope, line.typical_log_likes].iter().all(|x| x.is_finite());
+        self.ranker.is_valid() && self.cold_start_lines.as_flattened().iter().all(is_finite)
     }
 }
 
-/// The sums of 1, x, y, x² and xy for a simple linear regression.
-type RegressionSums = [f64; 5];
+/// The number of examples to which the cold-start regressions are fitted. Each has hundreds of candidates.
+const MAX_REGRESSION_EXAMPLES: usize = 1_024;
 
-/// Returns the least-squares intercept and slope for a history bucket, from the nearest bucket that has data.
-fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) -> [f32; 2] {
-    let buckets_with_data = (0..HISTORY_BUCKETS).filter(|other| sums[*other][0] > 0.0);
+/// The sums for a simple linear regression of the score on the affinity.
+#[derive(Clone, Copy, Default)]
+struct RegressionSums {
+    count: f64,
+    affinity: f64,
+    score: f64,
+    squared_affinity: f64,
+    product: f64,
+    log_likes: f64,
+}
+
+impl RegressionSums {
+    fn add(&mut self, features: &FeatureVector, score: f32) {
+        let affinity = f64::from(dot(&affinity(1.0), features));
+        self.count += 1.0;
+        self.affinity += affinity;
+        self.score += f64::from(score);
+        self.squared_affinity += affinity * affinity;
+        self.product += affinity * f64::from(score);
+        self.log_likes += f64::from(features[BuiltInFeature::PopularityWeek as usize]);
+    }
+}
+
+/// Returns the least-squares line for a history bucket, from the nearest bucket that has data.
+fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) -> ColdStartLine {
+    let buckets_with_data = (0..HISTORY_BUCKETS).filter(|other| sums[*other].count > 0.0);
     let Some(nearest) = buckets_with_data.min_by_key(|other| other.abs_diff(bucket)) else {
-        return LearnedScorer::default().cold_start_lines[bucket];
+        return DEFAULT_COLD_START_LINE;
     };
-    let [_, x, y, xx, xy] = sums[nearest].map(|sum| sum / sums[nearest][0]);
+    let sums = sums[nearest];
+    let mean_affinity = sums.affinity / sums.count;
+    let mean_score = sums.score / sums.count;
+    let covariance = sums.product / sums.count - mean_affinity * mean_score;
+    let variance = sums.squared_affinity / sums.count - mean_affinity * mean_affinity;
     // Even if content predicts little, a higher affinity must not lower the score.
-    let slope = ((xy - x * y) / (xx - x * x).max(1e-6)).clamp(1.0, 30.0);
-    [(y - slope * x) as f32, slope as f32]
+    let slope = (covariance / variance.max(1e-6)).clamp(1.0, 30.0);
+    ColdStartLine {
+        intercept: (mean_score - slope * mean_affinity) as f32,
+        slope: slope as f32,
+        typical_log_likes: (sums.log_likes / sums.count) as f32,
+    }
 }
 
 /// Returns the ranker's weights of the distance features, which apply to cold-start items as to any other.
-fn proximity_weights(ranker: &Ranker, history_len: u32) -> FeatureVector {
-    let weights = ranker.linear.weights_for_history(history_len);
+fn proximity_weights(ranker: &Ranker, query: QueryFeatures) -> FeatureVector {
+    let weights = ranker.linear.weights_for(query);
     feature_vector(
         [BuiltInFeature::ProximityRequest, BuiltInFeature::ProximityHistory]
             .map(|feature| (feature, weights[feature as usize])),

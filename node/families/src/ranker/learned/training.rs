@@ -5,12 +5,12 @@
 
 use super::boosted_trees::fit_boosted_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
-use super::{LearnedRankerOptions, position_bias};
-use crate::ranker::features::{BuiltInFeature, default_weights};
+use super::{LearnedRankerOptions, position_bias, report};
+use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
-use docent_model::ranker::{Ranker, RankingExample};
+use docent_model::ranker::{FeatureVector, LinearRanker, Ranker, RankingExample};
 use docent_model::reduction_tree::TreeSum;
 use docent_train::TrainError;
 use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX};
@@ -58,33 +58,31 @@ fn select_ranker(
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
     let users: Vec<&ReplayedUser> = all_users.iter().filter(|user| !user.is_logged_only).collect();
-    let halves = parallel::map(threads, vec![0, 1], |half| fit_without_half(all_users, Some(half), trees, stop));
+    let fit_half = |half| fit_without_half(all_users, Some(half), &default_weights(), trees, stop);
+    let halves = parallel::map(threads, vec![0, 1], fit_half);
     let halves: Vec<Ranker> = halves.into_iter().collect::<Result<_, _>>()?;
     let boosted = [0, 1].map(|half| halves[half].clone());
     let linear = [0, 1].map(|half| Ranker::from(halves[half].linear));
 
-    // The trees must gain more than one standard error over the linear weights.
-    let boosted_ndcg = ndcg_by_user(&users, &boosted);
-    let linear_ndcg = ndcg_by_user(&users, &linear);
-    let tree_gain = ndcg_gain(&boosted_ndcg, &linear_ndcg);
-    let (fitted, fitted_ndcg, trees) = if tree_gain.mean() > tree_gain.standard_error() {
-        (boosted, boosted_ndcg, trees)
-    } else {
-        (linear, linear_ndcg, 0)
-    };
+    // The trees must lower the loss by more than one standard error. NDCG is too noisy to show their small gain.
+    let tree_gain = ndcg_gain(&loss_by_user(&users, &linear), &loss_by_user(&users, &boosted));
+    let (fitted, trees) = if tree_gain.mean() > tree_gain.standard_error() { (boosted, trees) } else { (linear, 0) };
+    let fitted_ndcg = ndcg_by_user(&users, &fitted);
 
     // The fitted ranker must be significantly better than the best fixed one.
-    let baseline = best_baseline(&users);
+    let baseline = best_baseline(&users, threads);
     let gain = ndcg_gain(&fitted_ndcg, &ndcg_by_user(&users, &baseline));
     let use_fitted = users.len() >= MIN_REPLAYED_USERS && gain.is_significant();
     let (ranker, cross_fitted) = if use_fitted {
-        (fit_without_half(all_users, None, trees, stop)?, fitted)
+        (fit_without_half(all_users, None, &fitted[0].linear, trees, stop)?, fitted)
     } else {
         (baseline[0].clone(), baseline)
     };
 
     let values = [f64::from(use_fitted), ranker.trees.len() as f64, gain.mean(), gain.standard_error()];
-    let metrics = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).chain(standalone_metrics(&users)).collect();
+    let mut metrics: BTreeMap<String, f64> = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).collect();
+    metrics.extend(standalone_metrics(&users));
+    metrics.extend(report::replay_metrics(&users, &cross_fitted, threads));
     let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| &user.examples).collect();
     Ok(FittedRanker {
         ranker: ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples))),
@@ -95,27 +93,32 @@ fn select_ranker(
     })
 }
 
-/// Fits linear weights and `trees` trees on all users except those in `excluded_half`.
+/// Fits linear weights and `trees` trees on all users except those in `excluded_half`. The search for the weights
+/// begins at `start`.
 fn fit_without_half(
     users: &[ReplayedUser],
     excluded_half: Option<u8>,
+    start: &LinearRanker,
     trees: u16,
     stop: &AtomicBool,
 ) -> Result<Ranker, TrainError> {
     let included = users.iter().filter(|user| Some(user.half) != excluded_half);
     let examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
-    fit_boosted_trees(default_weights().fit(&examples), &examples, trees, stop)
+    fit_boosted_trees(default_weights().fit_from(start, &examples), &examples, trees, stop)
 }
 
 /// Returns the best ranker with fixed weights, once for each half of the users.
-fn best_baseline(users: &[&ReplayedUser]) -> [Ranker; 2] {
+fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [Ranker; 2] {
     let for_both_halves = |linear| [linear; 2].map(Ranker::from);
     if users.len() < MIN_REPLAYED_USERS {
         return for_both_halves(default_weights());
     }
-    let totals = baseline_rankers()
-        .map(|baseline| (ndcg_by_user(users, &for_both_halves(baseline)).iter().sum::<f64>(), baseline));
-    for_both_halves(totals.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(default_weights(), |(_, baseline)| baseline))
+    let totals = parallel::map(threads, baseline_rankers().collect(), |baseline| {
+        (ndcg_by_user(users, &for_both_halves(baseline)).iter().sum::<f64>(), baseline)
+    });
+    for_both_halves(
+        totals.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).map_or(default_weights(), |(_, baseline)| baseline),
+    )
 }
 
 /// Returns each user's mean NDCG. Rankers are compared by user, because one user's replay points are not independent.
@@ -123,7 +126,18 @@ fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
     users.iter().map(|user| weighted_ndcg_sum(user, rankers) / f64::from(user.replay_point_count).max(1.0)).collect()
 }
 
-/// Returns the gain of one ranker over another, from their [`ndcg_by_user`].
+/// Returns the summed loss of each user's examples under the ranker for the user's half.
+fn loss_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
+    let mut losses = Vec::with_capacity(users.len());
+    for user in users {
+        let ranker = &rankers[usize::from(user.half % 2)];
+        let loss = |example: &RankingExample| example.loss(&ranker.scores(example.query, &example.candidates)).0;
+        losses.push(user.examples.iter().map(loss).sum());
+    }
+    losses
+}
+
+/// Returns the paired difference between two lists with a value for each user.
 fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
     let mut gain = NdcgGain::default();
     for (candidate, baseline) in candidate.iter().zip(baseline) {
@@ -138,17 +152,18 @@ fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[Ranker; 2]) -> f64 {
     let ranker = &rankers[usize::from(user.half % 2)];
     user.examples
         .iter()
-        .map(|example| example.mean_weight() * example.ndcg(&ranker.scores(example.history_len, &example.candidates)))
+        .map(|example| example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates)))
         .sum()
 }
 
 /// Returns the NDCG of an example under each of the [`STANDALONE_CHANNELS`] alone. A channel retrieves only the items
-/// that it scores above 0.
+/// that it scores above 0 and that are new to the user.
 pub(crate) fn standalone_ndcg(example: &RankingExample) -> Vec<f64> {
     let mut ndcg = Vec::new();
     for (_, feature) in STANDALONE_CHANNELS {
-        let scores: Vec<f32> = example.candidates.iter().map(|features| features[feature as usize]).collect();
-        let hits = example.hits.iter().copied().filter(|(hit, _)| scores[*hit as usize] > 0.0).collect();
+        let score = |features: &FeatureVector| if is_repeat(features) { 0.0 } else { features[feature as usize] };
+        let scores: Vec<f32> = example.candidates.iter().map(score).collect();
+        let hits = example.hits.iter().copied().filter(|hit| scores[hit.candidate as usize] > 0.0).collect();
         let retrieved = RankingExample { hits, relevant_count: example.relevant_count, ..RankingExample::default() };
         ndcg.push(retrieved.ndcg(&scores));
     }

@@ -1,0 +1,94 @@
+//! The metrics of a model whose job replays held-out requests as they would have been served, beside simple baselines.
+//! See `docs/decisions/0069-default-model.md`.
+
+use super::{MIN_COMPARED_USERS, SIGNIFICANCE_STANDARD_ERRORS};
+use crate::metadata::RegisteredModel;
+
+/// The number of users whose requests were replayed.
+pub const USERS: &str = "replay.users";
+/// The model's mean NDCG@20 on those requests.
+pub const NDCG: &str = "replay.ndcg@20";
+/// That of the best of the [`BASELINES`].
+pub const BASELINE_NDCG: &str = "replay.baseline.ndcg@20";
+/// The standard error of the difference between the two, paired by user.
+pub const STANDARD_ERROR: &str = "replay.standard_error";
+/// The share of the held-out likes that were of an item that the user had liked before.
+pub const REPEAT_SHARE: &str = "replay.repeat_share";
+/// 1 if all replayed events come after one time, and 0 if users were split separately.
+pub const HAS_COMMON_CUT: &str = "replay.common_cut";
+
+/// A metric, with the words by which a summary refers to it.
+#[derive(Clone, Copy, Debug)]
+pub struct DescribedMetric {
+    pub metric: &'static str,
+    description: &'static str,
+}
+
+/// The NDCG@20 of each baseline.
+pub const BASELINES: [DescribedMetric; 3] = [
+    DescribedMetric { metric: "replay.popular.ndcg@20", description: "the most popular items" },
+    DescribedMetric { metric: "replay.popular_week.ndcg@20", description: "the most popular items of the week" },
+    DescribedMetric { metric: "replay.favourites.ndcg@20", description: "the user's own favourites" },
+];
+
+/// The model's NDCG@20 on parts of the replay. Repeats are ranked among the user's own items, whether or not they are
+/// hidden, and discoveries among all others. A part that the data lacks has no metric.
+pub const PARTS: [DescribedMetric; 4] = [
+    DescribedMetric { metric: "replay.visit_starts.ndcg@20", description: "at the start of a visit" },
+    DescribedMetric { metric: "replay.within_visits.ndcg@20", description: "within a visit" },
+    DescribedMetric { metric: "replay.repeats.ndcg@20", description: "repeats" },
+    DescribedMetric { metric: "replay.discoveries.ndcg@20", description: "discoveries" },
+];
+
+/// The comparison of a model with the best baseline.
+pub(super) struct ReplayResult {
+    users: f64,
+    ndcg: f64,
+    baseline_ndcg: f64,
+    baseline: &'static str,
+    /// Half the width of the 95 % interval of the difference.
+    margin: f64,
+}
+
+impl ReplayResult {
+    /// Returns `None` if the model's job replayed no requests.
+    pub(super) fn of(model: &RegisteredModel) -> Option<ReplayResult> {
+        let baseline_ndcg = model.metric(BASELINE_NDCG)?;
+        let best = BASELINES.iter().find(|baseline| model.metric(baseline.metric) == Some(baseline_ndcg))?;
+        Some(ReplayResult {
+            users: model.metric(USERS)?,
+            ndcg: model.metric(NDCG)?,
+            baseline_ndcg,
+            baseline: best.description,
+            margin: SIGNIFICANCE_STANDARD_ERRORS * model.metric(STANDARD_ERROR)?,
+        })
+    }
+
+    /// Describes the comparison and its parts.
+    pub(super) fn describe(&self, model: &RegisteredModel) -> String {
+        let ReplayResult { users, ndcg, baseline_ndcg, baseline, margin } = self;
+        let mut text = format!(
+            "ndcg@20 {ndcg:.4} as served to {users} users, {:+.4} (+-{margin:.4}) over {baseline} ({baseline_ndcg:.4})",
+            ndcg - baseline_ndcg
+        );
+        if model.metric(HAS_COMMON_CUT) == Some(0.0) {
+            text += ", with each user split separately, which flatters a model";
+        }
+        let parts =
+            PARTS.iter().filter_map(|part| Some(format!("{} {:.4}", part.description, model.metric(part.metric)?)));
+        format!("{text}; {}", parts.collect::<Vec<_>>().join(", "))
+    }
+
+    /// Returns the reason to hold the model back, if it is worse than the baseline on enough users. A model that is
+    /// merely not better goes live, because without one the lists have neither recent popularity nor favourites.
+    pub(super) fn held_back_reason(&self) -> Option<String> {
+        let ReplayResult { users, ndcg, baseline_ndcg, baseline, margin } = self;
+        let is_below = *users >= MIN_COMPARED_USERS && ndcg + margin < *baseline_ndcg;
+        is_below.then(|| {
+            format!(
+                "its ndcg@20 of {ndcg:.4} does not beat that of {baseline}, {baseline_ndcg:.4} (margin +-{margin:.4}), \
+                 measured on {users} users with held-out interactions"
+            )
+        })
+    }
+}

@@ -1,0 +1,11 @@
+//! The logarithm of how much more often the item was liked in the last five weeks than its earlier likes predict.
+
+use super::{FeatureInput, RankingFeature};
+use docent_model::trend::Horizon;
+
+pub(super) const FEATURE: RankingFeature =
+    RankingFeature { name: "trend.month", default_weight: 0.2, short_history_weight: 0.0, value };
+
+fn value(input: &FeatureInput<'_>) -> f32 {
+    input.scores.trend.map_or(0.0, |trend| trend.log_lifts[Horizon::Month as usize])
+}

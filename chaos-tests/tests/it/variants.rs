@@ -131,9 +131,12 @@ fn check_new_size(client: &NodeClient) {
             products.len() == 3 && products.is_subset(&product_names(group.clone()))
         });
     }
-    client.ingest(&[event("bob", "p14-XL", "purchase")]).unwrap();
-    let for_bob = distinct_products(&recommend(client, json!({ "user_id": "bob", "n": 3 })));
-    assert!(for_bob.is_subset(&product_names([12, 13, 15, 16, 17])), "{for_bob:?}");
+    eventually("a user who has only a new size gets the recommendations of its product", || {
+        // Each event replaces a query that was cached before the user's node had heard of the new size.
+        client.ingest(&[event("bob", "p14-XL", "purchase")]).unwrap();
+        let products = distinct_products(&recommend(client, json!({ "user_id": "bob", "n": 3, "backfill": false })));
+        products.len() == 3 && products.is_subset(&product_names([12, 13, 15, 16, 17]))
+    });
 }
 
 fn check_popularity(client: &NodeClient) {

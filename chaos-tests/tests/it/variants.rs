@@ -143,7 +143,7 @@ fn check_popularity(client: &NodeClient) {
     let likes = [("cy", "p20-S"), ("cy", "p20-M"), ("di", "p20-S"), ("ed", "p20-M")];
     client.ingest(&likes.map(|(user, item)| event(user, item, "like"))).unwrap();
     eventually("a size without events is as popular as its product", || {
-        let popular = must(client.get("/v1/popular?window=2d&n=1&filter=size%3D%22L%22"));
+        let popular = must(client.get("/v1/popular?window=2d&n=1&filter=size%3D%3D%22L%22"));
         popular["items"][0]["id"] == "p20-L" && popular["items"][0]["score"] == 3.0
     });
 }

@@ -78,7 +78,13 @@ fn merge_interactions((product_id, interactions): (ItemId, Vec<&Interaction>)) -
     let mut merged = Interaction { item_id: product_id, ..interactions[0].clone() };
     for older in &interactions[1..] {
         merged.confidence = merged.confidence.max(older.confidence);
+        merged.is_purchased |= older.is_purchased;
+        merged.earlier_likes.extend(&older.earlier_likes);
+        merged.earlier_likes.push(older.newest_moment());
     }
+    merged.earlier_likes.sort_by_key(|like| (like.time_ms, like.session));
+    let excess = merged.earlier_likes.len().saturating_sub(Interaction::MAX_EARLIER_LIKES);
+    merged.earlier_likes.drain(..excess);
     merged
 }
 
@@ -179,5 +185,44 @@ impl ServingModel for ProductModel {
 
     fn build_retriever(&self, parts: Vec<PartBytes>, items: &ShardItems<'_>) -> Result<Box<dyn Retriever>> {
         self.model.build_retriever(parts, items)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_shard::history::LikeEvent;
+    use docent_types::visit::EventMoment;
+
+    fn id(text: &str) -> ItemId {
+        ItemId::new(text).unwrap()
+    }
+
+    /// Returns the likes of an item at these times. The like at time 3 is a purchase, and the others are views.
+    fn likes(item: &str, times_ms: &[i64]) -> Interaction {
+        let events = times_ms.iter().map(|&time_ms| {
+            let is_purchase = time_ms == 3;
+            LikeEvent {
+                moment: EventMoment { time_ms, session: 0 },
+                weight: if is_purchase { 4.0 } else { 1.0 },
+                is_purchase,
+            }
+        });
+        Interaction::from_likes(id(item), events).unwrap()
+    }
+
+    #[test]
+    fn a_history_of_variants_equals_the_same_events_on_their_products() {
+        let feedback = UserFeedback {
+            liked: vec![likes("hat", &[9]), likes("shirt-m", &[1, 3]), likes("shirt-s", &[2, 4])],
+            disliked: vec![Interaction::new(id("coat-l"), 1.0, 7), Interaction::new(id("shirt-l"), 1.0, 8)],
+            ..UserFeedback::default()
+        };
+        let history = ProductHistory::new(&feedback, |item_id| id(item_id.as_str().split('-').next().unwrap()));
+        assert_eq!(history.feedback.liked, [likes("hat", &[9]), likes("shirt", &[1, 2, 3, 4])]);
+        assert_eq!(history.feedback.disliked, [Interaction::new(id("coat"), 1.0, 7)]);
+
+        let variant_rows = RowsByItem::from([(id("shirt-s"), vec![0.5])]);
+        assert_eq!(history.rows(&variant_rows), RowsByItem::from([(id("shirt"), vec![0.5])]));
     }
 }

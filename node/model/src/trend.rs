@@ -31,8 +31,8 @@ const EARLIER_SHARE_SMOOTHING: f64 = 0.05;
 /// An item's share of the week is smoothed towards its overall share, as if with this many likes.
 const WEEKLY_SHARE_SMOOTHING: f64 = 20.0;
 /// A surge begins this many standard deviations, plus [`MIN_SURGE_LIKES`], above the expected number of likes.
-const SURGE_STANDARD_DEVIATIONS: f64 = 4.0;
-const MIN_SURGE_LIKES: f64 = 5.0;
+const SURGE_STANDARD_DEVIATIONS: f64 = 6.0;
+const MIN_SURGE_LIKES: f64 = 10.0;
 
 /// Returns how much a like of this age counts on each horizon, from 0 to 1. A negative age counts as 0.
 pub fn decay_factors(age_ms: i64) -> [f64; HORIZON_COUNT] {

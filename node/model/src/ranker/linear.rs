@@ -10,6 +10,8 @@ const PARAMETER_COUNT: usize = TERM_COUNT * FEATURE_COUNT;
 /// The strength of the ridge penalty towards the initial weights, for each weight vector. A feature that never varies
 /// keeps its initial weight.
 const RIDGE_PENALTIES: [f64; TERM_COUNT] = [1.0, 1.0, 2.0];
+/// A penalty that no data outweighs.
+const FIXED_WEIGHT_PENALTY: f64 = 1e9;
 /// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
 const MAX_NEWTON_ROUNDS: usize = 24;
 /// Fitting stops after a step that lowers the total loss by less than this many nats.
@@ -65,13 +67,14 @@ impl LinearRanker {
     /// the center of the ridge penalty.
     #[must_use]
     pub fn fit(&self, examples: &[&RankingExample]) -> LinearRanker {
-        self.fit_from(self, examples)
+        self.fit_from(self, &[], examples)
     }
 
     /// Like [`Self::fit`], but starts from other weights. That takes fewer steps if they are nearer to the result.
+    /// The features with the indexes `fixed` keep their current weights.
     #[must_use]
-    pub fn fit_from(&self, start: &LinearRanker, examples: &[&RankingExample]) -> LinearRanker {
-        let initial = QuadraticApproximation::new(start, self, examples);
+    pub fn fit_from(&self, start: &LinearRanker, fixed: &[usize], examples: &[&RankingExample]) -> LinearRanker {
+        let initial = QuadraticApproximation::new(start, self, fixed, examples);
         let mut best = *start;
         let mut best_loss = initial.loss;
         let mut step = initial.newton_step();
@@ -81,7 +84,7 @@ impl LinearRanker {
                 *weight -= change as f32;
             }
 
-            let approximation = QuadraticApproximation::new(&candidate, self, examples);
+            let approximation = QuadraticApproximation::new(&candidate, self, fixed, examples);
             let improvement = best_loss - approximation.loss;
             if improvement >= MIN_LOSS_IMPROVEMENT {
                 best = candidate;
@@ -115,7 +118,12 @@ struct QuadraticApproximation {
 }
 
 impl QuadraticApproximation {
-    fn new(weights: &LinearRanker, initial: &LinearRanker, examples: &[&RankingExample]) -> QuadraticApproximation {
+    fn new(
+        weights: &LinearRanker,
+        initial: &LinearRanker,
+        fixed: &[usize],
+        examples: &[&RankingExample],
+    ) -> QuadraticApproximation {
         let mut sum = QuadraticApproximation {
             loss: 0.0,
             gradient: [0.0; PARAMETER_COUNT],
@@ -123,7 +131,8 @@ impl QuadraticApproximation {
         };
         for (index, (weight, initial_weight)) in weights.parameters().zip(initial.parameters()).enumerate() {
             let distance = f64::from(weight - initial_weight);
-            let penalty = RIDGE_PENALTIES[index / FEATURE_COUNT];
+            let is_fixed = fixed.contains(&(index % FEATURE_COUNT));
+            let penalty = if is_fixed { FIXED_WEIGHT_PENALTY } else { RIDGE_PENALTIES[index / FEATURE_COUNT] };
             sum.loss += penalty * distance * distance / 2.0;
             sum.gradient[index] = penalty * distance;
             sum.hessian[index][index] = penalty;

@@ -104,7 +104,8 @@ fn fit_without_half(
 ) -> Result<Ranker, TrainError> {
     let included = users.iter().filter(|user| Some(user.half) != excluded_half);
     let examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
-    fit_boosted_trees(default_weights().fit_from(start, &examples), &examples, trees, stop)
+    let fixed = [BuiltInFeature::TrendSurge as usize];
+    fit_boosted_trees(default_weights().fit_from(start, &fixed, &examples), &examples, trees, stop)
 }
 
 /// Returns the best ranker with fixed weights, once for each half of the users.

@@ -6,6 +6,7 @@
 //! `docs/decisions/0033-comparison-with-live-version.md`.
 
 pub mod replay;
+pub mod sequence;
 
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::training::AlgorithmSettings;
@@ -132,9 +133,10 @@ impl RegisteredModel {
         if !derived_settings.is_empty() {
             text += &format!(" ({})", derived_settings.join(", "));
         }
+        let ranker = self.describe_ranker().unwrap_or_default();
+        let sequence = sequence::describe(&self.metrics).unwrap_or_default();
         if let Some(replay) = ReplayResult::of(self) {
-            let ranker = self.describe_ranker().unwrap_or_default();
-            return Some(format!("{text}: {}{ranker}", replay.describe(self)));
+            return Some(format!("{text}: {}{ranker}{sequence}", replay.describe(self)));
         }
         let (ndcg, _) = self.ndcg_with_interval()?;
         let popularity = self.metric(BASELINE_METRICS[1])?;
@@ -144,8 +146,7 @@ impl RegisteredModel {
                 text += &format!(", {algorithm} alone {value:.4}");
             }
         }
-        text += &self.describe_ranker().unwrap_or_default();
-        Some(text)
+        Some(format!("{text}{ranker}{sequence}"))
     }
 
     /// Names the parent of an incremental version, and says what its metrics cover.

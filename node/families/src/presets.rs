@@ -9,7 +9,7 @@ use crate::channels::nearby::NearbyChannel;
 use crate::channels::orders::OrdersChannel;
 use crate::channels::popular::PopularChannel;
 use crate::channels::repeats::RepeatsChannel;
-use crate::channels::sequence::SequenceAlgorithm;
+use crate::channels::sequence::{SequenceAlgorithm, SequenceChannel};
 use crate::channels::transitions::{TransitionsAlgorithm, TransitionsChannel};
 use crate::channels::trending::TrendingChannel;
 use crate::channels::vectors::VectorChannel;
@@ -19,11 +19,12 @@ use crate::ranker::RankerKind;
 /// The default algorithm: every channel under a learned ranker (decisions 0047 and 0069).
 pub static HYBRID: CompositePreset = CompositePreset {
     name: "hybrid",
-    description: "graph, transitions, orders, ials, content, trends and repeats under a learned ranker",
+    description: "graph, transitions, orders, sequence, ials, content, trends and repeats under a learned ranker",
     channels: &[
         &GraphChannel,
         &TransitionsChannel,
         &OrdersChannel,
+        &SequenceChannel,
         &VectorChannel,
         &ContentChannel,
         &NearbyChannel,

@@ -200,6 +200,11 @@ pub trait ChannelIndex: Debug + Send + Sync {
     fn edge_weights(&self, _number: u32, _sources: &[u64]) -> Option<Vec<f32>> {
         None
     }
+
+    /// Returns an item's row in the sequence model, if the channel has one. Queries are built from these rows.
+    fn sequence_row(&self, _number: u32) -> Option<&[f32]> {
+        None
+    }
 }
 
 /// One query in one channel of one shard.
@@ -235,6 +240,8 @@ pub struct ChannelScores {
     pub orders: f32,
     /// The recency-weighted sum of the transitions from the history, for the short and the long term.
     pub transitions: [f32; 2],
+    /// The sequence model's logit that the item comes next.
+    pub sequence_logit: f32,
     /// The inner product of the user's vector and the item's.
     pub inner_product: f32,
     /// The cosine between those two vectors.

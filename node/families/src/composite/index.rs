@@ -1,12 +1,13 @@
 //! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
 //! ranker orders them.
 
-use super::items::{IndexedItems, ItemEntry};
+use super::items::IndexedItems;
 use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
 use super::serving_model::CONTENT_UNIT;
+use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::ItemVectors;
 use crate::channels::{CandidateList, CandidateRequest, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
@@ -273,11 +274,13 @@ impl LockedIndex<'_> {
             self.index.vectors.prefetch_row(entry);
             prefetch(&entry.terms[..]);
         }
-        numbers.into_iter().map(|number| Some((number?, self.payload(items.entry(number?))?))).collect()
+        numbers.into_iter().map(|number| Some((number?, self.payload(number?)?))).collect()
     }
 
-    fn payload(&self, entry: &ItemEntry) -> Option<Vec<f32>> {
-        Some(ContentPayload::pack(&self.index.vectors.entry_row(entry)?, entry))
+    fn payload(&self, number: u32) -> Option<Vec<f32>> {
+        let entry = self.state.items.entry(number);
+        let sequence_row = self.state.channels.iter().find_map(|channel| channel.sequence_row(number));
+        Some(ContentPayload::pack(&self.index.vectors.entry_row(entry)?, sequence_row.unwrap_or_default(), entry))
     }
 }
 
@@ -427,7 +430,8 @@ impl Retriever for CompositeIndex {
     }
 
     fn unfiltered_work(&self) -> Option<usize> {
-        Some(self.vectors.scanned_count() * self.model.vectors.encoder.dim() * size_of::<f32>())
+        let sequence_row_len = self.model.sequence.as_ref().map_or(0, SequenceModel::row_len);
+        Some(self.vectors.scanned_count() * (self.model.vectors.encoder.dim() + sequence_row_len) * size_of::<f32>())
     }
 
     fn needs_rebuild(&self) -> bool {

@@ -1,6 +1,8 @@
 //! The global part of a composite model, which every node holds.
 
 use crate::channels::content::{ItemAttributeTypes, extract_terms};
+use crate::channels::gradient::SequenceGlobal;
+use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
 use crate::part::{GlobalPart, ItemContent, PartFormatError};
@@ -96,6 +98,8 @@ pub struct CompositeGlobal {
     pub ranker: ModelRanker,
     /// The global part of the vector channel's model.
     pub vectors: Vec<u8>,
+    /// The global part of the sequence channel's model, if the version has one.
+    pub sequence: Option<Vec<u8>>,
 }
 
 impl GlobalPart for CompositeGlobal {
@@ -104,6 +108,7 @@ impl GlobalPart for CompositeGlobal {
     fn validate(&self) -> Result<(), PartFormatError> {
         let CatalogStatistics { projection, vocabulary, priors, .. } = &self.statistics;
         let dim = VectorChannel::load_parameters(&self.vectors)?.encoder.dim();
+        self.sequence.as_deref().map(SequenceGlobal::decode).transpose()?;
         let is_valid = projection.is_valid()
             && vocabulary.is_valid(dim)
             && priors.values().all(ContextPrior::is_valid)
@@ -122,13 +127,16 @@ pub struct ModelParameters {
     pub(crate) search_limits: SearchLimits,
     pub(crate) ranker: ModelRanker,
     pub(crate) vectors: Arc<VectorParameters>,
+    pub(crate) sequence: Option<SequenceModel>,
 }
 
 impl ModelParameters {
     pub(super) fn decode(global: &[u8]) -> Result<Arc<ModelParameters>, PartFormatError> {
-        let CompositeGlobal { statistics, search_limits, ranker, vectors } = CompositeGlobal::decode(global)?;
+        let CompositeGlobal { statistics, search_limits, ranker, vectors, sequence } = CompositeGlobal::decode(global)?;
         let vectors = Arc::new(VectorChannel::load_parameters(&vectors)?);
-        Ok(Arc::new(ModelParameters { statistics, search_limits, ranker, vectors }))
+        let sequence = sequence.as_deref().map(SequenceGlobal::decode).transpose()?;
+        let sequence = sequence.as_ref().map(SequenceModel::new).transpose()?;
+        Ok(Arc::new(ModelParameters { statistics, search_limits, ranker, vectors, sequence }))
     }
 
     /// Returns those `features` that have a prior, in ascending order.

@@ -5,6 +5,7 @@ use super::parameters::ModelParameters;
 use super::serving_model::CompositeModel;
 use super::training::{CompositeWorker, EarlierChannelParts, run_job};
 use crate::channels::graph::GraphAlgorithm;
+use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::{ContinuedVectorOptions, VectorChannel, VectorModelChoice};
 use crate::channels::{Channel, ChannelTrainer, Continuation};
 use crate::part::PartFormatError;
@@ -50,7 +51,8 @@ pub struct CompositePreset {
     /// The algorithm's name, as `--algorithm` takes it.
     pub name: &'static str,
     pub description: &'static str,
-    /// The channels. They are trained in this order, and the last trained one must be the [`VectorChannel`].
+    /// The channels. They are trained in this order, and the last trained one must be the [`VectorChannel`]. The
+    /// first must not be the [`SequenceChannel`].
     pub channels: &'static [&'static dyn Channel],
     pub ranker: RankerKind,
     /// The length of a list of candidates across all shards. The graph filter and the vector channel propose twice as
@@ -81,6 +83,12 @@ impl CompositePreset {
     /// each of them, and then a final run for each.
     pub(super) fn trained_channel_index(&self, run: u8) -> usize {
         usize::from(run % self.model_count())
+    }
+
+    /// Returns the index of the [`SequenceChannel`] among the trained channels. Its runs may be skipped.
+    pub(super) fn sequence_channel_index(&self) -> Option<usize> {
+        let mut trained = self.channels.iter().filter(|channel| channel.trainer().is_some());
+        trained.position(|channel| channel.name() == SequenceChannel.name())
     }
 
     fn trainer_for_run(&self, run: u8) -> &'static dyn ChannelTrainer {
@@ -141,6 +149,7 @@ impl AlgorithmSpec for CompositePreset {
         match self.ranker {
             RankerKind::Learned => &[
                 LearnedRankerOptions::TABLE,
+                SequenceBudget::TABLE,
                 RetrievalOptions::TABLE,
                 IncrementalOptions::TABLE,
                 ContinuedVectorOptions::TABLE,

@@ -11,7 +11,7 @@ use docent_model::content::{SparseVector, content_profile};
 use docent_model::ranker::QueryFeatures;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
-use docent_serving::algorithm::{RowsByItem, UserFeedback};
+use docent_serving::algorithm::{RowsByItem, ServingModel, UserFeedback};
 use docent_shard::Interaction;
 use docent_shard::context_features::context_feature;
 use docent_types::anonymity::SimilarityEvidence;
@@ -53,12 +53,15 @@ pub(super) struct ContentPayload<'a> {
 }
 
 impl<'a> ContentPayload<'a> {
-    /// Packs a payload into floats: the row, 1 if the item is trained, the location (infinite if there is none), the
-    /// number of groups, the groups, and then each term with its weight.
-    pub(super) fn pack(row: &[f32], entry: &ItemEntry) -> Vec<f32> {
+    /// Packs a payload into floats: the row, the length of the sequence model's row, that row, 1 if the item is
+    /// trained, the location (infinite if there is none), the number of groups, the groups, and then each term with its
+    /// weight.
+    pub(super) fn pack(row: &[f32], sequence_row: &[f32], entry: &ItemEntry) -> Vec<f32> {
         let ItemEntry { location, groups, terms, .. } = entry;
-        let mut packed = Vec::with_capacity(row.len() + 4 + groups.len() + 2 * terms.len());
+        let mut packed = Vec::with_capacity(row.len() + sequence_row.len() + 5 + groups.len() + 2 * terms.len());
         packed.extend_from_slice(row);
+        packed.push(sequence_row.len() as f32);
+        packed.extend_from_slice(sequence_row);
         packed.push(f32::from(entry.is_trained()));
         packed.extend(location.unwrap_or([f32::INFINITY; 2]));
         packed.push(groups.len() as f32);
@@ -69,6 +72,7 @@ impl<'a> ContentPayload<'a> {
 
     pub(super) fn unpack(packed: &'a [f32], dim: usize) -> Option<ContentPayload<'a>> {
         let (row, rest) = packed.split_at_checked(dim)?;
+        let (_, rest) = split_sequence_row(rest)?;
         let (&[trained, lat, lon, groups], rest) = rest.split_first_chunk()?;
         let (groups, terms) = rest.split_at_checked(groups as usize)?;
         let groups = groups.iter().map(|group| *group as GroupHash).collect();
@@ -86,6 +90,24 @@ impl<'a> ContentPayload<'a> {
     pub(super) fn rows(packed: &RowsByItem, dim: usize) -> RowsByItem {
         packed.iter().filter_map(|(id, packed)| Some((id.clone(), packed.get(..dim)?.to_vec()))).collect()
     }
+
+    /// Extracts the sequence model's rows of those `ids` that have one.
+    pub(super) fn sequence_rows(packed: &RowsByItem, dim: usize, ids: &[ItemId]) -> RowsByItem {
+        let mut rows = RowsByItem::new();
+        for id in ids {
+            let found = packed.get(id).and_then(|packed| split_sequence_row(packed.get(dim..)?));
+            if let Some((row, _)) = found.filter(|(row, _)| !row.is_empty()) {
+                rows.insert(id.clone(), row.to_vec());
+            }
+        }
+        rows
+    }
+}
+
+/// Splits what follows the first row of a packed payload into the sequence model's row and the rest.
+fn split_sequence_row(packed: &[f32]) -> Option<(&[f32], &[f32])> {
+    let (len, rest) = packed.split_first()?;
+    rest.split_at_checked(*len as usize)
 }
 
 /// A liked item for which the version has a row.
@@ -170,6 +192,8 @@ pub struct CompositeQuery {
     pub(crate) recent: [Vec<(u64, f32)>; 2],
     /// The user's iALS vector. Empty if there is no history.
     pub(crate) vector: Vec<f32>,
+    /// The user's vector in the sequence model. Empty if there is none, or it knows none of the newest items.
+    pub(crate) sequence_vector: Vec<f32>,
     /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows.
     pub(crate) recent_directions: [Vec<f32>; 2],
     /// The TF-IDF profile of the whole history.
@@ -225,6 +249,10 @@ impl CompositeQuery {
             attributes: model.features_with_priors(&feedback.attribute_features),
             ..CompositeQuery::default()
         };
+        if let Some(sequence) = &model.sequence {
+            let rows = ContentPayload::sequence_rows(rows, dim, &sequence.required_rows(feedback));
+            query.sequence_vector = sequence.user_vector(feedback, &rows)?.unwrap_or_default();
+        }
         match model.ranker.kind() {
             RankerKind::Learned => query.add_own_history(&feedback.liked),
             RankerKind::Blend => query.recent = Default::default(),
@@ -280,7 +308,7 @@ impl CompositeQuery {
     pub(super) fn into_similar_items_query(self, evidence: SimilarityEvidence) -> CompositeQuery {
         let similarity_evidence = Some(evidence);
         if evidence == SimilarityEvidence::All {
-            return CompositeQuery { similarity_evidence, ..self };
+            return CompositeQuery { similarity_evidence, sequence_vector: Vec::new(), ..self };
         }
         CompositeQuery {
             history_len: self.history_len,

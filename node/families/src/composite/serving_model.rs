@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 /// The unit of content similarity where it is added to the scores of other channels without a ranker.
 pub(super) const CONTENT_UNIT: f32 = 0.1;
+/// The same for the sequence model's score, which is a cosine.
+const SEQUENCE_UNIT: f32 = 0.1;
 
 /// A version of a composite model.
 #[derive(Debug)]
@@ -130,11 +132,17 @@ impl ServingModel for CompositeModel {
             }
             return Ok(contributions);
         }
-        for (id, from_vectors) in candidates.iter().zip(from_vectors) {
+        let mut from_sequence = vec![Contributions::new(); candidates.len()];
+        if let Some(sequence) = &self.parameters.sequence {
+            let history_rows = ContentPayload::sequence_rows(rows, dim, &sequence.required_rows(feedback));
+            let candidate_rows = [ContentPayload::sequence_rows(contents, dim, candidates)];
+            from_sequence = sequence.contributions(feedback, &history_rows, candidates, &candidate_rows, evidence)?;
+        }
+        for ((id, from_vectors), from_sequence) in candidates.iter().zip(from_vectors).zip(from_sequence) {
             let content = contents.get(id).and_then(|packed| ContentPayload::unpack(packed, dim));
             let weights = edge_weights.get(id).map_or(&[][..], Vec::as_slice);
             let (graph_weights, transition_weights) = weights.split_at(feedback.liked.len().min(weights.len()));
-            let candidate = CandidateEvidence { graph_weights, transition_weights, from_vectors, content };
+            let candidate = CandidateEvidence { graph_weights, transition_weights, from_vectors, from_sequence, content };
             contributions.push(candidate.history_contributions(&liked));
         }
         Ok(contributions)
@@ -157,6 +165,8 @@ struct CandidateEvidence<'a> {
     transition_weights: &'a [f32],
     /// Each like's contribution to the inner product.
     from_vectors: Contributions,
+    /// Each like's contribution to the sequence model's score.
+    from_sequence: Contributions,
     content: Option<ContentPayload<'a>>,
 }
 
@@ -171,11 +181,12 @@ impl CandidateEvidence<'_> {
                 self.graph_weights.get(like.index).copied().unwrap_or(0.0) * like.weight / liked.len() as f32,
                 self.transition_weights.get(like.index).copied().unwrap_or(0.0) * like.recency[LONG_TERM],
                 self.from_vectors.get(like.id).map_or(0.0, |contribution| contribution.max(0.0)),
+                self.from_sequence.get(like.id).map_or(0.0, |contribution| contribution.max(0.0)),
                 content * like.weight / liked.len() as f32,
             ]);
         }
 
-        let units = [graph::UNIT, transitions_long_term::UNIT, embedding_log_dot::UNIT, CONTENT_UNIT];
+        let units = [graph::UNIT, transitions_long_term::UNIT, embedding_log_dot::UNIT, SEQUENCE_UNIT, CONTENT_UNIT];
         let mut scales = Vec::with_capacity(units.len());
         for (channel, unit) in units.into_iter().enumerate() {
             let score: f32 = parts_by_like.iter().map(|parts| parts[channel]).sum();

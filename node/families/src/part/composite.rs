@@ -123,7 +123,7 @@ mod tests {
 
     fn part() -> CompositePart {
         let channels = vec![Bytes::from_static(b"first"), Bytes::new(), Bytes::from_static(b"third")];
-        CompositePart { channels, activity: vec![vec![(3, 1), (5, 4)], Vec::new()] }
+        CompositePart { channels, activity: vec![vec![(3, 1), (5, 4)], Vec::new()], repeaters: vec![2, 0] }
     }
 
     #[test]

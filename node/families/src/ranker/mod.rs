@@ -85,6 +85,11 @@ impl ModelRanker {
         }
     }
 
+    /// Returns true if the scores depend on the sequence model.
+    pub(crate) fn uses_sequence_model(&self) -> bool {
+        matches!(self, ModelRanker::Learned(fitted) if fitted.uses_sequence_model())
+    }
+
     /// Returns true if every weight is within its range.
     pub(crate) fn is_valid(&self) -> bool {
         match self {

@@ -159,12 +159,12 @@ async fn a_hybrid_has_the_same_bytes_whether_a_worker_dies_before_or_after_the_r
     let data = TestDataset::planted(600, 120).cyclic();
     let expected = train_on_one_node(&data, hybrid_plan).await;
     assert_eq!(expected.metrics["ranker.enabled"], 1.0);
-    // Runs 0 to 2 come before the ranker is fitted, and runs 3 to 5 after it.
-    for failing_run in [0, 2, 4, 5] {
+    // Runs 0 to 4 come before the ranker is fitted, and runs 5 to 9 after it. The sequence runs 3 and 8 are skipped.
+    for failing_run in [0, 4, 6, 9] {
         let job = InterruptedJob::run(&data, hybrid_plan, move |key, step| key.run == failing_run && step == 2).await;
         assert_same_result(&expected, &job.resume(hybrid_plan).await);
         assert_eq!(job.resumed_at(failing_run), Some(2));
-        let was_ranker_fitted = failing_run >= 3;
+        let was_ranker_fitted = failing_run >= 5;
         assert_eq!(job.resumed_at(0).is_none(), was_ranker_fitted, "a fitted ranker is not fitted again");
     }
 }

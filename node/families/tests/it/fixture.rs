@@ -117,12 +117,16 @@ impl TestDataset {
         Self::clustered(users, items, 1, 1 + seed)
     }
 
-    /// Returns a dataset in which each user walks some steps along a ring of the items, from a random start.
-    pub(crate) fn walks(users: u32, items: u32) -> Arc<Self> {
-        let mut data = Arc::unwrap_or_clone(Self::planted(users, items));
+    /// Returns a dataset in which each user walks along a ring of groups of items, from a random start, and likes a
+    /// random item of each group on the way.
+    pub(crate) fn walks(users: u32, groups: u32, group_size: u32) -> Arc<Self> {
+        let mut data = Arc::unwrap_or_clone(Self::planted(users, groups * group_size));
         for (number, user) in (0..).zip(&mut data.users) {
             let start = u32::from(user.slot);
-            let like = |step: u32| (format!("item-{}", (start + step) % items).into(), 1.0, i64::from(step) * 60_000);
+            let like = |step: u32| {
+                let member = u32::from(slot(&format!("{number} {step}"))) % group_size;
+                (format!("item-{}", member * groups + (start + step) % groups).into(), 1.0, i64::from(step) * 60_000)
+            };
             user.positives = (0..5 + number % 7).map(like).collect();
         }
         Arc::new(data)

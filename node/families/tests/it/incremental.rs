@@ -32,7 +32,7 @@ fn before_newest_likes(data: &TestDataset, step: usize) -> Arc<TestDataset> {
 }
 
 /// Turns a plan into job number `job`, which continues from `parent`. That was trained on state number `position`.
-fn continuing(plan: JobPlan, job: u64, parent: &JobResult, position: u64) -> JobPlan {
+pub(crate) fn continuing(plan: JobPlan, job: u64, parent: &JobResult, position: u64) -> JobPlan {
     let mut plan = with_settings(plan, "incremental=true");
     let evaluation = plan.settings.evaluation.as_mut().unwrap();
     evaluation.hold_out = HoldoutStrategy::SinceParent;

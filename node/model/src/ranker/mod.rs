@@ -15,7 +15,7 @@ use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
 
 /// The number of features of a candidate.
-pub const FEATURE_COUNT: usize = 45;
+pub const FEATURE_COUNT: usize = 47;
 /// The number of splits between a tree's root and each of its leaves.
 pub const TREE_DEPTH: usize = 4;
 /// The number of inner nodes of a tree.

@@ -246,8 +246,8 @@ impl SequenceEncoder {
         [gate_gradient, feed_forward_gradient].concat().into_iter().map(f64::from).collect()
     }
 
-    /// Replaces the `gradients` of the pooled vectors with those of the inputs for constant gates. Returns the gradients
-    /// of the gates before the sigmoid.
+    /// Replaces the `gradients` of the pooled vectors with those of the inputs for constant gates. Returns the
+    /// gradients of the gates before the sigmoid.
     fn backpropagate_through_time(&self, pass: &EncoderPass, gradients: &mut [f32]) -> Vec<f32> {
         let dim = self.dim;
         let mut gate_gradients = vec![0.0; pass.gates.len()];

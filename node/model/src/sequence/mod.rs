@@ -16,7 +16,8 @@
 //! as accurate as self-attention.
 //!
 //! Histories are cut into [`windows`]. At every position of a window, `u_t` is contrasted with the step's negatives to
-//! predict the next item. Items of the window itself are not used as negatives. During training, dropout is applied to `x_t`.
+//! predict the next item. Items of the window itself are not used as negatives. During training, dropout is applied to
+//! `x_t`.
 //!
 //! The driver keeps the dense weights with their optimizer state ([`adam`]) and sends them to the user workers before
 //! each step. Their gradients are summed in `f32` within a virtual worker and in `f64` along the reduction tree, so

@@ -37,6 +37,11 @@ impl JobContext<'_> {
         PhaseProgressRange { phase: TrainingPhase::Load, shares: 0.0..end }
     }
 
+    /// Corrects the number of epochs of the current run, if it turns out to depend on the data.
+    pub fn set_epoch_count(&mut self, epochs: u16) {
+        self.epochs = epochs;
+    }
+
     /// Reports that a phase of a run, or one epoch of it, is complete, or that one of the later phases starts.
     pub fn report_progress(&self, phase: TrainingPhase, epoch: u16, loss: Option<f64>) {
         let step_share = match phase {

@@ -53,12 +53,14 @@ impl DriverTrainer for GradientDriver {
         self.broadcast_sampling_masses(job, input).await?;
         let key = input.key;
         let mut state = start.trainer_state::<GradientDriverState>()?;
-        let mut target_count = input.counts.positives;
+        let target_count =
+            if self.run.sequence.is_some() { prepare_windows(job, input).await? } else { input.counts.positives };
+        let steps = plan::steps_per_epoch(&self.run.settings, target_count);
+        self.run = self.run.within_step_limit(steps);
+        job.set_epoch_count(self.epochs());
         if let Some(sequence) = self.run.sequence {
-            target_count = prepare_windows(job, input).await?;
             state.dense.get_or_insert_with(|| DenseOptimizer::new(sequence));
         }
-        let steps = plan::steps_per_epoch(&self.run.settings, target_count);
         let epochs = u32::from(self.epochs());
         if self.run.staleness > 0 {
             return self.train_with_staleness(job, input, steps, start.step / steps..epochs, state).await;

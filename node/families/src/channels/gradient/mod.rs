@@ -90,9 +90,21 @@ pub(super) struct GradientRunSettings {
     pub(super) popularity_bias: f32,
     pub(super) loss: LossKind,
     pub(super) staleness: u32,
+    /// The run has fewer epochs than the settings say if they would take more steps than this.
+    pub(super) max_steps: u32,
 }
 
 impl GradientRunSettings {
+    /// Returns the settings with as many epochs as fit in `max_steps`, but at least one.
+    fn within_step_limit(mut self, steps_per_epoch: u32) -> Self {
+        let affordable_epochs = u16::try_from(self.max_steps / steps_per_epoch.max(1)).unwrap_or(u16::MAX);
+        self.settings.epochs = self.settings.epochs.min(affordable_epochs.max(1));
+        if let Some(sequence) = &mut self.sequence {
+            sequence.base = self.settings;
+        }
+        self
+    }
+
     pub(super) fn driver_trainer(self) -> Box<dyn DriverTrainer> {
         Box::new(driver::GradientDriver::new(self))
     }
@@ -133,6 +145,7 @@ fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunS
         popularity_bias: options.popularity_bias,
         loss: if options.loss == "bpr" { LossKind::Bpr } else { LossKind::Softmax },
         staleness: options.staleness,
+        max_steps: u32::MAX,
     })
 }
 

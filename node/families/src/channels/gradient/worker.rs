@@ -474,7 +474,7 @@ impl GradientWorker {
 
     /// Pulls a step's gradients from all user workers, sums them and applies them to this owner's rows.
     async fn apply_gradients(&self, position: StepPosition) -> Result<TrainResponse, TrainError> {
-        let settings = self.run.settings;
+        let settings = self.run.within_step_limit(position.steps).settings;
         let table = self.table()?;
         table.read().check_version(position.version())?;
         let sampler = self.sampler()?;

@@ -31,9 +31,32 @@ pub(crate) fn ordered_items(side: &UserSide, user: usize, salt: u64) -> Vec<u32>
 pub(super) fn newest_items(feedback: &UserFeedback, length: u16) -> Vec<&ItemId> {
     let mut events: Vec<(i64, u64, &ItemId)> = Vec::with_capacity(feedback.liked.len());
     for like in &feedback.liked {
-        events.push((like.last_ms, tie_breaker(like.item_id.as_str(), SERVING_SALT), &like.item_id));
+        let tie_breaker = tie_breaker(like.item_id.as_str(), SERVING_SALT);
+        let times = like.earlier_likes.iter().map(|moment| moment.time_ms).chain([like.last_ms]);
+        events.extend(times.map(|time_ms| (time_ms, tie_breaker, &like.item_id)));
     }
-    events.sort_unstable();
     let first = events.len().saturating_sub(length.into());
+    if first > 0 {
+        events.select_nth_unstable(first - 1);
+    }
+    events[first..].sort_unstable();
     events[first..].iter().map(|(.., item_id)| *item_id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_shard::{Interaction, LikeEvent};
+    use docent_types::visit::EventMoment;
+
+    #[test]
+    fn the_newest_events_are_read_in_order_with_their_repeats() {
+        let liked = [("a", [1, 3, 6]), ("b", [2, 4, 5])].map(|(id, times)| {
+            let like = |time_ms| LikeEvent { moment: EventMoment { time_ms, session: 0 }, weight: 1.0, is_purchase: false };
+            Interaction::from_likes(ItemId::new(id).unwrap(), times.map(like)).unwrap()
+        });
+        let feedback = UserFeedback { liked: liked.into(), ..UserFeedback::default() };
+        let items: Vec<&str> = newest_items(&feedback, 4).into_iter().map(ItemId::as_str).collect();
+        assert_eq!(items, ["a", "b", "b", "a"]);
+    }
 }

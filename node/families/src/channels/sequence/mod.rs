@@ -1,9 +1,13 @@
 //! A learned sequence model, which predicts the next item from the order of a user's events (decision 0070).
 //!
 //! `docent_model::sequence` defines the mathematics, and the parameter server of [`super::gradient`] trains it.
+mod budget;
+mod channel;
 pub(crate) mod events;
 mod model;
 
+pub(crate) use budget::{EventCounts, SequenceBudget};
+pub use channel::SequenceChannel;
 pub(crate) use model::SequenceModel;
 
 use crate::channels::gradient::{GradientRunSettings, SequenceGlobal};
@@ -59,7 +63,7 @@ const ROWS_PER_STEP_EVENT: u64 = 16;
 /// The sequence algorithm.
 pub struct SequenceAlgorithm;
 
-fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunSettings, TrainError> {
+fn hyperparameters(algorithm: &AlgorithmSettings, seed: u64) -> Result<SequenceHyperparameters, TrainError> {
     let options = SequenceOptions::read(algorithm)?;
     let base = SoftmaxHyperparameters {
         dim: options.dim,
@@ -79,12 +83,18 @@ fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunS
         dense_learning_rate: options.dense_learning_rate,
     };
     sequence.validate()?;
+    Ok(sequence)
+}
+
+fn run_settings(algorithm: &AlgorithmSettings, seed: u64) -> Result<GradientRunSettings, TrainError> {
+    let sequence = hyperparameters(algorithm, seed)?;
     Ok(GradientRunSettings {
-        settings: base,
+        settings: sequence.base,
         sequence: Some(sequence),
-        popularity_bias: options.popularity_bias,
+        popularity_bias: SequenceOptions::read(algorithm)?.popularity_bias,
         loss: LossKind::Softmax,
         staleness: 0,
+        max_steps: u32::MAX,
     })
 }
 

@@ -1,5 +1,5 @@
-//! A trained sequence model in serving. A user's vector is computed from the rows of the newest events, so its cost does
-//! not grow with the history.
+//! A trained sequence model in serving. A user's vector is computed from the rows of the newest events, so its cost
+//! does not grow with the history.
 
 use super::events::newest_items;
 use crate::channels::gradient::SequenceGlobal;
@@ -22,6 +22,7 @@ pub(crate) struct SequenceModel {
     encoder: SequenceEncoder,
     /// The number of newest events that are read.
     length: u16,
+    temperature: f32,
     /// The shape and the means of the item rows, for the vector index.
     vectors: Arc<VectorParameters>,
 }
@@ -39,7 +40,17 @@ impl SequenceModel {
         let encoder = UserEncoder::sum(global.settings.base.dim, means.all.len());
         let score_scale = ScoreScale::LogOdds { unit: global.settings.base.temperature };
         let vectors = VectorParameters { encoder, means, score_scale };
-        Ok(Self { encoder: global.encoder()?, length: global.settings.length, vectors: Arc::new(vectors) })
+        Ok(Self { encoder: global.encoder()?, length: global.settings.length, temperature: global.settings.base.temperature, vectors: Arc::new(vectors) })
+    }
+
+    /// Returns the length of an item row, including its popularity bias.
+    pub(crate) fn row_len(&self) -> usize {
+        self.vectors.encoder.dim()
+    }
+
+    /// Returns the number by which a score is divided to give a logit.
+    pub(crate) fn temperature(&self) -> f32 {
+        self.temperature
     }
 
     /// Encodes those of the newest events whose items have a row. Returns `None` if there are none.
@@ -109,7 +120,7 @@ impl ServingModel for SequenceModel {
     fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
         let Some(history) = self.encode(feedback, rows)? else { return Ok(None) };
         let mut vector = history.sequence.vector().to_vec();
-        vector.resize(self.vectors.encoder.dim(), 1.0);
+        vector.resize(self.row_len(), 1.0);
         Ok(Some(vector))
     }
 

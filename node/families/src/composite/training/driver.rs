@@ -1,9 +1,11 @@
 //! The driver's side of a composite model. It trains a version on the holdout split, fits the ranker by replaying the
 //! holdout against that version, and then refits the channels on all data. The vectors continue from the evaluated ones.
 //!
-//! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker.
+//! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker
+//! and sequence model.
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use crate::channels::sequence::{EventCounts, SequenceChannel};
 use crate::composite::CompositePreset;
 use crate::part::decode_exact;
 use crate::ranker::{FittedRanker, ModelRanker};
@@ -13,6 +15,7 @@ use docent_train::message::{AlgorithmMessage, SessionKey};
 use docent_train::plan::TrainingPhase;
 use docent_train::{JobResult, TrainError, TrainRequest, wire};
 use docent_types::quality::STANDALONE_SUFFIX;
+use docent_types::quality::sequence::{self, SequenceStatus};
 
 /// The cutoff of the NDCG that is reported for each channel alone.
 const STANDALONE_CUTOFF: u16 = 20;
@@ -29,8 +32,8 @@ pub(in crate::composite) async fn run_job(
     let channel_count = preset.model_count();
     let mut saved = job.find_latest_checkpoint().await;
     if job.plan.settings.is_incremental() {
-        let trained = train_channels(job, 0, channel_count, &mut saved).await?;
-        return finish_incremental_job(job, trained).await;
+        let trained = train_channels(preset, job, 0, &mut saved).await?;
+        return finish_incremental_job(job, trained.last).await;
     }
     let mut evaluated = None;
     if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
@@ -45,20 +48,20 @@ pub(in crate::composite) async fn run_job(
             }
         }
     } else {
-        let trained = train_channels(job, 0, channel_count, &mut saved).await?;
-        fit_and_evaluate(job, &trained, should_retrain).await?;
+        let mut trained = train_channels(preset, job, 0, &mut saved).await?;
+        fit_and_evaluate(job, &mut trained, should_retrain).await?;
         evaluated = Some(trained);
     }
 
     let trained = match evaluated {
         Some(trained) if !should_retrain => trained,
-        _ => train_channels(job, channel_count, channel_count, &mut saved).await?,
+        _ => train_channels(preset, job, channel_count, &mut saved).await?,
     };
-    job.report_progress(TrainingPhase::Publish, trained.trainer.epochs(), None);
+    job.report_progress(TrainingPhase::Publish, trained.last.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
     let StatisticsReport(metrics) = build_global_part(job, &trained, Some(ranker)).await?;
     job.evaluation_results.metrics.extend(metrics);
-    publish(job, trained).await
+    publish(job, trained.last).await
 }
 
 /// Combines the updated channels with the parent's ranker, evaluates the version on the new likes that were held out,
@@ -90,17 +93,30 @@ async fn publish(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobR
     Ok(job.finish(parts, global.into(), trained))
 }
 
+/// The channels of one version, whose parts the owners have combined.
+struct TrainedChannels {
+    /// The last channel's model, whose session is still open.
+    last: TrainedModel,
+    /// The global part of the sequence model, if this job has trained one and not dropped it.
+    sequence: Option<Vec<u8>>,
+}
+
 /// Trains each channel as a separate run, starting with `first_run`, and asks the owners to combine the channels' parts.
-/// Returns the last channel's model, whose session is still open.
 async fn train_channels(
+    preset: &CompositePreset,
     job: &mut JobContext<'_>,
     first_run: u8,
-    channel_count: u8,
     saved: &mut Option<SavedCheckpoint>,
-) -> Result<TrainedModel, TrainError> {
+) -> Result<TrainedChannels, TrainError> {
     let mut trained = train_channel(job, first_run, saved).await?;
-    for run in first_run + 1..first_run + channel_count {
-        trained = train_channel(job, run, saved).await?;
+    let mut sequence = None;
+    for run in first_run + 1..first_run + preset.model_count() {
+        if preset.sequence_channel_index() != Some(preset.trained_channel_index(run)) {
+            trained = train_channel(job, run, saved).await?;
+        } else if should_train_sequence(job, run, trained.input.key).await? {
+            trained = train_channel(job, run, saved).await?;
+            sequence = Some(job.build_global_part(&trained).await?);
+        }
     }
 
     let key = trained.input.key;
@@ -108,7 +124,34 @@ async fn train_channels(
         job.exchange(&job.plan.assignment.user_nodes(), &request.to_request(key)).await?;
     }
     job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::AssembleParts.to_request(key)).await?;
-    Ok(trained)
+    Ok(TrainedChannels { last: trained, sequence })
+}
+
+/// Decides whether the sequence channel's `run` takes place. The evaluation run depends on the budget, and the refit on
+/// whether the ranker uses the model. `open_session` is the session of the run before.
+async fn should_train_sequence(
+    job: &mut JobContext<'_>,
+    run: u8,
+    open_session: SessionKey,
+) -> Result<bool, TrainError> {
+    if job.plan.settings.is_incremental() {
+        return Ok(false);
+    }
+    if job.is_evaluation_run(run) {
+        let request = CompositeRequest::CountSequenceEvents.to_request(open_session);
+        let [all, ordered] = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?[..] else {
+            return Err(TrainError::Internal("the event counts have an unexpected length".into()));
+        };
+        let events = EventCounts { all: all as u64, ordered: ordered as u64 };
+        let plan = SequenceChannel::plan(&job.plan.settings.algorithm, events)?;
+        let metrics = &mut job.evaluation_results.metrics;
+        plan.status.record(metrics);
+        metrics.insert(sequence::ORDERED_EVENTS.to_owned(), ordered);
+        metrics.insert(sequence::EPOCHS.to_owned(), plan.epochs.into());
+        metrics.insert(sequence::CPU_SECONDS.to_owned(), plan.cpu_seconds);
+    }
+    // The metrics are part of every checkpoint, so an attempt that resumes at the refit decides as the first one did.
+    Ok(SequenceStatus::from_metrics(&job.evaluation_results.metrics) == Some(SequenceStatus::Kept))
 }
 
 /// Trains one channel, resuming from `saved` if that belongs to this run. The owners retain its parts in memory.
@@ -126,11 +169,13 @@ async fn train_channel(
 /// Asks the chief worker to build the model's global part (vocabulary, priors and Gramian).
 async fn build_global_part(
     job: &mut JobContext<'_>,
-    trained: &TrainedModel,
+    channels: &TrainedChannels,
     ranker: Option<ModelRanker>,
 ) -> Result<StatisticsReport, TrainError> {
+    let trained = &channels.last;
+    let sequence = channels.sequence.clone();
     let vectors = job.build_global_part(trained).await?;
-    let request = CompositeRequest::BuildGlobalPart { vectors, ranker, item_count: trained.input.counts.items };
+    let request = CompositeRequest::BuildGlobalPart { vectors, sequence, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await
 }
 
@@ -145,17 +190,19 @@ async fn call_chief<M: AlgorithmMessage>(
 }
 
 /// Fits the ranker and evaluates the version. The ranker and the metrics are stored in the job's evaluation results.
+/// The sequence model is dropped if the ranker does not use it.
 async fn fit_and_evaluate(
     job: &mut JobContext<'_>,
-    trained: &TrainedModel,
+    channels: &mut TrainedChannels,
     will_retrain: bool,
 ) -> Result<(), TrainError> {
+    let trained = &channels.last;
     let key = trained.input.key;
     let item_counts = trained.input.item_counts.clone();
     let user_nodes = job.plan.assignment.user_nodes();
     // The following steps take long, so their start is reported as well as their end.
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
-    build_global_part(job, trained, None).await?;
+    build_global_part(job, channels, None).await?;
     job.report_step_share(TrainingPhase::FitRanker, 0.1, None);
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
@@ -167,6 +214,11 @@ async fn fit_and_evaluate(
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
     job.evaluate(trained).await?;
+    if channels.sequence.is_some() && !fitted.ranker.uses_sequence_model() {
+        channels.sequence = None;
+        SequenceStatus::Dropped.record(&mut job.evaluation_results.metrics);
+        job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::DropSequenceParts.to_request(key)).await?;
+    }
 
     let results = &mut job.evaluation_results;
     results.metrics.extend(fitted.metrics);

@@ -20,6 +20,8 @@ pub enum CompositeRequest {
     BuildGlobalPart {
         /// The global part of the vector channel's model.
         vectors: Vec<u8>,
+        /// The global part of the sequence channel's model, if the version has one.
+        sequence: Option<Vec<u8>>,
         /// The fitted ranker, or `None` for the version on which it is going to be fitted.
         ranker: Option<ModelRanker>,
         item_count: u64,
@@ -51,6 +53,11 @@ pub enum CompositeRequest {
     },
     /// Takes the place of [`Self::SetRankers`] in an incremental job.
     UseParentRanker,
+    /// Asks a user worker, before the sequence channel is trained, for the number of events that it would predict and
+    /// the number of those that have an order. The response is `Summed`.
+    CountSequenceEvents,
+    /// Asks an owner to remove the sequence channel's rows from the parts that it is going to publish.
+    DropSequenceParts,
 }
 
 impl AlgorithmMessage for CompositeRequest {

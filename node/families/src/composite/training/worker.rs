@@ -2,6 +2,7 @@
 //! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
 
 mod incremental;
+mod sequence;
 
 use super::evaluation::CompositeRanker;
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
@@ -23,7 +24,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::parallel;
 use docent_placement::hash::fingerprint;
-use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
+use docent_train::algorithm::{EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
 use docent_train::blob::BlobContent;
 use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
 use docent_train::shuffle::ItemSide;
@@ -241,6 +242,8 @@ impl CompositeWorker {
             let add = |sum: &mut u32, count: &u32| *sum = sum.saturating_add(*count);
             repeater_counts = self.sum_over_users(&side, CompositeBlob::Repeaters, add).await?;
         }
+        let inherited_sequence_parts = self.inherited_sequence_parts(&side).await?;
+        let preset = self.preset;
         // An incremental job keeps its parent's ranker and vocabulary.
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
@@ -257,7 +260,11 @@ impl CompositeWorker {
                 let activity: Vec<ItemActivity> =
                     ids.map(|id| windows::item_activity(&days, id, &schema.features, is_replayed)).collect();
                 let keys = (virtual_worker, 0)..(virtual_worker + 1, 0);
-                let channels: Vec<Bytes> = retained.parts.lock().range(keys).map(|(_, bytes)| bytes.clone()).collect();
+                let mut channels: Vec<Bytes> = retained.parts.lock().range(keys).map(|(_, bytes)| bytes.clone()).collect();
+                let was_run_skipped = channels.len() + 1 == usize::from(preset.model_count());
+                if let Some(index) = preset.sequence_channel_index().filter(|_| was_run_skipped) {
+                    channels.insert(index, inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default());
+                }
                 let vector_part = channels.last().ok_or_else(too_early)?;
                 let mut summary = Vec::new();
                 if has_statistics {
@@ -280,6 +287,7 @@ impl CompositeWorker {
     async fn build_global_part(
         &self,
         vectors: Vec<u8>,
+        sequence: Option<Vec<u8>>,
         ranker: Option<ModelRanker>,
         item_count: u64,
     ) -> Result<TrainResponse, TrainError> {
@@ -301,7 +309,7 @@ impl CompositeWorker {
             let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
             (statistics, metrics) = session.compute(fit).await?;
         }
-        let global = CompositeGlobal { statistics, search_limits, ranker, vectors };
+        let global = CompositeGlobal { statistics, search_limits, ranker, vectors, sequence };
         let encoded = session.compute(move || global.encode()).await?.map_err(PartFormatError::into_diverged)?;
         self.serve(CompositeBlob::Global, encoded);
         Ok(TrainResponse::Algorithm(StatisticsReport(metrics).to_encoded()))
@@ -446,8 +454,8 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::CountLikes => self.count_likes().await?,
             CompositeRequest::ShareContextLikes => self.share_context_likes().await?,
             CompositeRequest::AssembleParts => self.assemble_parts().await?,
-            CompositeRequest::BuildGlobalPart { vectors, ranker, item_count } => {
-                return self.build_global_part(vectors, ranker, item_count).await;
+            CompositeRequest::BuildGlobalPart { vectors, sequence, ranker, item_count } => {
+                return self.build_global_part(vectors, sequence, ranker, item_count).await;
             }
             CompositeRequest::LoadVersion { item_counts, keeps_parts } => {
                 self.load_version(ItemNumbering::new(&item_counts)?, keeps_parts).await?;
@@ -459,6 +467,8 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::ListPositives => self.list_positives().await?,
             CompositeRequest::UpdateGlobalPart { vectors } => return self.update_global_part(vectors).await,
             CompositeRequest::UseParentRanker => self.use_parent_ranker()?,
+            CompositeRequest::CountSequenceEvents => return self.count_sequence_events().await,
+            CompositeRequest::DropSequenceParts => self.drop_sequence_parts(),
         }
         Ok(self.session.exchanged_response())
     }

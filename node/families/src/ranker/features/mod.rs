@@ -31,6 +31,8 @@ mod repeat_item_rate;
 mod repeat_last;
 mod repeat_purchased;
 mod repeat_user_rate;
+mod sequence_new;
+mod sequence_repeat;
 pub(crate) mod transitions_long_term;
 pub(crate) mod transitions_short_term;
 mod trend_day;
@@ -132,11 +134,17 @@ features! {
     RepeatPurchased => repeat_purchased,
     RepeatUserRate => repeat_user_rate,
     RepeatItemRate => repeat_item_rate,
+    SequenceNew => sequence_new,
+    SequenceRepeat => sequence_repeat,
 }
 
 /// The indexes of the features that come from live counts.
 pub(crate) const LIVE_COUNT_FEATURES: RangeInclusive<usize> =
     BuiltInFeature::PopularityWeek as usize..=BuiltInFeature::TrendSurge as usize;
+
+/// The indexes of the features that come from the sequence model.
+pub(crate) const SEQUENCE_FEATURES: [usize; 2] =
+    [BuiltInFeature::SequenceNew as usize, BuiltInFeature::SequenceRepeat as usize];
 
 /// Returns true if the user has liked a candidate before.
 pub(crate) fn is_repeat(features: &FeatureVector) -> bool {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `scorer` | scoring feature vectors, including those of cold-start items |
 //! | `training`, `boosted_trees` | fitting and selecting the ranker |
+//! | `sequence_selection` | deciding whether the sequence model is kept |
 //! | `report` | comparing the replayed lists with those of simple baselines |
 //! | `position_bias` | estimating and correcting position bias |
 
@@ -11,6 +12,7 @@ mod boosted_trees;
 mod position_bias;
 mod report;
 mod scorer;
+mod sequence_selection;
 mod training;
 
 pub use scorer::LearnedScorer;

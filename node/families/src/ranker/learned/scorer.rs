@@ -1,6 +1,6 @@
 //! Scores feature vectors with a learned ranker, including those of cold-start items.
 
-use crate::ranker::features::{BuiltInFeature, LIVE_COUNT_FEATURES, default_weights, is_repeat, log_scale};
+use crate::ranker::features::{BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat, log_scale};
 use docent_model::arithmetic::{dot, exp};
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker, QueryFeatures, Ranker, RankingExample};
 use serde::{Deserialize, Serialize};
@@ -171,6 +171,12 @@ impl LearnedScorer {
         let affinity = affinity(line.slope);
         let proximity = proximity_weights(&self.ranker, query);
         Some(std::array::from_fn(|index| constant[index] + (affinity[index] + proximity[index]) * features[index]))
+    }
+
+    /// Returns true if the sequence features have a weight. They have none by default, and get none if they are always
+    /// 0.
+    pub(crate) fn uses_sequence_model(&self) -> bool {
+        SEQUENCE_FEATURES.iter().any(|feature| self.ranker.linear.base[*feature] != 0.0)
     }
 
     pub(crate) fn is_valid(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use super::boosted_trees::fit_boosted_trees;
 use super::scorer::{LearnedScorer, baseline_rankers};
-use super::{LearnedRankerOptions, position_bias, report};
+use super::{LearnedRankerOptions, position_bias, report, sequence_selection};
 use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
@@ -13,19 +13,20 @@ use docent_model::parallel;
 use docent_model::ranker::{FeatureVector, LinearRanker, Ranker, RankingExample};
 use docent_model::reduction_tree::TreeSum;
 use docent_train::TrainError;
-use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX};
+use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
 /// With fewer users than this, no gain counts as significant, whatever its standard error.
-const MIN_REPLAYED_USERS: usize = 30;
+pub(super) const MIN_REPLAYED_USERS: usize = 30;
 
 /// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
-const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 4] = [
+const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 5] = [
     ("graph", BuiltInFeature::Graph),
     ("ials", BuiltInFeature::EmbeddingDot),
     ("transitions", BuiltInFeature::TransitionsShortTerm),
     ("content", BuiltInFeature::Content),
+    ("sequence", BuiltInFeature::SequenceNew),
 ];
 
 /// Corrects the examples for position bias, then fits and selects the ranker.
@@ -44,7 +45,12 @@ pub(crate) fn fit_ranker(
     for user in &mut users {
         position_bias::correct(user, bias);
     }
+    let sequence_gain = sequence_selection::clear_features_unless_useful(&mut users, threads);
     let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
+    if let Some(gain) = sequence_gain {
+        let names = sequence::GAIN_METRICS.map(str::to_owned);
+        fitted.metrics.extend(names.into_iter().zip([gain.mean(), gain.standard_error()]));
+    }
     fitted.metrics.extend(LOGGED_EXAMPLE_METRICS.map(str::to_owned).into_iter().zip([logged_count, bias]));
     Ok(fitted)
 }
@@ -104,8 +110,13 @@ fn fit_without_half(
 ) -> Result<Ranker, TrainError> {
     let included = users.iter().filter(|user| Some(user.half) != excluded_half);
     let examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
+    fit_boosted_trees(fit_linear(start, &examples), &examples, trees, stop)
+}
+
+/// Fits the linear weights, with a search that begins at `start`.
+pub(super) fn fit_linear(start: &LinearRanker, examples: &[&RankingExample]) -> LinearRanker {
     let fixed = [BuiltInFeature::TrendSurge as usize];
-    fit_boosted_trees(default_weights().fit_from(start, &fixed, &examples), &examples, trees, stop)
+    default_weights().fit_from(start, &fixed, examples)
 }
 
 /// Returns the best ranker with fixed weights, once for each half of the users.
@@ -123,12 +134,12 @@ fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [Ranker; 2] {
 }
 
 /// Returns each user's mean NDCG. Rankers are compared by user, because one user's replay points are not independent.
-fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
+pub(super) fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
     users.iter().map(|user| weighted_ndcg_sum(user, rankers) / f64::from(user.replay_point_count).max(1.0)).collect()
 }
 
 /// Returns the summed loss of each user's examples under the ranker for the user's half.
-fn loss_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
+pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
     let mut losses = Vec::with_capacity(users.len());
     for user in users {
         let ranker = &rankers[usize::from(user.half % 2)];
@@ -139,7 +150,7 @@ fn loss_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
 }
 
 /// Returns the paired difference between two lists with a value for each user.
-fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
+pub(super) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
     let mut gain = NdcgGain::default();
     for (candidate, baseline) in candidate.iter().zip(baseline) {
         let difference = candidate - baseline;

@@ -1,0 +1,84 @@
+//! What a training job did about its optional sequence model, as metrics of the version and in words.
+
+use super::{COMPARISON_METRIC, SIGNIFICANCE_STANDARD_ERRORS};
+use std::collections::BTreeMap;
+
+/// The [`SequenceStatus`], as its number.
+pub const STATUS: &str = "sequence.status";
+/// The number of training events of users whose events have an order.
+pub const ORDERED_EVENTS: &str = "sequence.ordered_events";
+/// The number of epochs that the budget allows.
+pub const EPOCHS: &str = "sequence.epochs";
+/// The estimated CPU seconds of training. If the budget was too small, it is the smallest budget that would do.
+pub const CPU_SECONDS: &str = "sequence.cpu_seconds";
+/// The cross-validated gain in [`COMPARISON_METRIC`] that the model gives the linear ranker, and its standard error.
+pub const GAIN_METRICS: [&str; 2] = ["sequence.gain", "sequence.gain.standard_error"];
+
+/// Whether a version has a sequence model, and why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SequenceStatus {
+    /// The budget was 0.
+    Disabled = 0,
+    /// It was trained, and is part of the version.
+    Kept = 1,
+    /// It was trained, and did not improve the ranking of held-out events.
+    Dropped = 2,
+    /// It was skipped because too few events have an order.
+    TooFewEvents = 3,
+    /// It was skipped because the budget allows too few epochs.
+    OverBudget = 4,
+}
+
+impl SequenceStatus {
+    /// Returns the status in a version's metrics, or `None` if its job did not consider a sequence model.
+    pub fn from_metrics(metrics: &BTreeMap<String, f64>) -> Option<SequenceStatus> {
+        let number = *metrics.get(STATUS)?;
+        let all = [Self::Disabled, Self::Kept, Self::Dropped, Self::TooFewEvents, Self::OverBudget];
+        all.into_iter().find(|status| f64::from(*status as u8) == number)
+    }
+
+    /// Stores the status in a version's metrics.
+    pub fn record(self, metrics: &mut BTreeMap<String, f64>) {
+        metrics.insert(STATUS.to_owned(), f64::from(self as u8));
+    }
+}
+
+/// Says whether the sequence model was kept, dropped or skipped, and why.
+pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Option<String> {
+    let [gain, error] = GAIN_METRICS.map(|name| metrics.get(name).copied().unwrap_or_default());
+    let gain = format!("{gain:+.4} (+-{:.4}) in {COMPARISON_METRIC}", SIGNIFICANCE_STANDARD_ERRORS * error);
+    let outcome = match SequenceStatus::from_metrics(metrics)? {
+        SequenceStatus::Disabled => "skipped, because sequence_budget is 0".to_owned(),
+        SequenceStatus::Kept => format!("kept, after {} epochs: {gain}", metrics.get(EPOCHS)?),
+        SequenceStatus::Dropped => format!("dropped, because it did not clearly improve the ranker: {gain}"),
+        SequenceStatus::TooFewEvents => {
+            format!("skipped, because {} ordered events are fewer than sequence_min_events", metrics.get(ORDERED_EVENTS)?)
+        }
+        SequenceStatus::OverBudget => {
+            format!("skipped, because it needs a sequence_budget of at least {} CPU seconds", metrics.get(CPU_SECONDS)?)
+        }
+    };
+    Some(format!("; the sequence model was {outcome}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_status_is_described_with_its_reason() {
+        let values = [(ORDERED_EVENTS, 900.0), (EPOCHS, 20.0), (CPU_SECONDS, 310.0), (GAIN_METRICS[0], 0.004)];
+        let mut metrics: BTreeMap<String, f64> = values.map(|(name, value)| (name.to_owned(), value)).into();
+        assert_eq!(describe(&metrics), None);
+        for (status, words) in [
+            (SequenceStatus::Disabled, "skipped, because sequence_budget is 0"),
+            (SequenceStatus::Kept, "kept, after 20 epochs: +0.0040"),
+            (SequenceStatus::Dropped, "dropped, because"),
+            (SequenceStatus::TooFewEvents, "skipped, because 900 ordered events"),
+            (SequenceStatus::OverBudget, "at least 310 CPU seconds"),
+        ] {
+            status.record(&mut metrics);
+            assert!(describe(&metrics).unwrap().contains(words), "{status:?}");
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! The sequence model as an optional channel of a composite model.
+//!
+//! Unlike those of the other channels, its parts need not list the version's items. They are empty if the version has
+//! no sequence model, and an incremental version has those of its parent.
+
+use super::budget::{EventCounts, SequenceBudget, SequencePlan};
+use super::{SequenceAlgorithm, run_settings};
+use crate::channels::gradient::GradientRunSettings;
+use crate::channels::{
+    CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
+};
+use crate::composite::{CompositeQuery, IndexedItems};
+use crate::part::{PartFormatError, VectorPart};
+use docent_index::{IndexSettings, ItemIndex, SearchEngineKind, prefetch};
+use docent_model::arithmetic::dot;
+use docent_model::blend::top_n;
+use docent_model::sequence::SequenceHyperparameters;
+use docent_placement::hash::fingerprint;
+use docent_serving::algorithm::index_build_error;
+use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
+use docent_train::memory::{MemoryEstimate, WorkerShare};
+use docent_train::message::OpenSessionRequest;
+use docent_train::worker::TrainingSession;
+use docent_train::{TrainError, VIRTUAL_WORKERS};
+use docent_types::quality::sequence::SequenceStatus;
+use docent_types::training::{AlgorithmRegistry, AlgorithmSettings, AlgorithmSpec, RawSettings};
+use docent_types::{Error, Result};
+use std::sync::Arc;
+
+/// The score that is assumed for an item without a row, such as one that an incremental job has added. Another channel
+/// has proposed it, so it is taken to be well above a random item, at 0, and below the best, at about 0.6.
+const SCORE_WITHOUT_ROW: f32 = 0.3;
+
+/// Proposes the items that the sequence model predicts next.
+///
+/// It always trains with the default settings, whose keys mean other things in a composite model.
+pub struct SequenceChannel;
+
+fn default_settings() -> Result<AlgorithmSettings> {
+    let registry = AlgorithmRegistry::from_iter([&SequenceAlgorithm as &dyn AlgorithmSpec]);
+    Ok(registry.parse_settings(RawSettings::default())?.algorithm)
+}
+
+pub(super) fn default_hyperparameters() -> Result<SequenceHyperparameters, TrainError> {
+    super::hyperparameters(&default_settings()?, 0)
+}
+
+fn budgeted_run_settings(request: &OpenSessionRequest) -> Result<GradientRunSettings, TrainError> {
+    let max_steps = SequenceBudget::read(&request.algorithm)?.max_steps(&default_hyperparameters()?);
+    Ok(GradientRunSettings { max_steps, ..run_settings(&default_settings()?, request.seed)? })
+}
+
+impl SequenceChannel {
+    /// Decides whether a composite model with these settings trains the channel.
+    pub(crate) fn plan(settings: &AlgorithmSettings, events: EventCounts) -> Result<SequencePlan, TrainError> {
+        Ok(SequenceBudget::read(settings)?.plan(&default_hyperparameters()?, events))
+    }
+}
+
+impl Channel for SequenceChannel {
+    fn name(&self) -> &'static str {
+        "sequence"
+    }
+
+    fn trainer(&self) -> Option<&dyn ChannelTrainer> {
+        Some(self)
+    }
+
+    fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
+        let Some(model) = &input.model.sequence else { return Ok(Box::new(NoSequenceModel)) };
+        Ok(Box::new(SequenceIndex::build(input, model.row_len(), model.temperature())?))
+    }
+}
+
+impl ChannelTrainer for SequenceChannel {
+    fn algorithm(&self, _: &AlgorithmSettings) -> Result<&'static dyn TrainableAlgorithm> {
+        Ok(&SequenceAlgorithm)
+    }
+
+    fn driver_trainer(&self, request: &OpenSessionRequest) -> Result<Box<dyn DriverTrainer>, TrainError> {
+        Ok(budgeted_run_settings(request)?.driver_trainer())
+    }
+
+    fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        Ok(budgeted_run_settings(&session.request)?.worker_trainer(session))
+    }
+
+    /// A channel that is likely to be skipped needs no memory. The events of all workers are extrapolated from this
+    /// one.
+    fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
+        let own_events = share.user_positives.saturating_sub(share.users);
+        let events = own_events.saturating_mul(share.total_items) / share.owned_items().max(1);
+        if Self::plan(settings, EventCounts { all: events, ordered: events })?.status != SequenceStatus::Kept {
+            return Ok(MemoryEstimate::default());
+        }
+        SequenceAlgorithm.estimate_memory(&default_settings()?, share)
+    }
+}
+
+/// The index of a version without a sequence model, and the search of a query without a sequence vector.
+#[derive(Debug)]
+struct NoSequenceModel;
+
+impl ChannelIndex for NoSequenceModel {
+    fn search<'a>(&'a self, _: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(NoSequenceModel)
+    }
+}
+
+impl ChannelSearch for NoSequenceModel {
+    fn propose(&self, _: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        Ok(Vec::new())
+    }
+
+    fn score(&self, _: u32, _: &mut ChannelScores) {}
+}
+
+/// The sequence model's rows on one shard.
+#[derive(Debug)]
+struct SequenceIndex {
+    temperature: f32,
+    /// The row of each trained item, by item number.
+    rows: Vec<Option<Box<[f32]>>>,
+    /// The rows that a search scans. In a large catalog these are the most liked items of each model part, which are
+    /// the same for any sharding. Hidden items stay in it.
+    head: ItemIndex,
+    /// The item number of each row of the head.
+    head_numbers: Vec<u32>,
+}
+
+impl SequenceIndex {
+    fn build(input: &ChannelInput<'_>, row_len: usize, temperature: f32) -> Result<SequenceIndex> {
+        let head_per_part = input.model.search_limits.vector_head_size().div_ceil(usize::from(VIRTUAL_WORKERS));
+        let mut rows = vec![None; input.items.len()];
+        let mut head_rows = Vec::new();
+        for range in input.parts {
+            let part = VectorPart::decode(range.bytes)?;
+            if usize::from(part.dim) != row_len {
+                return Err(PartFormatError::Corrupt("its sequence rows have the wrong length").into());
+            }
+            for (item, row) in part.items.iter().zip(part.vectors.chunks_exact(row_len)) {
+                if let Some(number) = input.items.number(&item.id) {
+                    rows[number as usize] = Some(row.into());
+                }
+            }
+            let popularity = (0..).zip(part.items.iter().map(|item| item.positives as f32)).collect();
+            for (index, _) in top_n(popularity, head_per_part.min(part.items.len())) {
+                let id = &part.items[index as usize].id;
+                if input.items.number(id).is_some() {
+                    head_rows.push((id.to_string(), part.vectors[index as usize * row_len..][..row_len].to_vec()));
+                }
+            }
+        }
+        let head = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), row_len, head_rows);
+        let head = head.map_err(index_build_error)?.with_fingerprints(fingerprint);
+        let head_numbers = head.iter().filter_map(|(id, _)| input.items.number(&id)).collect();
+        Ok(SequenceIndex { temperature, rows, head, head_numbers })
+    }
+}
+
+impl ChannelIndex for SequenceIndex {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        if query.sequence_vector.is_empty() {
+            return Box::new(NoSequenceModel);
+        }
+        Box::new(SequenceSearch { index: self, vector: &query.sequence_vector })
+    }
+
+    fn sequence_row(&self, number: u32) -> Option<&[f32]> {
+        self.rows.get(number as usize)?.as_deref()
+    }
+}
+
+struct SequenceSearch<'a> {
+    index: &'a SequenceIndex,
+    vector: &'a [f32],
+}
+
+impl ChannelSearch for SequenceSearch<'_> {
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        let capacity = 2 * request.depth;
+        let mut count = capacity + capacity / 8 + 1;
+        loop {
+            let hits = self.index.head.search_segment(self.vector, count, request.exclusions);
+            let hits = hits.map_err(|error| Error::invalid("vector", error.to_string()))?;
+            let mut list = CandidateList::new(capacity);
+            for hit in &hits {
+                request.offer(&mut list, self.index.head_numbers[hit.row_index as usize], hit.score);
+            }
+            // Hidden items or ties may have taken the places of items that belong in the list.
+            if hits.get(count - 1).is_none_or(|last| last.score < list.min_score()) {
+                return Ok(vec![list]);
+            }
+            count *= 4;
+        }
+    }
+
+    fn prefetch(&self, number: u32) {
+        if let Some(row) = self.index.sequence_row(number) {
+            prefetch(row);
+        }
+    }
+
+    fn score(&self, number: u32, scores: &mut ChannelScores) {
+        let score = self.index.sequence_row(number).map_or(SCORE_WITHOUT_ROW, |row| dot(self.vector, row));
+        scores.sequence_logit = score / self.index.temperature;
+    }
+}

@@ -37,7 +37,7 @@ use std::sync::Arc;
 const MIN_DELETIONS_FOR_REBUILD: usize = 4_096;
 /// The extra weight of orders in a bought-together list. The ranker alone predicts the next like of any type, and would
 /// prefer the alternatives that visitors look at.
-const BOUGHT_TOGETHER_WEIGHT: f32 = 0.5;
+const BOUGHT_TOGETHER_WEIGHT: f32 = 1.0;
 
 /// The indexes of all channels for one model version on one shard.
 #[derive(Debug)]

@@ -45,6 +45,10 @@ impl ServingModel for CompositeModel {
         Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode())
     }
 
+    fn ranks_repeats(&self) -> bool {
+        self.preset.ranker == RankerKind::Learned
+    }
+
     fn bought_together_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
         if self.preset.ranker != RankerKind::Learned {
             return Err(no_orders_error());
@@ -142,7 +146,8 @@ impl ServingModel for CompositeModel {
             let content = contents.get(id).and_then(|packed| ContentPayload::unpack(packed, dim));
             let weights = edge_weights.get(id).map_or(&[][..], Vec::as_slice);
             let (graph_weights, transition_weights) = weights.split_at(feedback.liked.len().min(weights.len()));
-            let candidate = CandidateEvidence { graph_weights, transition_weights, from_vectors, from_sequence, content };
+            let candidate =
+                CandidateEvidence { graph_weights, transition_weights, from_vectors, from_sequence, content };
             contributions.push(candidate.history_contributions(&liked));
         }
         Ok(contributions)

@@ -1,15 +1,12 @@
-//! Linear weights that shift with the length of the history and at the start of a visit, fitted by Newton's method.
+//! Linear weights that shift with the length of the history, fitted by Newton's method.
 
-use super::{FEATURE_COUNT, FeatureVector, RankingExample};
+use super::{FEATURE_COUNT, FeatureVector, QueryFeatures, RankingExample};
 use crate::arithmetic::dot;
 use serde::{Deserialize, Serialize};
 
 /// The number of weight vectors in a [`LinearRanker`].
-const TERM_COUNT: usize = 3;
+const TERM_COUNT: usize = 2;
 const PARAMETER_COUNT: usize = TERM_COUNT * FEATURE_COUNT;
-/// The strength of the ridge penalty towards the initial weights, for each weight vector. A feature that never varies
-/// keeps its initial weight.
-const RIDGE_PENALTIES: [f64; TERM_COUNT] = [1.0, 1.0, 2.0];
 /// A penalty that no data outweighs.
 const FIXED_WEIGHT_PENALTY: f64 = 1e9;
 /// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
@@ -17,65 +14,59 @@ const MAX_NEWTON_ROUNDS: usize = 24;
 /// Fitting stops after a step that lowers the total loss by less than this many nats.
 const MIN_LOSS_IMPROVEMENT: f64 = 0.5;
 
-/// What the weights of a [`LinearRanker`] depend on.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueryFeatures {
-    /// The number of liked items in the history.
-    pub history_len: u32,
-    /// True if the user's last visit has ended.
-    pub is_visit_start: bool,
-}
-
-impl QueryFeatures {
-    /// Returns the factors of the three weight vectors.
-    fn factors(self) -> [f32; TERM_COUNT] {
-        [1.0, 1.0 / (1.0 + self.history_len as f32).sqrt(), f32::from(self.is_visit_start)]
-    }
-}
-
-/// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`, plus `visit_start` at the
-/// start of a visit.
+/// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinearRanker {
-    /// The weights for an infinitely long history, within a visit.
+    /// The weights for an infinitely long history.
     #[serde(with = "super::feature_array")]
     pub base: FeatureVector,
     /// The additional weights for an empty history, which fade as the history grows.
     #[serde(with = "super::feature_array")]
     pub early: FeatureVector,
-    /// The additional weights at the start of a visit.
-    #[serde(with = "super::feature_array")]
-    pub visit_start: FeatureVector,
 }
 
 impl Default for LinearRanker {
     fn default() -> LinearRanker {
-        LinearRanker { base: [0.0; FEATURE_COUNT], early: [0.0; FEATURE_COUNT], visit_start: [0.0; FEATURE_COUNT] }
+        LinearRanker { base: [0.0; FEATURE_COUNT], early: [0.0; FEATURE_COUNT] }
     }
+}
+
+/// Returns the factors of the two weight vectors.
+fn term_factors(query: QueryFeatures) -> [f32; TERM_COUNT] {
+    [1.0, 1.0 / (1.0 + query.history_len as f32).sqrt()]
+}
+
+/// What is believed about the weights before any example is seen.
+#[derive(Clone, Copy, Debug)]
+pub struct WeightPrior<'a> {
+    /// The center of the ridge penalty. A feature that never varies keeps these weights.
+    pub weights: LinearRanker,
+    /// The strength of that penalty, above 0.
+    pub ridge_penalty: f64,
+    /// The indexes of the features that keep their weights whatever the examples say.
+    pub fixed: &'a [usize],
 }
 
 impl LinearRanker {
     /// Returns the feature weights for a query.
     pub fn weights_for(&self, query: QueryFeatures) -> FeatureVector {
-        let [_, early, visit_start] = query.factors();
-        std::array::from_fn(|feature| {
-            self.base[feature] + early * self.early[feature] + visit_start * self.visit_start[feature]
-        })
+        let [_, early] = term_factors(query);
+        std::array::from_fn(|feature| self.base[feature] + early * self.early[feature])
     }
 
-    /// Returns the weights that minimize the loss of the examples. The current weights are both the starting point and
-    /// the center of the ridge penalty.
+    /// Returns the weights that minimize the loss of the examples, with a weak penalty on their distance from the
+    /// current ones.
     #[must_use]
     pub fn fit(&self, examples: &[&RankingExample]) -> LinearRanker {
-        self.fit_from(self, &[], examples)
+        self.fit_with_prior(&WeightPrior { weights: *self, ridge_penalty: 1.0, fixed: &[] }, examples)
     }
 
-    /// Like [`Self::fit`], but starts from other weights. That takes fewer steps if they are nearer to the result.
-    /// The features with the indexes `fixed` keep their current weights.
+    /// Returns the weights that minimize the loss of the examples under a prior. The search begins at the current
+    /// weights, and takes fewer steps if they are near the result.
     #[must_use]
-    pub fn fit_from(&self, start: &LinearRanker, fixed: &[usize], examples: &[&RankingExample]) -> LinearRanker {
-        let initial = QuadraticApproximation::new(start, self, fixed, examples);
-        let mut best = *start;
+    pub fn fit_with_prior(&self, prior: &WeightPrior<'_>, examples: &[&RankingExample]) -> LinearRanker {
+        let initial = QuadraticApproximation::new(self, prior, examples);
+        let mut best = *self;
         let mut best_loss = initial.loss;
         let mut step = initial.newton_step();
         for _ in 0..MAX_NEWTON_ROUNDS {
@@ -84,7 +75,7 @@ impl LinearRanker {
                 *weight -= change as f32;
             }
 
-            let approximation = QuadraticApproximation::new(&candidate, self, fixed, examples);
+            let approximation = QuadraticApproximation::new(&candidate, prior, examples);
             let improvement = best_loss - approximation.loss;
             if improvement >= MIN_LOSS_IMPROVEMENT {
                 best = candidate;
@@ -101,11 +92,11 @@ impl LinearRanker {
     }
 
     pub(super) fn parameters(&self) -> impl Iterator<Item = &f32> {
-        self.base.iter().chain(&self.early).chain(&self.visit_start)
+        self.base.iter().chain(&self.early)
     }
 
     fn parameters_mut(&mut self) -> impl Iterator<Item = &mut f32> {
-        self.base.iter_mut().chain(&mut self.early).chain(&mut self.visit_start)
+        self.base.iter_mut().chain(&mut self.early)
     }
 }
 
@@ -118,21 +109,16 @@ struct QuadraticApproximation {
 }
 
 impl QuadraticApproximation {
-    fn new(
-        weights: &LinearRanker,
-        initial: &LinearRanker,
-        fixed: &[usize],
-        examples: &[&RankingExample],
-    ) -> QuadraticApproximation {
+    fn new(weights: &LinearRanker, prior: &WeightPrior<'_>, examples: &[&RankingExample]) -> QuadraticApproximation {
         let mut sum = QuadraticApproximation {
             loss: 0.0,
             gradient: [0.0; PARAMETER_COUNT],
             hessian: vec![[0.0; PARAMETER_COUNT]; PARAMETER_COUNT],
         };
-        for (index, (weight, initial_weight)) in weights.parameters().zip(initial.parameters()).enumerate() {
+        for (index, (weight, initial_weight)) in weights.parameters().zip(prior.weights.parameters()).enumerate() {
             let distance = f64::from(weight - initial_weight);
-            let is_fixed = fixed.contains(&(index % FEATURE_COUNT));
-            let penalty = if is_fixed { FIXED_WEIGHT_PENALTY } else { RIDGE_PENALTIES[index / FEATURE_COUNT] };
+            let is_fixed = prior.fixed.contains(&(index % FEATURE_COUNT));
+            let penalty = if is_fixed { FIXED_WEIGHT_PENALTY } else { prior.ridge_penalty };
             sum.loss += penalty * distance * distance / 2.0;
             sum.gradient[index] = penalty * distance;
             sum.hessian[index][index] = penalty;
@@ -171,7 +157,7 @@ impl QuadraticApproximation {
             .filter(|feature| example.candidates.iter().any(|other| other[*feature] != first[*feature]));
         let varying: Vec<usize> = varying.collect();
         // By the chain rule, the derivatives of each weight vector get that vector's factor.
-        let factors = example.query.factors().map(f64::from);
+        let factors = term_factors(example.query).map(f64::from);
 
         // Each column holds a feature's deviations from its mean, scaled so that a dot product gives a covariance.
         let scales: Vec<f32> = derivatives.iter().map(|(_, mass)| (*mass as f32).sqrt()).collect();
@@ -242,15 +228,17 @@ mod tests {
         };
         let new = QueryFeatures::default();
         let regular = QueryFeatures { history_len: 99, is_visit_start: false };
-        let returning = QueryFeatures { is_visit_start: true, ..regular };
-        let examples = (0..4_000)
-            .flat_map(|n| [example(new, n % 4 > 0), example(regular, n % 5 == 0), example(returning, n % 2 == 0)]);
-        let examples: Vec<_> = examples.collect();
-        let fitted = LinearRanker { base: [4.0; FEATURE_COUNT], ..LinearRanker::default() }
-            .fit(&examples.iter().collect::<Vec<_>>());
-        for (query, odds) in [(new, 6f32), (regular, 0.5), (returning, 2.0)] {
+        let examples: Vec<_> =
+            (0..4_000).flat_map(|n| [example(new, n % 4 > 0), example(regular, n % 5 == 0)]).collect();
+        let examples: Vec<_> = examples.iter().collect();
+        let weights = LinearRanker { base: [4.0; FEATURE_COUNT], ..LinearRanker::default() };
+        let fitted = weights.fit(&examples);
+        for (query, odds) in [(new, 6f32), (regular, 0.5)] {
             assert!((fitted.weights_for(query)[0] - odds.ln()).abs() < 0.03, "{query:?}: {fitted:?}");
         }
-        assert_eq!(fitted.weights_for(returning)[1], 4.0);
+        assert_eq!(fitted.weights_for(regular)[1], 4.0);
+
+        let unmoved = weights.fit_with_prior(&WeightPrior { weights, ridge_penalty: 1.0, fixed: &[0] }, &examples);
+        assert!((unmoved.weights_for(new)[0] - 4.0).abs() < 1e-3, "{unmoved:?}");
     }
 }

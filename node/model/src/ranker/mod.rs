@@ -8,7 +8,7 @@ mod feature_array;
 mod feature_columns;
 mod linear;
 
-pub use linear::{LinearRanker, QueryFeatures};
+pub use linear::{LinearRanker, WeightPrior};
 
 use crate::arithmetic::{dot, exp};
 use crate::metrics::RankingMetrics;
@@ -25,6 +25,15 @@ pub const NDCG_CUTOFF: usize = 20;
 
 /// One finite number for each feature.
 pub type FeatureVector = [f32; FEATURE_COUNT];
+
+/// What the choice of a ranker and its weights depend on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryFeatures {
+    /// The number of liked items in the history.
+    pub history_len: u32,
+    /// True if the user's last visit has ended.
+    pub is_visit_start: bool,
+}
 
 /// A candidate that the user went on to like.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -203,5 +212,36 @@ impl Ranker {
         let values = self.trees.iter().flat_map(|tree| &tree.values);
         values.chain(self.linear.parameters()).all(|value| value.is_finite())
             && self.trees.iter().flat_map(|tree| tree.splits).all(|(feature, _)| usize::from(feature) < FEATURE_COUNT)
+    }
+}
+
+/// One ranker for requests within a visit, and one for those at its start. The last click says much about the next one
+/// and little about next week's, and most data has far more examples of one kind than of the other.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VisitRankers {
+    pub within_visit: Ranker,
+    pub visit_start: Ranker,
+}
+
+impl From<LinearRanker> for VisitRankers {
+    fn from(linear: LinearRanker) -> VisitRankers {
+        VisitRankers { within_visit: linear.into(), visit_start: linear.into() }
+    }
+}
+
+impl VisitRankers {
+    /// Returns the ranker for one kind of request.
+    pub fn get(&self, is_visit_start: bool) -> &Ranker {
+        if is_visit_start { &self.visit_start } else { &self.within_visit }
+    }
+
+    /// Returns the same as [`Self::get`], to be changed.
+    pub fn get_mut(&mut self, is_visit_start: bool) -> &mut Ranker {
+        if is_visit_start { &mut self.visit_start } else { &mut self.within_visit }
+    }
+
+    /// Scores the candidates of a query with the ranker for its kind.
+    pub fn scores(&self, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
+        self.get(query.is_visit_start).scores(query, candidates)
     }
 }

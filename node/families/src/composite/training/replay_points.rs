@@ -3,15 +3,20 @@
 use super::timeline::UserEvents;
 use docent_train::timeline::TimelineEvent;
 use docent_types::visit::VISIT_TIMEOUT_MS;
+use std::collections::BTreeMap;
 
 /// The history lengths at which a cold-start user is replayed.
 const COLD_START_REPLAY_POINTS: [usize; 5] = [1, 2, 3, 5, 10];
+/// The number of a cold-start user's later visits whose start is replayed as well.
+const COLD_START_VISITS: usize = 6;
 /// The largest number of events that a point keeps if it is replayed as an anonymous visitor.
 const MAX_ANONYMOUS_EVENTS: u64 = 5;
 /// Within a visit, the relevance of a like relative to the one before.
-const NEXT_LIKE_DECAY: f32 = 0.4;
+const NEXT_LIKE_DECAY: f32 = 0.15;
 /// At the start of a visit, the relevance of each further visit relative to the one before.
 const NEXT_VISIT_DECAY: f32 = 0.6;
+/// The number of the remaining lines of an order that are predicted, so that a few huge orders do not dominate.
+const MAX_ORDER_LIKES: usize = 8;
 /// Likes with a lower relevance are not predicted.
 const MIN_RELEVANCE: f32 = 0.1;
 
@@ -42,9 +47,13 @@ pub(super) struct ChosenPoint {
 
 /// Returns the points of a user who is held out entirely.
 pub(super) fn cold_start_points(events: &UserEvents) -> Vec<ChosenPoint> {
-    let offsets = COLD_START_REPLAY_POINTS.into_iter().filter(|offset| *offset < events.all.len());
-    offsets
-        .map(|offset| ChosenPoint { kind: PointKind::ColdStart, history_start: 0, offset, request_weight: 0.0 })
+    let early = COLD_START_REPLAY_POINTS.into_iter().filter(|offset| *offset < events.all.len());
+    let visit_starts = (1..events.all.len()).filter(|offset| kind_at(&events.all, *offset) == PointKind::VisitStart);
+    let mut kinds: BTreeMap<usize, PointKind> = early.map(|offset| (offset, PointKind::ColdStart)).collect();
+    kinds.extend(visit_starts.take(COLD_START_VISITS).map(|offset| (offset, PointKind::VisitStart)));
+    kinds
+        .into_iter()
+        .map(|(offset, kind)| ChosenPoint { kind, history_start: 0, offset, request_weight: 0.0 })
         .collect()
 }
 
@@ -134,10 +143,10 @@ pub(super) struct NextLike {
 /// Returns up to `horizon` distinct items of the `future` events of a point.
 ///
 /// Within a visit a list is replaced after each like, so it should have the very next one. At the start of a visit
-/// nothing tells what comes first, so all of the visit counts the same. An event with a larger weight counts more.
+/// nothing tells what comes first, so all of the visit counts the same. The same holds for all that a cold-start
+/// user does. An event with a larger weight counts more.
 pub(super) fn next_likes(future: &[TimelineEvent], kind: PointKind, horizon: usize) -> Vec<NextLike> {
-    // A user's first clicks say little about the very next ones, so cold-start users get a longer horizon.
-    let horizon = if kind == PointKind::ColdStart { horizon.saturating_mul(horizon) } else { horizon };
+    let horizon = if kind == PointKind::WithinOrder { horizon.min(MAX_ORDER_LIKES) } else { horizon };
     let mut likes: Vec<NextLike> = Vec::new();
     let mut nearness = 1.0;
     for (index, event) in future.iter().enumerate() {
@@ -205,6 +214,6 @@ mod tests {
         let future = events(0, &[0, 1, 2, 3, DAY_MS]).all;
         let relevances = |kind| Vec::from_iter(next_likes(&future, kind, 20).iter().map(|like| like.relevance));
         assert_eq!(relevances(PointKind::VisitStart), [1.0, 1.0, 1.0, 1.0, NEXT_VISIT_DECAY]);
-        assert_eq!(relevances(PointKind::WithinVisit), [1.0, NEXT_LIKE_DECAY, NEXT_LIKE_DECAY * NEXT_LIKE_DECAY]);
+        assert_eq!(relevances(PointKind::WithinVisit), [1.0, NEXT_LIKE_DECAY]);
     }
 }

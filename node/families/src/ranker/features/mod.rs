@@ -15,7 +15,7 @@ mod graph_recent;
 mod history_length;
 mod lift_attributes;
 mod lift_context;
-pub(crate) mod orders;
+mod orders;
 mod popularity;
 mod popularity_week;
 mod proximity_history;

@@ -2,11 +2,11 @@
 
 use super::{FeatureInput, RankingFeature, log_scale};
 
-/// The unit of the logarithmic scale. About 10 % of the weight of a typical edge.
-pub(crate) const UNIT: f32 = 2e-3;
+/// The unit of the logarithmic scale. About the weight of a typical edge.
+const UNIT: f32 = 0.03;
 
 pub(super) const FEATURE: RankingFeature =
-    RankingFeature { name: "orders", default_weight: 0.1, short_history_weight: 0.0, value };
+    RankingFeature { name: "orders", default_weight: 0.3, short_history_weight: 0.0, value };
 
 fn value(input: &FeatureInput<'_>) -> f32 {
     log_scale(input.scores.orders, UNIT)

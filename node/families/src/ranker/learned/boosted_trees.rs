@@ -28,6 +28,9 @@ pub(super) fn fit_boosted_trees(
     stop: &AtomicBool,
 ) -> Result<Ranker, TrainError> {
     let mut ranker = Ranker::from(linear);
+    if trees == 0 {
+        return Ok(ranker);
+    }
     let (examples, mut scores): (Vec<RankingExample>, Vec<Vec<f32>>) =
         examples.iter().map(|example| sample_candidates(&ranker, example)).unzip();
     let candidates = examples.iter().flat_map(|example| &example.candidates);
@@ -36,7 +39,7 @@ pub(super) fn fit_boosted_trees(
     let features: Vec<usize> = (0..FEATURE_COUNT)
         .filter(|&feature| candidates.clone().zip(candidates.clone().skip(1)).any(|(a, b)| a[feature] != b[feature]))
         .collect();
-    if trees == 0 || features.is_empty() || examples.len() < MIN_EXAMPLES {
+    if features.is_empty() || examples.len() < MIN_EXAMPLES {
         return Ok(ranker);
     }
 

@@ -25,7 +25,7 @@ docent_types::settings! {
     /// The settings of graph and iALS apply too.
     pub(crate) struct LearnedRankerOptions {
         /// Largest number of a user's next likes that the ranker learns to predict; the nearer ones count more
-        horizon: u16 = integer(1, 1_000), Fixed("20");
+        horizon: u16 = integer(1, 1_000), Fixed("100");
         /// Number of boosted trees in the ranker; they are used only if they beat its linear weights
         trees: u16 = integer(0, 500), Fixed("40");
         /// Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker

@@ -9,7 +9,7 @@ use docent_model::blend::search::NdcgGain;
 use docent_model::blend::top_n;
 use docent_model::metrics::RankingMetrics;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, NDCG_CUTOFF, Ranker, RankingExample};
+use docent_model::ranker::{FeatureVector, NDCG_CUTOFF, RankingExample, VisitRankers};
 use docent_model::reduction_tree::TreeSum;
 use docent_types::quality::replay::{self, BASELINES, PARTS};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ fn ndcg(example: &RankingExample, scores: &[f32], relevant_count: u32, is_listed
 }
 
 impl UserScores {
-    fn new(user: &ReplayedUser, ranker: &Ranker) -> UserScores {
+    fn new(user: &ReplayedUser, ranker: &VisitRankers) -> UserScores {
         let without_hits = RankingExample::default();
         let mut scores = UserScores::default();
         for request in &user.requests {
@@ -83,7 +83,7 @@ impl UserScores {
         scores
     }
 
-    fn add(&mut self, request: &ReplayedRequest, example: &RankingExample, ranker: &Ranker) {
+    fn add(&mut self, request: &ReplayedRequest, example: &RankingExample, ranker: &VisitRankers) {
         let ReplayedRequest { weight, discovery_count, repeat_count, .. } = *request;
         let model_scores = ranker.scores(example.query, &example.candidates);
         let [visit_starts, within_visits, repeats, discoveries] = &mut self.parts;
@@ -124,7 +124,11 @@ fn mean_over_users(users: &[UserScores], select: impl Fn(&UserScores) -> Mean) -
 
 /// Returns the metrics of [`docent_types::quality::replay`], or none if no request could be scored. Each user is scored
 /// by the ranker for their half.
-pub(super) fn replay_metrics(users: &[&ReplayedUser], rankers: &[Ranker; 2], threads: usize) -> BTreeMap<String, f64> {
+pub(super) fn replay_metrics(
+    users: &[&ReplayedUser],
+    rankers: &[VisitRankers; 2],
+    threads: usize,
+) -> BTreeMap<String, f64> {
     let mut users: Vec<&ReplayedUser> = users.iter().copied().filter(|user| !user.requests.is_empty()).collect();
     let has_common_cut = users.iter().filter(|user| user.is_split_at_common_time).count() >= MIN_USERS_AFTER_CUT;
     if has_common_cut {
@@ -193,7 +197,7 @@ mod tests {
     #[test]
     fn an_own_item_costs_the_model_a_place_unless_serving_would_hide_it() {
         let base = feature_vector([(BuiltInFeature::Repeat, 1.0)]);
-        let rankers = [0, 1].map(|_| Ranker::from(LinearRanker { base, ..LinearRanker::default() }));
+        let rankers = [0, 1].map(|_| VisitRankers::from(LinearRanker { base, ..LinearRanker::default() }));
         let shown = replay_metrics(&[&user(Vec::new())], &rankers, 1);
         assert!((shown[replay::NDCG] - 0.631).abs() < 1e-3, "{shown:?}");
         assert_eq!((shown[replay::BASELINE_NDCG], shown["replay.discoveries.ndcg@20"]), (1.0, 1.0));

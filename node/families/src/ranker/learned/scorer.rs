@@ -1,8 +1,12 @@
 //! Scores feature vectors with a learned ranker, including those of cold-start items.
 
-use crate::ranker::features::{BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat, log_scale};
+use crate::ranker::features::{
+    BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat, log_scale,
+};
 use docent_model::arithmetic::{dot, exp};
-use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker, QueryFeatures, Ranker, RankingExample};
+use docent_model::ranker::{
+    FEATURE_COUNT, FeatureVector, LinearRanker, QueryFeatures, Ranker, RankingExample, VisitRankers,
+};
 use serde::{Deserialize, Serialize};
 
 /// Builds a feature vector with the given values, and 0 for all other features.
@@ -64,7 +68,7 @@ fn history_bucket(history_len: u32) -> usize {
 /// odds are multiplied by 1 plus its popularity relative to those candidates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LearnedScorer {
-    ranker: Ranker,
+    rankers: VisitRankers,
     /// That regression for each history bucket, within a visit and at the start of one. Scores have no common zero, and
     /// the two kinds of queries have different weights.
     cold_start_lines: [[ColdStartLine; HISTORY_BUCKETS]; 2],
@@ -114,33 +118,33 @@ impl LearnedScorer {
     }
 
     /// Returns a scorer for a catalog without cold-start items.
-    pub(crate) fn without_cold_start(ranker: Ranker) -> LearnedScorer {
-        LearnedScorer { ranker, cold_start_lines: [[DEFAULT_COLD_START_LINE; HISTORY_BUCKETS]; 2] }
+    pub(crate) fn without_cold_start(rankers: VisitRankers) -> LearnedScorer {
+        LearnedScorer { rankers, cold_start_lines: [[DEFAULT_COLD_START_LINE; HISTORY_BUCKETS]; 2] }
     }
 
     /// Fits the cold-start regressions to the ranker's scores of `examples`.
-    pub(crate) fn new(ranker: Ranker, examples: &[&RankingExample]) -> LearnedScorer {
+    pub(crate) fn new(rankers: VisitRankers, examples: &[&RankingExample]) -> LearnedScorer {
         let sampled = examples.iter().step_by(examples.len().div_ceil(MAX_REGRESSION_EXAMPLES).max(1));
         let mut sums = [[RegressionSums::default(); HISTORY_BUCKETS]; 2];
         for RankingExample { query, candidates, .. } in sampled {
             // Each example serves both kinds of queries, because the data may have only one.
             for is_visit_start in [false, true] {
                 let query = QueryFeatures { is_visit_start, ..*query };
-                let proximity = proximity_weights(&ranker, query);
+                let proximity = proximity_weights(&rankers, query);
                 let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
-                let scored = candidates.iter().zip(ranker.scores(query, candidates));
+                let scored = candidates.iter().zip(rankers.scores(query, candidates));
                 for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
                     bucket_sums.add(features, score - dot(&proximity, features));
                 }
             }
         }
         let cold_start_lines = sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)));
-        LearnedScorer { cold_start_lines, ranker }
+        LearnedScorer { cold_start_lines, rankers }
     }
 
     /// Scores the candidates of a query.
     pub(crate) fn scores(&self, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
-        let scored = self.ranker.scores(query, candidates).into_iter().zip(candidates);
+        let scored = self.rankers.scores(query, candidates).into_iter().zip(candidates);
         scored
             .map(|(score, features)| {
                 self.cold_start_contributions(query, features).map_or(score, |parts| parts.iter().sum())
@@ -150,7 +154,8 @@ impl LearnedScorer {
 
     /// Returns each feature's contribution to a candidate's score.
     pub(crate) fn contributions(&self, query: QueryFeatures, features: &FeatureVector) -> FeatureVector {
-        self.cold_start_contributions(query, features).unwrap_or_else(|| self.ranker.contributions(query, features))
+        self.cold_start_contributions(query, features)
+            .unwrap_or_else(|| self.rankers.get(query.is_visit_start).contributions(query, features))
     }
 
     /// Returns the contributions of a cold-start item, or `None` for an item that has positives or that the user has
@@ -169,20 +174,24 @@ impl LearnedScorer {
             (BuiltInFeature::TrendSurge, COLD_START_SURGE_WEIGHT * features[BuiltInFeature::TrendSurge as usize]),
         ]);
         let affinity = affinity(line.slope);
-        let proximity = proximity_weights(&self.ranker, query);
+        let proximity = proximity_weights(&self.rankers, query);
         Some(std::array::from_fn(|index| constant[index] + (affinity[index] + proximity[index]) * features[index]))
     }
 
     /// Returns true if the sequence features have a weight. They have none by default, and get none if they are always
     /// 0.
     pub(crate) fn uses_sequence_model(&self) -> bool {
-        SEQUENCE_FEATURES.iter().any(|feature| self.ranker.linear.base[*feature] != 0.0)
+        let uses_feature =
+            |ranker: &Ranker| SEQUENCE_FEATURES.iter().any(|feature| ranker.linear.base[*feature] != 0.0);
+        uses_feature(&self.rankers.within_visit) || uses_feature(&self.rankers.visit_start)
     }
 
     pub(crate) fn is_valid(&self) -> bool {
         let is_finite =
             |line: &ColdStartLine| [line.intercept, line.slope, line.typical_log_likes].iter().all(|x| x.is_finite());
-        self.ranker.is_valid() && self.cold_start_lines.as_flattened().iter().all(is_finite)
+        self.rankers.within_visit.is_valid()
+            && self.rankers.visit_start.is_valid()
+            && self.cold_start_lines.as_flattened().iter().all(is_finite)
     }
 }
 
@@ -233,8 +242,8 @@ fn fit_cold_start_line(sums: &[RegressionSums; HISTORY_BUCKETS], bucket: usize) 
 }
 
 /// Returns the ranker's weights of the distance features, which apply to cold-start items as to any other.
-fn proximity_weights(ranker: &Ranker, query: QueryFeatures) -> FeatureVector {
-    let weights = ranker.linear.weights_for(query);
+fn proximity_weights(rankers: &VisitRankers, query: QueryFeatures) -> FeatureVector {
+    let weights = rankers.get(query.is_visit_start).linear.weights_for(query);
     feature_vector(
         [BuiltInFeature::ProximityRequest, BuiltInFeature::ProximityHistory]
             .map(|feature| (feature, weights[feature as usize])),

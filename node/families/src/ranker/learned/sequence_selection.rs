@@ -1,32 +1,37 @@
 //! Decides whether the sequence model improves the ranker, by cross-validating linear weights with and without its
 //! features.
 
-use super::training::{MIN_REPLAYED_USERS, fit_linear, loss_by_user, ndcg_by_user, ndcg_gain};
+use super::training::{MIN_REPLAYED_USERS, fit_without_half, loss_by_user, ndcg_by_user, ndcg_gain};
 use crate::ranker::ReplayedUser;
 use crate::ranker::features::{SEQUENCE_FEATURES, default_weights};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, LinearRanker, Ranker, RankingExample};
+use docent_model::ranker::{FeatureVector, VisitRankers};
+use std::sync::atomic::AtomicBool;
 
 /// Linear weights for each half of the users, fitted on the other half, and each user's results under them.
 struct CrossValidation {
-    weights: [LinearRanker; 2],
+    rankers: [VisitRankers; 2],
     losses: Vec<f64>,
     ndcg: Vec<f64>,
 }
 
 impl CrossValidation {
     /// The search for each half's weights begins at its entry in `start`.
-    fn new(users: &[ReplayedUser], start: [LinearRanker; 2], threads: usize) -> CrossValidation {
+    fn new(users: &[ReplayedUser], start: &[VisitRankers; 2], threads: usize) -> CrossValidation {
         let fitted = parallel::map(threads, vec![0, 1], |half: u8| {
-            let other_half = users.iter().filter(|user| user.half != half);
-            let examples: Vec<&RankingExample> = other_half.flat_map(ReplayedUser::all_examples).collect();
-            fit_linear(&start[usize::from(half)], &examples)
+            // Only the fitting of trees can fail or be stopped.
+            let start = &start[usize::from(half)];
+            fit_without_half(users, Some(half), start, [0; 2], &AtomicBool::new(false))
+                .unwrap_or_else(|_| start.clone())
         });
-        let weights = [fitted[0], fitted[1]];
-        let rankers = weights.map(Ranker::from);
+        let rankers = [fitted[0].clone(), fitted[1].clone()];
         let validated: Vec<&ReplayedUser> = users.iter().filter(|user| !user.is_logged_only).collect();
-        CrossValidation { weights, losses: loss_by_user(&validated, &rankers), ndcg: ndcg_by_user(&validated, &rankers) }
+        CrossValidation {
+            losses: loss_by_user(&validated, &rankers),
+            ndcg: ndcg_by_user(&validated, &rankers),
+            rankers,
+        }
     }
 }
 
@@ -46,12 +51,12 @@ pub(super) fn clear_features_unless_useful(users: &mut [ReplayedUser], threads: 
     if candidates_mut(users).all(|features| SEQUENCE_FEATURES.iter().all(|feature| features[*feature] == 0.0)) {
         return None;
     }
-    let with_features = CrossValidation::new(users, [default_weights(); 2], threads);
+    let with_features = CrossValidation::new(users, &[default_weights(); 2].map(VisitRankers::from), threads);
     // The examples take too much memory to be copied.
     let removed: Vec<_> = candidates_mut(users)
         .map(|features| SEQUENCE_FEATURES.map(|feature| std::mem::take(&mut features[feature])))
         .collect();
-    let without_features = CrossValidation::new(users, with_features.weights, threads);
+    let without_features = CrossValidation::new(users, &with_features.rankers, threads);
 
     let gain = ndcg_gain(&with_features.ndcg, &without_features.ndcg);
     let loss_gain = ndcg_gain(&without_features.losses, &with_features.losses);
@@ -71,7 +76,7 @@ mod tests {
     use super::super::scorer::feature_vector;
     use super::*;
     use crate::ranker::features::BuiltInFeature;
-    use docent_model::ranker::Hit;
+    use docent_model::ranker::{Hit, RankingExample};
 
     /// Returns whether the features survive if the sequence model prefers the second of two candidates, and the users
     /// for whom `likes_second` holds like that one.

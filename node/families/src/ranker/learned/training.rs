@@ -10,7 +10,7 @@ use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, LinearRanker, Ranker, RankingExample};
+use docent_model::ranker::{FeatureVector, RankingExample, VisitRankers, WeightPrior};
 use docent_model::reduction_tree::TreeSum;
 use docent_train::TrainError;
 use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
@@ -19,6 +19,11 @@ use std::sync::atomic::AtomicBool;
 
 /// With fewer users than this, no gain counts as significant, whatever its standard error.
 pub(super) const MIN_REPLAYED_USERS: usize = 30;
+/// With fewer examples than this within visits or at their starts, one ranker is fitted for both.
+const MIN_EXAMPLES_PER_KIND: usize = 100;
+/// The pull towards the default weights. It matters only with a few hundred examples, where 16 did better than 1 on a
+/// validation split of ml-latest-small.
+const RIDGE_PENALTY: f64 = 12.0;
 
 /// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
 const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 5] = [
@@ -64,15 +69,17 @@ fn select_ranker(
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
     let users: Vec<&ReplayedUser> = all_users.iter().filter(|user| !user.is_logged_only).collect();
-    let fit_half = |half| fit_without_half(all_users, Some(half), &default_weights(), trees, stop);
-    let halves = parallel::map(threads, vec![0, 1], fit_half);
-    let halves: Vec<Ranker> = halves.into_iter().collect::<Result<_, _>>()?;
-    let boosted = [0, 1].map(|half| halves[half].clone());
-    let linear = [0, 1].map(|half| Ranker::from(halves[half].linear));
-
-    // The trees must lower the loss by more than one standard error. NDCG is too noisy to show their small gain.
-    let tree_gain = ndcg_gain(&loss_by_user(&users, &linear), &loss_by_user(&users, &boosted));
-    let (fitted, trees) = if tree_gain.mean() > tree_gain.standard_error() { (boosted, trees) } else { (linear, 0) };
+    let defaults = VisitRankers::from(default_weights());
+    let fit_half = |half| fit_without_half(all_users, Some(half), &defaults, [trees; 2], stop);
+    let [first, second] = &parallel::map(threads, vec![0, 1], fit_half)[..] else {
+        return Err(TrainError::Internal("the ranker was not fitted on two halves".into()));
+    };
+    let mut fitted = [first.clone()?, second.clone()?];
+    let trees = if has_examples_of_both_kinds(all_users) {
+        [false, true].map(|kind| if keep_trees_if_useful(&users, &mut fitted, &[kind]) { trees } else { 0 })
+    } else {
+        [if keep_trees_if_useful(&users, &mut fitted, &[false, true]) { trees } else { 0 }; 2]
+    };
     let fitted_ndcg = ndcg_by_user(&users, &fitted);
 
     // The fitted ranker must be significantly better than the best fixed one.
@@ -80,12 +87,13 @@ fn select_ranker(
     let gain = ndcg_gain(&fitted_ndcg, &ndcg_by_user(&users, &baseline));
     let use_fitted = users.len() >= MIN_REPLAYED_USERS && gain.is_significant();
     let (ranker, cross_fitted) = if use_fitted {
-        (fit_without_half(all_users, None, &fitted[0].linear, trees, stop)?, fitted)
+        (fit_without_half(all_users, None, &fitted[0], trees, stop)?, fitted)
     } else {
         (baseline[0].clone(), baseline)
     };
 
-    let values = [f64::from(use_fitted), ranker.trees.len() as f64, gain.mean(), gain.standard_error()];
+    let tree_count = ranker.within_visit.trees.len().max(ranker.visit_start.trees.len());
+    let values = [f64::from(use_fitted), tree_count as f64, gain.mean(), gain.standard_error()];
     let mut metrics: BTreeMap<String, f64> = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).collect();
     metrics.extend(standalone_metrics(&users));
     metrics.extend(report::replay_metrics(&users, &cross_fitted, threads));
@@ -99,29 +107,59 @@ fn select_ranker(
     })
 }
 
-/// Fits linear weights and `trees` trees on all users except those in `excluded_half`. The search for the weights
-/// begins at `start`.
-fn fit_without_half(
-    users: &[ReplayedUser],
-    excluded_half: Option<u8>,
-    start: &LinearRanker,
-    trees: u16,
-    stop: &AtomicBool,
-) -> Result<Ranker, TrainError> {
-    let included = users.iter().filter(|user| Some(user.half) != excluded_half);
-    let examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
-    fit_boosted_trees(fit_linear(start, &examples), &examples, trees, stop)
+/// Removes the trees of the rankers for some `kinds` of requests, unless they lower the loss by more than one standard
+/// error. NDCG is too noisy to show their small gain. Returns true if they are kept.
+fn keep_trees_if_useful(users: &[&ReplayedUser], rankers: &mut [VisitRankers; 2], kinds: &[bool]) -> bool {
+    let mut without_trees = rankers.clone();
+    for half in &mut without_trees {
+        for is_visit_start in kinds {
+            half.get_mut(*is_visit_start).trees.clear();
+        }
+    }
+    let gain = ndcg_gain(&loss_by_user(users, &without_trees), &loss_by_user(users, rankers));
+    let is_useful = gain.mean() > gain.standard_error();
+    if !is_useful {
+        *rankers = without_trees;
+    }
+    is_useful
 }
 
-/// Fits the linear weights, with a search that begins at `start`.
-pub(super) fn fit_linear(start: &LinearRanker, examples: &[&RankingExample]) -> LinearRanker {
+/// Returns true if there are enough examples within visits and at their starts to fit a ranker for each.
+fn has_examples_of_both_kinds(users: &[ReplayedUser]) -> bool {
+    let examples = users.iter().flat_map(|user| &user.examples);
+    [false, true].into_iter().all(|is_visit_start| {
+        examples.clone().filter(|example| example.query.is_visit_start == is_visit_start).count()
+            >= MIN_EXAMPLES_PER_KIND
+    })
+}
+
+/// Fits rankers on all users except those in `excluded_half`. The search for the linear weights begins at those of
+/// `start`. `trees` holds the number of trees within a visit and at its start.
+pub(super) fn fit_without_half(
+    users: &[ReplayedUser],
+    excluded_half: Option<u8>,
+    start: &VisitRankers,
+    trees: [u16; 2],
+    stop: &AtomicBool,
+) -> Result<VisitRankers, TrainError> {
     let fixed = [BuiltInFeature::TrendSurge as usize];
-    default_weights().fit_from(start, &fixed, examples)
+    let prior = WeightPrior { weights: default_weights(), ridge_penalty: RIDGE_PENALTY, fixed: &fixed };
+    let are_separate = has_examples_of_both_kinds(users);
+    let fit = |is_visit_start: bool| {
+        let included = users.iter().filter(|user| Some(user.half) != excluded_half);
+        let mut examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
+        examples.retain(|example| !are_separate || example.query.is_visit_start == is_visit_start);
+        let linear = start.get(is_visit_start).linear.fit_with_prior(&prior, &examples);
+        fit_boosted_trees(linear, &examples, trees[usize::from(is_visit_start)], stop)
+    };
+    let within_visit = fit(false)?;
+    let visit_start = if are_separate { fit(true)? } else { within_visit.clone() };
+    Ok(VisitRankers { within_visit, visit_start })
 }
 
 /// Returns the best ranker with fixed weights, once for each half of the users.
-fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [Ranker; 2] {
-    let for_both_halves = |linear| [linear; 2].map(Ranker::from);
+fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [VisitRankers; 2] {
+    let for_both_halves = |linear| [linear; 2].map(VisitRankers::from);
     if users.len() < MIN_REPLAYED_USERS {
         return for_both_halves(default_weights());
     }
@@ -134,12 +172,12 @@ fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [Ranker; 2] {
 }
 
 /// Returns each user's mean NDCG. Rankers are compared by user, because one user's replay points are not independent.
-pub(super) fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
+pub(super) fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2]) -> Vec<f64> {
     users.iter().map(|user| weighted_ndcg_sum(user, rankers) / f64::from(user.replay_point_count).max(1.0)).collect()
 }
 
 /// Returns the summed loss of each user's examples under the ranker for the user's half.
-pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[Ranker; 2]) -> Vec<f64> {
+pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2]) -> Vec<f64> {
     let mut losses = Vec::with_capacity(users.len());
     for user in users {
         let ranker = &rankers[usize::from(user.half % 2)];
@@ -160,7 +198,7 @@ pub(super) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
 }
 
 /// Sums the propensity-weighted NDCG of a user's examples under the ranker for the user's half.
-fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[Ranker; 2]) -> f64 {
+fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[VisitRankers; 2]) -> f64 {
     let ranker = &rankers[usize::from(user.half % 2)];
     user.examples
         .iter()

@@ -9,31 +9,33 @@ use docent_families::composite::{CompositeBlob, CompositeRequest};
 use docent_families::presets::HYBRID;
 use docent_families::ranker::ReplayedUser;
 use docent_index::{IndexSettings, SearchEngineKind};
-use docent_serving::algorithm::{PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback};
+use docent_serving::algorithm::{LikeBucket, PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback};
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
-use docent_train::{JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection};
-use docent_types::{ItemId, SlotRange, context::RequestContext, item::ItemState};
+use docent_train::{HoldoutStrategy, JobPlan, JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection};
+use docent_types::{ItemId, SlotRange, context::RequestContext, item::ItemState, query::FeatureContribution};
 use futures::TryStreamExt;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[tokio::test]
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     let data = TestDataset::planted(1_500, 240).cyclic();
-    let one = train_on_one_node(&data, hybrid_plan).await;
+    let one = train_on_one_node(&data, time_split_plan).await;
     assert_eq!([one.metrics["ranker.enabled"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
     assert!(
         one.metrics["ranker.stored_recommendations"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2,
         "{:?}",
         one.metrics
     );
+    assert_eq!(one.metrics["replay.common_cut"], 1.0);
+    assert!(one.metrics["replay.ndcg@20"] > 2.0 * one.metrics["replay.baseline.ndcg@20"], "{:?}", one.metrics);
     let positives: usize = data.users.iter().map(|user| user.positives.len()).sum();
     assert_eq!(one.counts.positives, positives as u64, "cold-start users are in the published model");
     let many = TrainingFixture::healthy(3, &data)
         .with_duplicate_requests()
-        .run(hybrid_plan(random_assignment(3, 1)))
+        .run(time_split_plan(random_assignment(3, 1)))
         .await
         .unwrap();
     assert_eq!((hashes(&one), &one.metrics, &one.reports), (hashes(&many), &many.metrics, &many.reports));
@@ -55,13 +57,13 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let (cluster, outcome, replayed) = train_and_capture_examples(&data).await;
     let model = HYBRID.load(&outcome.global).unwrap();
     let shards = [0, 1, 2, 3].map(|shard| build_shard_retriever(&*model, &cluster, &outcome, &data, shard));
-    let mut served = BTreeSet::new();
-    for (user, replay_point) in
-        data.users.iter().flat_map(|user| (0..user.positives.len()).map(move |position| (user, position)))
-    {
-        served.extend(
-            [false, true].map(|has_context| served_features(&*model, &shards, user, replay_point, has_context)),
-        );
+    let mut served = Vec::new();
+    for replay_point in 1..data.users.iter().map(|user| user.positives.len()).max().unwrap() {
+        let users: Vec<&TestUser> = data.users.iter().filter(|user| replay_point < user.positives.len()).collect();
+        count_likes_before(&shards, &data, users[0].positives[replay_point].2);
+        for user in users {
+            served.extend([false, true].map(|has_context| served_features(&*model, &shards, user, replay_point, has_context)));
+        }
     }
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
     assert!(examples.all(|example| example.hits[0].position == 4), "every like was in the fourth position");
@@ -70,15 +72,43 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let training_features: Vec<_> =
         examples.map(|example| example.candidates[example.hits[0].candidate as usize]).collect();
     assert!(training_features.len() > 1_000, "{} examples", training_features.len());
-    let is_unused = |feature: &usize| training_features.iter().all(|values| values[*feature] == 0.0);
-    let unused_features: Vec<usize> = (0..training_features[0].len()).filter(is_unused).collect();
-    assert_eq!(unused_features, [13], "only proximity.request is unused, because no event has a location");
-    for values in training_features {
-        assert!(
-            served.contains(&values.map(f32::to_bits)[..]),
-            "serving never computes the training features {values:?}"
-        );
+    for values in &training_features {
+        let is_equal = |features: &Vec<FeatureContribution>| {
+            features.iter().zip(values).all(|(served, trained)| (served.value - trained).abs() < 1e-5)
+        };
+        assert!(served.iter().any(is_equal), "serving never computes the training features {values:?}");
     }
+
+    // No event has a location, is a purchase, a repeat or part of a longer visit, and there are too few for a sequence
+    // model.
+    let absent = ["proximity.request", "orders", "repeat", "visit.length", "sequence", "trend.surge"];
+    for (index, feature) in served[0].iter().enumerate() {
+        let is_used = training_features.iter().any(|values| values[index] != 0.0);
+        assert!(is_used || absent.iter().any(|prefix| feature.name.starts_with(prefix)), "{} is always 0", feature.name);
+    }
+}
+
+/// Gives the shards the live counts of all likes before `time_ms`.
+fn count_likes_before(shards: &[Box<dyn Retriever>], data: &TestDataset, time_ms: i64) {
+    let mut by_item = BTreeMap::<&str, BTreeMap<i64, u64>>::new();
+    let mut catalog = BTreeMap::new();
+    for (id, _, liked_ms) in data.users.iter().flat_map(|user| &user.positives).filter(|like| like.2 < time_ms) {
+        *by_item.entry(id).or_default().entry(*liked_ms).or_default() += 1;
+        *catalog.entry(*liked_ms).or_default() += 1;
+    }
+    let to_buckets = |counts: BTreeMap<i64, u64>| Vec::from_iter(counts.into_iter().map(|(time_ms, likes)| LikeBucket { time_ms, likes }));
+    let items: Vec<_> = by_item.into_iter().map(|(id, counts)| (id, to_buckets(counts))).collect();
+    let catalog = to_buckets(catalog);
+    for shard in shards {
+        shard.update_live_counts(&items, &catalog);
+    }
+}
+
+/// Returns the hybrid's plan with a split by time.
+fn time_split_plan(assignment: WorkerAssignment) -> JobPlan {
+    let mut plan = hybrid_plan(assignment);
+    plan.settings.evaluation.as_mut().unwrap().hold_out = HoldoutStrategy::Time(0.25);
+    plan
 }
 
 /// Trains and publishes the evaluated model, and captures the examples just before the chief worker pulls them.
@@ -104,7 +134,7 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
             }
         })
     }));
-    let mut plan = with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0");
+    let mut plan = with_settings(time_split_plan(WorkerAssignment::single_node(1)), "trees=0");
     plan.settings.evaluation.as_mut().unwrap().retrain = false;
     let outcome = cluster.run(plan).await.unwrap();
     (cluster, outcome, std::mem::take(&mut *replayed.lock().unwrap()))
@@ -132,14 +162,14 @@ fn build_shard_retriever(
     model.build_retriever(parts.collect(), &shard_items).unwrap()
 }
 
-/// Returns the bit patterns of the features that serving computes for a user's next like.
+/// Returns the features that serving computes for a user's next like.
 fn served_features(
     model: &dyn ServingModel,
     shards: &[Box<dyn Retriever>],
     user: &TestUser,
     replay_point: usize,
     has_context: bool,
-) -> Vec<u32> {
+) -> Vec<FeatureContribution> {
     let shard = |id: &str| &shards[usize::from(crate::slot(id) / 1_024)];
     let interaction = |(id, confidence, last_ms)| Interaction::new(ItemId::new(id).unwrap(), confidence, last_ms);
     let mut liked: Vec<Interaction> = user.positives[..replay_point].iter().cloned().map(interaction).collect();
@@ -156,6 +186,5 @@ fn served_features(
     let context = if has_context { vec![("device", device(next))] } else { vec![("hour", ""), ("weekday", "")] };
     let context: RequestContext = context.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
     model.apply_context(&mut query, &context, *now_ms).unwrap();
-    let features = shard(next).feature_contributions(&query.unwrap(), next).unwrap();
-    features.iter().map(|feature| feature.value.to_bits()).collect()
+    shard(next).feature_contributions(&query.unwrap(), next).unwrap()
 }

@@ -9,10 +9,14 @@ use docent_families::composite::{CompositeBlob, CompositeRequest};
 use docent_families::presets::HYBRID;
 use docent_families::ranker::ReplayedUser;
 use docent_index::{IndexSettings, SearchEngineKind};
-use docent_serving::algorithm::{LikeBucket, PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback};
+use docent_serving::algorithm::{
+    LikeBucket, PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback,
+};
 use docent_shard::Interaction;
 use docent_train::algorithm::TrainableAlgorithm;
-use docent_train::{HoldoutStrategy, JobPlan, JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection};
+use docent_train::{
+    HoldoutStrategy, JobPlan, JobResult, WorkerAssignment, WorkerTransport, message::SessionKey, plan::ItemSelection,
+};
 use docent_types::{ItemId, SlotRange, context::RequestContext, item::ItemState, query::FeatureContribution};
 use futures::TryStreamExt;
 use std::collections::BTreeMap;
@@ -62,7 +66,9 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
         let users: Vec<&TestUser> = data.users.iter().filter(|user| replay_point < user.positives.len()).collect();
         count_likes_before(&shards, &data, users[0].positives[replay_point].2);
         for user in users {
-            served.extend([false, true].map(|has_context| served_features(&*model, &shards, user, replay_point, has_context)));
+            served.extend(
+                [false, true].map(|has_context| served_features(&*model, &shards, user, replay_point, has_context)),
+            );
         }
     }
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
@@ -84,7 +90,11 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let absent = ["proximity.request", "orders", "repeat", "visit.length", "sequence", "trend.surge"];
     for (index, feature) in served[0].iter().enumerate() {
         let is_used = training_features.iter().any(|values| values[index] != 0.0);
-        assert!(is_used || absent.iter().any(|prefix| feature.name.starts_with(prefix)), "{} is always 0", feature.name);
+        assert!(
+            is_used || absent.iter().any(|prefix| feature.name.starts_with(prefix)),
+            "{} is always 0",
+            feature.name
+        );
     }
 }
 
@@ -96,7 +106,9 @@ fn count_likes_before(shards: &[Box<dyn Retriever>], data: &TestDataset, time_ms
         *by_item.entry(id).or_default().entry(*liked_ms).or_default() += 1;
         *catalog.entry(*liked_ms).or_default() += 1;
     }
-    let to_buckets = |counts: BTreeMap<i64, u64>| Vec::from_iter(counts.into_iter().map(|(time_ms, likes)| LikeBucket { time_ms, likes }));
+    let to_buckets = |counts: BTreeMap<i64, u64>| {
+        Vec::from_iter(counts.into_iter().map(|(time_ms, likes)| LikeBucket { time_ms, likes }))
+    };
     let items: Vec<_> = by_item.into_iter().map(|(id, counts)| (id, to_buckets(counts))).collect();
     let catalog = to_buckets(catalog);
     for shard in shards {

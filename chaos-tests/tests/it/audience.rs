@@ -86,7 +86,8 @@ fn train_on_shop(cluster: &TestCluster) {
     }
     must(client.put("/v1/items", &json!({ "items": items })));
     client.ingest(&events).unwrap();
-    cluster.run_cli(&["train", "--dim", "8", "--holdout", "0", "--wait"]).unwrap();
+    cluster.run_cli(&["train", "--algorithm", "hybrid", "--dim", "8", "--no-activate", "--wait"]).unwrap();
+    cluster.run_cli(&["models", "activate", "2", "--force"]).unwrap();
     wait_for_version(cluster, 2);
 }
 

@@ -13,7 +13,7 @@ fn default_settings_are_derived_from_the_data_and_the_model_is_compared_with_bas
     // The summary wraps its long lines, possibly in the middle of an expected text.
     let printed = cluster.run_cli(&["train", "--wait"]).unwrap().replace('\n', " ");
     for part in
-        ["version 1 is live", "hybrid (", "the learned ranker is", "; popularity 0.", "graph alone 0.", "ials alone 0."]
+        ["version 1 is live", "hybrid (", "the learned ranker is", " as served to ", ") over the ", "discoveries 0."]
     {
         assert!(printed.contains(part), "no {part:?}: {printed}");
     }

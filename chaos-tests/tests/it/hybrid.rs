@@ -32,8 +32,8 @@ fn the_recommending_guide_works_as_written() {
     );
 }
 
-/// Items are popular for only a few days. The built-in 28-day windows cannot capture that, but a declared short window
-/// can.
+/// Items are popular for only a few days, which a declared short window captures. Each user is split separately, so that
+/// the replay has no live counts, which would capture it too.
 #[test]
 fn a_declared_window_feature_improves_the_model_and_matches_the_events() {
     const DAY_MS: i64 = 86_400_000;
@@ -55,7 +55,7 @@ fn a_declared_window_feature_improves_the_model_and_matches_the_events() {
     }
     client.ingest(&events).unwrap();
     let ndcg = |version: u64| {
-        cluster.run_cli(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1"]).unwrap();
+        cluster.run_cli(&["train", "--wait", "--force", "--dim", "8", "--horizon", "1", "--split", "newest"]).unwrap();
         let models = client.get("/v1/models").unwrap().1["models"].take();
         let model = models.as_array().unwrap().iter().find(|model| model["version"] == version).unwrap();
         model["metrics"]["ndcg@20"].as_f64().unwrap()

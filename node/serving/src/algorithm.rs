@@ -291,7 +291,7 @@ pub fn unsupported_payload_error() -> Error {
 
 /// Returns the error for a bought-together query to a version that has not counted orders.
 pub fn no_orders_error() -> Error {
-    let message = "this model version has not learned from orders; train one with `docent train --algorithm hybrid`";
+    let message = "this model version has not learned from orders; import purchases with their times, and run `docent train` without --algorithm";
     Error::new(ErrorKind::Unsupported, message)
 }
 

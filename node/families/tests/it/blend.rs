@@ -159,7 +159,7 @@ async fn blend_phases_out_of_order_are_rejected() {
 /// Regression test: weights that were validated on the users that they were fitted on once moved for half of such
 /// datasets.
 #[tokio::test]
-async fn a_blend_of_random_data_keeps_its_initial_weights() {
+async fn a_blend_of_random_data_keeps_its_initial_weights_or_falls_back_to_popularity() {
     let mut spurious = 0;
     for seed in 0..24 {
         let cluster = TrainingFixture::healthy(1, &TestDataset::random(300, 300, seed));
@@ -167,7 +167,8 @@ async fn a_blend_of_random_data_keeps_its_initial_weights() {
         let channels = fitted_blend(&blended).channels;
         let weights: Vec<ChannelWeights> = channels.iter().map(|channel| channel.weights).collect();
         let initial_weights = [1.0, 1.0, 0.0].map(|base| ChannelWeights { base, slope: 0.0 });
-        spurious += usize::from(weights != initial_weights);
+        let is_popularity = weights[2].base > 100.0 * weights[0].base;
+        spurious += usize::from(weights != initial_weights && !is_popularity);
     }
     // About one in forty moves by chance. Without cross-validation, six of these did.
     assert!(spurious <= 2, "{spurious} of 24 fits found a gain in noise");

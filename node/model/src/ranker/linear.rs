@@ -224,7 +224,12 @@ mod tests {
             let marked = std::array::from_fn(|feature| f32::from(feature == 0));
             // Marked items are looked at half as often.
             let hit = if is_marked { Hit { inverse_propensity: 2.0, ..Hit::new(1) } } else { Hit::new(0) };
-            RankingExample { query, candidates: vec![[0.0; FEATURE_COUNT], marked], hits: vec![hit], relevant_count: 1 }
+            RankingExample {
+                query,
+                candidates: vec![[0.0; FEATURE_COUNT], marked],
+                hits: vec![hit],
+                ..Default::default()
+            }
         };
         let new = QueryFeatures::default();
         let regular = QueryFeatures { history_len: 99, is_visit_start: false };
@@ -237,6 +242,11 @@ mod tests {
             assert!((fitted.weights_for(query)[0] - odds.ln()).abs() < 0.03, "{query:?}: {fitted:?}");
         }
         assert_eq!(fitted.weights_for(regular)[1], 4.0);
+
+        let mut never_marked = example(new, false);
+        never_marked.smooth_labels(0.2);
+        let smoothed = LinearRanker::default().fit(&[&never_marked; 4_000]);
+        assert!((smoothed.weights_for(new)[0] + 11f32.ln()).abs() < 0.03, "{smoothed:?}");
 
         let unmoved = weights.fit_with_prior(&WeightPrior { weights, ridge_penalty: 1.0, fixed: &[0] }, &examples);
         assert!((unmoved.weights_for(new)[0] - 4.0).abs() < 1e-3, "{unmoved:?}");

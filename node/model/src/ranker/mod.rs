@@ -69,6 +69,10 @@ pub struct RankingExample {
     pub hits: Vec<Hit>,
     /// The number of items that the user went on to like, including those that are not candidates.
     pub relevant_count: u32,
+    /// For each candidate, a further target as a fraction of the hits' weight, or empty for none; see
+    /// [`Self::smooth_labels`].
+    #[serde(skip)]
+    pub smoothing: Vec<f32>,
 }
 
 impl RankingExample {
@@ -78,9 +82,21 @@ impl RankingExample {
         1.0 / self.hits.iter().map(|hit| f64::from(hit.relevance)).sum::<f64>().max(1.0).sqrt()
     }
 
+    /// Returns the summed weight of the hits.
+    fn hit_weight(&self) -> f64 {
+        self.hit_scale() * self.hits.iter().map(Hit::weight).sum::<f64>()
+    }
+
     /// Returns the weight of this example's loss.
     fn weight(&self) -> f64 {
-        self.hit_scale() * self.hits.iter().map(Hit::weight).sum::<f64>()
+        self.hit_weight() * (1.0 + self.smoothing.iter().map(|share| f64::from(*share)).sum::<f64>())
+    }
+
+    /// Spreads a further `share` of the hits' weight evenly over all candidates (label smoothing; Szegedy et al.,
+    /// *Rethinking the Inception architecture for computer vision*, 2016). A ranker then gives no kind of candidate odds
+    /// near 0, even if the examples never have such a hit.
+    pub fn smooth_labels(&mut self, share: f32) {
+        self.smoothing = vec![share / self.candidates.len() as f32; self.candidates.len()];
     }
 
     /// Returns the mean inverse propensity weight of the hits.
@@ -105,6 +121,12 @@ impl RankingExample {
             let hit_weight = hit.weight() * hit_scale;
             derivatives[hit.candidate as usize].0 -= hit_weight;
             loss += hit_weight * f64::from(max_score - scores[hit.candidate as usize]);
+        }
+        let hit_weight = self.hit_weight();
+        for ((share, score), (slope, _)) in self.smoothing.iter().zip(scores).zip(&mut derivatives) {
+            let target = hit_weight * f64::from(*share);
+            *slope -= target;
+            loss += target * f64::from(max_score - score);
         }
         (loss, derivatives)
     }

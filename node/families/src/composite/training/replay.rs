@@ -93,7 +93,7 @@ impl GroundTruth {
             hits.extend(candidates.index_of(hit.candidate).map(|candidate| Hit { candidate, ..*hit }));
         }
         let candidates = candidates.features.clone();
-        RankingExample { query: query.features(), candidates, hits, relevant_count: self.count }
+        RankingExample { query: query.features(), candidates, hits, relevant_count: self.count, smoothing: Vec::new() }
     }
 }
 

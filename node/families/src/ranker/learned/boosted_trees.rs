@@ -114,6 +114,7 @@ fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExamp
         if accumulated_probability >= 1.0 {
             accumulated_probability -= 1.0;
             sample.candidates.push(*features);
+            sample.smoothing.extend(example.smoothing.get(index).map(|share| share / probability as f32));
             sample_scores.push(scores[index] - ln(probability) as f32);
         }
     }
@@ -159,7 +160,7 @@ mod tests {
             query: Default::default(),
             candidates: (0..9).map(candidate).collect(),
             hits: vec![Hit::new(4)],
-            relevant_count: 1,
+            ..RankingExample::default()
         };
         let ranker = fit_boosted_trees(LinearRanker::default(), &[&example; 200], 10, &AtomicBool::new(false)).unwrap();
         let scores = ranker.scores(example.query, &example.candidates);

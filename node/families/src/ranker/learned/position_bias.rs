@@ -71,7 +71,7 @@ mod tests {
                 query: QUERY,
                 candidates,
                 hits: vec![Hit { position: clicked as u32 + 1, ..Hit::new(clicked as u32) }],
-                relevant_count: 1,
+                ..RankingExample::default()
             };
             ReplayedUser {
                 logged: vec![LoggedExample { example, positions: vec![1, 2, 3, 4] }],

@@ -24,6 +24,9 @@ const MIN_EXAMPLES_PER_KIND: usize = 100;
 /// The pull towards the default weights. It matters only with a few hundred examples, where 16 did better than 1 on a
 /// validation split of ml-latest-small.
 const RIDGE_PENALTY: f64 = 12.0;
+/// Without smoothing, data in which nobody strays from their taste gives other items such low odds that no boost can
+/// bring them into a list.
+const LABEL_SMOOTHING: f32 = 0.08;
 
 /// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
 const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 5] = [
@@ -49,6 +52,9 @@ pub(crate) fn fit_ranker(
     };
     for user in &mut users {
         position_bias::correct(user, bias);
+        for example in &mut user.examples {
+            example.smooth_labels(LABEL_SMOOTHING);
+        }
     }
     let sequence_gain = sequence_selection::clear_features_unless_useful(&mut users, threads);
     let mut fitted = select_ranker(&users, options.trees, threads, stop)?;

@@ -302,6 +302,9 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
     if model.settings.holdout != baseline.settings.holdout || model.settings.split != baseline.settings.split {
         return inconclusive("the two versions have different holdout or split settings");
     }
+    if model.product_attribute != baseline.product_attribute {
+        return inconclusive("the two versions were trained with a different product_attribute");
+    }
 
     let positives = model.positives();
     let baseline_positives = baseline.positives();
@@ -475,9 +478,12 @@ mod tests {
     fn a_version_that_cannot_be_compared_goes_live_and_is_told_with_the_reason() {
         let settings = TrainSettings { holdout: 0.2, ..TrainSettings::default() };
         let other = RegisteredModel { settings, ..staged(&measured(0.1, 1_000.0)) };
-        for (version, expected) in
-            [(staged(&[]), "this version was not evaluated"), (other, "different holdout or split")]
-        {
+        let regrouped = RegisteredModel { product_attribute: Some("style".into()), ..staged(&measured(0.1, 1_000.0)) };
+        for (version, expected) in [
+            (staged(&[]), "this version was not evaluated"),
+            (other, "different holdout or split"),
+            (regrouped, "different product_attribute"),
+        ] {
             assert_eq!(catalog(0).held_back_reason(&version), None);
             let verdict = catalog(0).compare_with_live(&version);
             assert!(

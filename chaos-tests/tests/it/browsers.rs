@@ -186,7 +186,7 @@ fn a_token_names_only_its_user_until_its_signing_key_is_revoked() {
     let audit_file = shop.cluster.nodes[0].data_dir.join("audit/refusals.jsonl");
     let refusals = || std::fs::read_to_string(&audit_file).unwrap_or_default();
     eventually("the refusals are audited", || refusals().contains("revoked_key"));
-    assert_eq!(refusals().matches("permission_denied").count(), 9);
+    assert_eq!(refusals().matches("permission_denied").count(), 11);
     assert!(!refusals().contains("planted") && !refusals().contains(&token));
 }
 

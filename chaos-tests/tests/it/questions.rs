@@ -18,11 +18,11 @@ fn the_guide_to_the_questions_of_a_shop_works_as_written() {
         &[
             ("shop", &["version 1 is live"], &["rejected:"]),
             ("together", &["1 ┆ card", r#""id":"pegs""#], &[]),
-            ("again", &["1 ┆ milk", "2 ┆ salt"], &["3 ┆"]),
+            ("again", &["1 ┆ milk", "2 ┆ salt", "only 2 of 10 items"], &["│ 3 ┆"]),
             ("viewed", &["┆ tent-"], &["milk"]),
             ("similar", &["┆ camera-", "┆ similar"], &["milk"]),
             ("rows", &["buy-again:", "1 ┆ milk", "1 ┆ pegs", r#""results":[{"answer""#], &["failed", r#""error""#]),
-            ("at", &["3 ┆"], &["warning"]),
+            ("at", &["│ 3 ┆"], &["warning"]),
         ],
     );
 }

@@ -38,8 +38,9 @@ const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
 const OVERDUE_AGE: Duration = Duration::from_secs(15);
 /// Overdue updates may use at most `1 / UPDATE_CPU_DIVISOR` of one core, in equal shares for the shards of a node.
 const UPDATE_CPU_DIVISOR: u32 = 4;
-/// The same for overdue full scans. They get less, because they are mostly needed during imports.
-const SCAN_CPU_DIVISOR: u32 = 16;
+/// The same for overdue full scans while so many users change that no update could follow, as during an import. At
+/// other times a scan gets the share of an update, or counts would stay old long after an import has ended.
+const BULK_SCAN_CPU_DIVISOR: u32 = 16;
 /// Writes to a shard count as stopped once none has arrived for this many times the duration of its last count. Polls
 /// can be milliseconds apart, so two of them without a write in between do not show that an import has ended.
 const IDLE_COUNT_DURATIONS: u32 = 4;
@@ -73,8 +74,11 @@ struct LatestCounts {
     count_duration: Duration,
     /// The monotonic time from which an update is overdue if the shard has changed.
     update_overdue_at: Duration,
-    /// The same for a full scan.
-    scan_overdue_at: Duration,
+    /// The monotonic time at which the latest full scan ended.
+    scanned_at: Duration,
+    /// The duration of that scan, times the number of shards with which it shares the CPU.
+    scan_cost: Duration,
+    change_rate: ChangeRate,
     /// The log index at the latest request, whether or not it led to a count.
     last_polled_index: u64,
     /// The monotonic time of the first request that saw `last_polled_index`.
@@ -90,6 +94,34 @@ impl LatestCounts {
             && previous.layout <= input.layout
             && baseline.applied_index >= changed.incomplete_through
             && changed.last_change.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
+    }
+
+    /// Returns the monotonic time from which a full scan is overdue if the shard needs one.
+    fn scan_overdue_at(&self) -> Duration {
+        let is_bulk_load = self.change_rate.recent_changes * UPDATE_COST_FACTOR > self.user_count;
+        let divisor = if is_bulk_load { BULK_SCAN_CPU_DIVISOR } else { UPDATE_CPU_DIVISOR };
+        self.scanned_at + OVERDUE_AGE.max(self.scan_cost * divisor)
+    }
+}
+
+/// Measures how many changes to users a shard receives.
+#[derive(Debug, Default)]
+struct ChangeRate {
+    /// The monotonic time at which the current measurement began.
+    started_at: Duration,
+    /// [`ChangedUsers::total_changes`] at that time.
+    total_at_start: u64,
+    /// The changes per [`OVERDUE_AGE`] in the last complete measurement.
+    recent_changes: u64,
+}
+
+impl ChangeRate {
+    fn observe(&mut self, now: Duration, total_changes: u64) {
+        let elapsed = now.saturating_sub(self.started_at);
+        if elapsed >= OVERDUE_AGE {
+            let recent_changes = (total_changes - self.total_at_start) * OVERDUE_AGE.as_secs() / elapsed.as_secs();
+            *self = ChangeRate { started_at: now, total_at_start: total_changes, recent_changes };
+        }
     }
 }
 
@@ -126,6 +158,8 @@ struct ChangedUsers {
     incomplete_through: u64,
     /// The log index of each user's last change.
     last_change: BTreeMap<UserId, u64>,
+    /// The number of changes to users since the replica was opened, whether or not they were tracked.
+    total_changes: u64,
 }
 
 impl ChangedUsers {
@@ -170,6 +204,7 @@ impl ShardPopularity {
             return;
         }
         let mut changed = self.changed_users.lock();
+        changed.total_changes += users.len() as u64;
         if !changed.is_tracking {
             changed.incomplete_through = log_index;
             return;
@@ -207,6 +242,7 @@ impl ShardPopularity {
     /// shard always converges to exact counts.
     fn reason_to_count(&self, input: CountInput, polled_at: Duration, has_budget: bool) -> Option<CountReason> {
         let mut latest = self.latest.lock();
+        latest.change_rate.observe(polled_at, self.changed_users.lock().total_changes);
         let is_unchanged = latest.last_polled_index == input.change_index;
         if !is_unchanged {
             latest.last_polled_index = input.change_index;
@@ -222,7 +258,7 @@ impl ShardPopularity {
             return Some(CountReason::Changed);
         }
         let can_update = latest.can_update(input, &self.changed_users.lock());
-        let overdue_at = if can_update { latest.update_overdue_at } else { latest.scan_overdue_at };
+        let overdue_at = if can_update { latest.update_overdue_at } else { latest.scan_overdue_at() };
         (polled_at >= overdue_at).then_some(CountReason::Overdue)
     }
 
@@ -283,7 +319,8 @@ impl ShardPopularity {
             // An update follows soon, before so many users have changed that only another full scan would do.
             CountMethod::FullScan => {
                 latest.update_overdue_at = now + OVERDUE_AGE;
-                latest.scan_overdue_at = now + OVERDUE_AGE.max(duration * SCAN_CPU_DIVISOR * shard_count);
+                latest.scanned_at = now;
+                latest.scan_cost = duration * shard_count;
             }
         }
     }

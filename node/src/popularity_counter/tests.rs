@@ -77,7 +77,12 @@ impl TestShard {
     }
 
     fn input(&self) -> CountInput {
-        CountInput { change_index: self.log_index, schema_revision: 1, products_generation: 0, layout: BucketLayout::at(self.now_ms) }
+        CountInput {
+            change_index: self.log_index,
+            schema_revision: 1,
+            products_generation: 0,
+            layout: BucketLayout::at(self.now_ms),
+        }
     }
 
     /// Counts the shard, and checks the result against a full scan.
@@ -85,7 +90,12 @@ impl TestShard {
         self.popularity.changed_users.lock().is_tracking = true;
         let current =
             Baseline { view: Box::new(self.view.clone()), applied_index: self.log_index, taken_at: Duration::ZERO };
-        let rules = CountRules { hasher: Self::hasher(), schema: &Schema::default(), layout: self.input().layout, products: &CountedProducts::default() };
+        let rules = CountRules {
+            hasher: Self::hasher(),
+            schema: &Schema::default(),
+            layout: self.input().layout,
+            products: &CountedProducts::default(),
+        };
         let method = self.popularity.count(current, self.input(), &rules, ALL_SLOTS).unwrap();
         let (scanned, _) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
         assert!(sums(&self.popularity.latest.lock().counts) == sums(&scanned), "at log index {}", self.log_index);
@@ -121,7 +131,11 @@ fn updates_give_the_counts_of_a_full_scan() {
         let item_id = item(step % 25);
         match step % 6 {
             0 => shard.apply(UserCommand::DeleteUser { tenant: tenant(), user_id, erased_ms: shard.now_ms }),
-            1 => shard.apply(UserCommand::DeleteEvents { tenant: tenant(), user_id, events: EventSelector::Item(item_id) }),
+            1 => shard.apply(UserCommand::DeleteEvents {
+                tenant: tenant(),
+                user_id,
+                events: EventSelector::Item(item_id),
+            }),
             2 => shard.append([event(1_000 + step, user_id, item_id, "dislike", shard.now_ms)]),
             _ => shard.append([event(1_000 + step, user_id, item_id, "like", shard.now_ms)]),
         }
@@ -171,11 +185,18 @@ fn without_budget_a_shard_is_counted_once_its_writes_have_stopped_or_its_counts_
     shard.like(user(0));
     assert_eq!(shard.reason_without_budget(14_000), None);
     assert_eq!(shard.reason_without_budget(15_000), Some(CountReason::Overdue));
-
-    shard.popularity.release_unused_baseline(false, Duration::ZERO);
-    assert_eq!(shard.reason_without_budget(16_000), None, "a full scan should wait longer than an update");
-    shard.like(user(0));
-    assert_eq!(shard.reason_without_budget(32_000), Some(CountReason::Overdue));
     shard.count();
     assert_eq!(shard.reason_without_budget(60_000), Some(CountReason::OldBaseline));
+}
+
+#[test]
+fn a_full_scan_waits_during_an_import_but_not_under_the_few_writes_after_it() {
+    let mut shard = TestShard::counted();
+    shard.popularity.record_count_duration(CountMethod::FullScan, Duration::ZERO, Duration::from_secs(1), 4);
+    for number in 0..20 {
+        shard.like(user(number));
+    }
+    assert_eq!(shard.reason_without_budget(20_000), None);
+    shard.like(user(0));
+    assert_eq!(shard.reason_without_budget(35_000), Some(CountReason::Overdue));
 }

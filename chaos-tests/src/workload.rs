@@ -352,7 +352,8 @@ impl<'a> WorkloadRunner<'a> {
             ClientCall::TakeDown { item } | ClientCall::Restore { item } | ClientCall::Similar { item, .. } => {
                 add_prefix(item)
             }
-            ClientCall::Popular { .. } | ClientCall::Trending { .. }
+            ClientCall::Popular { .. }
+            | ClientCall::Trending { .. }
             | ClientCall::ReadMetadata {}
             | ClientCall::SetSchema { .. }
             | ClientCall::ReadSchema {}

@@ -22,8 +22,8 @@ use crate::user_snapshots;
 use bytes::Bytes;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest, ShardExclusions, ShardHits,
-    ShardRequest, ShardResponse,
+    ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest,
+    ShardExclusions, ShardHits, ShardRequest, ShardResponse,
 };
 use docent_rpc::RpcHandler;
 use docent_runtime::threads::block_in_place_if;

@@ -27,9 +27,10 @@ pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallO
         ClientCall::ReadBlocks { .. } => decode_strings(&response.body["item_ids"]).map(CallResponse::Blocks),
         ClientCall::ReadUser { .. } => decode_user(&response.body),
         ClientCall::ReadItem { .. } => decode_item(&response.body),
-        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. } => {
-            decode_recommendation(&response.body).map(CallResponse::Recommendations)
-        }
+        ClientCall::Recommend { .. }
+        | ClientCall::Similar { .. }
+        | ClientCall::Popular { .. }
+        | ClientCall::Trending { .. } => decode_recommendation(&response.body).map(CallResponse::Recommendations),
         ClientCall::SetSchema { weight } => {
             response.body["revision"].as_u64().map(|revision| CallResponse::Schema { revision, weight: *weight })
         }

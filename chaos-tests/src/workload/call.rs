@@ -135,9 +135,10 @@ fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde
             let ItemBody { title, is_taken_down, events } = deserialize(body)?;
             CallResponse::Item { title, is_taken_down, events }
         }
-        ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. } => {
-            CallResponse::Recommendations(to_recorded_recommendation(deserialize(body)?))
-        }
+        ClientCall::Recommend { .. }
+        | ClientCall::Similar { .. }
+        | ClientCall::Popular { .. }
+        | ClientCall::Trending { .. } => CallResponse::Recommendations(to_recorded_recommendation(deserialize(body)?)),
         ClientCall::SetSchema { weight } => {
             CallResponse::Schema { revision: deserialize::<RevisionBody>(body)?.revision, weight: *weight }
         }

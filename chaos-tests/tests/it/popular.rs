@@ -20,7 +20,9 @@ fn event_minutes_ago(user: &str, item: &str, kind: &str, minutes_ago: u64) -> Va
 
 /// Returns the likes of `count` users who have no other events.
 fn likes_of_new_users(item: &str, count: usize, minutes_ago: u64) -> Vec<Value> {
-    (0..count).map(|user| event_minutes_ago(&format!("{item}-{minutes_ago}-{user}"), item, "like", minutes_ago)).collect()
+    (0..count)
+        .map(|user| event_minutes_ago(&format!("{item}-{minutes_ago}-{user}"), item, "like", minutes_ago))
+        .collect()
 }
 
 fn popular(client: &NodeClient, query: &str) -> Vec<String> {
@@ -103,7 +105,9 @@ fn windows_roll_down_to_an_hour_and_trending_items_are_those_that_rise() {
     for day in 0..6 {
         // The steady item is the most popular of the day, but a little less so than before.
         events.extend(likes_of_new_users("steady", if day == 0 { 40 } else { 50 }, day * MINUTES_PER_DAY + 12 * 60));
-        events.extend((0..9).map(|user| event_minutes_ago(&format!("fan{user}"), "habit", "like", day * MINUTES_PER_DAY + 120)));
+        events.extend(
+            (0..9).map(|user| event_minutes_ago(&format!("fan{user}"), "habit", "like", day * MINUTES_PER_DAY + 120)),
+        );
     }
     client.ingest(&events).unwrap();
     let last_day = [("steady", 40.0), ("habit", 9.0), ("morning", 5.0), ("last-night", 3.0), ("just-in", 2.0)];

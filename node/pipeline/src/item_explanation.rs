@@ -12,7 +12,9 @@ use crate::stages::explain::add_reasons;
 use crate::stages::load_user::load_user;
 use crate::stages::retrieve::{ScanRequest, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
-use docent_proto::internal::shard::{PopularitySearch, ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{
+    ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
+};
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::PageBuilder;
 use docent_steering::rules::CompiledRules;

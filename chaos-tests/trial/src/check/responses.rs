@@ -155,8 +155,10 @@ fn check_coverage(
     // If the user's blocks cannot be read, the response is empty and no item shard is queried.
     let is_withheld =
         recommendation.items.is_empty() && recommendation.has_degradation(RecordedDegradationKind::UserState);
-    let queries_all_shards =
-        matches!(operation.call, ClientCall::Recommend { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. }) && !is_withheld;
+    let queries_all_shards = matches!(
+        operation.call,
+        ClientCall::Recommend { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. }
+    ) && !is_withheld;
     if queries_all_shards && asked < u64::from(history.header.item_shards) {
         report("shard not queried", format!("{asked} of {} item shards were queried", history.header.item_shards));
     }

@@ -55,7 +55,10 @@ fn large_history(count: u64) -> HistoryBuilder {
             ClientCall::ReadBlocks { .. } => CallResponse::Blocks(state.blocks.clone()),
             ClientCall::ReadItem { .. } => CallResponse::Item { title: String::new(), is_taken_down: true, events: 0 },
             ClientCall::ReadMetadata {} => CallResponse::Metadata { live_version: 1, index: 5 },
-            ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. } => {
+            ClientCall::Recommend { .. }
+            | ClientCall::Similar { .. }
+            | ClientCall::Popular { .. }
+            | ClientCall::Trending { .. } => {
                 CallResponse::Recommendations(recorded_recommendation(RecordedItemSource::Popular, &["x1", "x2"]))
             }
             _ => CallResponse::Done {},

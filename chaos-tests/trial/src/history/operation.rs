@@ -191,7 +191,13 @@ impl ClientCall {
 
     /// Returns true if the call requests recommendations.
     pub fn is_query(&self) -> bool {
-        matches!(self, ClientCall::Recommend { .. } | ClientCall::Similar { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. })
+        matches!(
+            self,
+            ClientCall::Recommend { .. }
+                | ClientCall::Similar { .. }
+                | ClientCall::Popular { .. }
+                | ClientCall::Trending { .. }
+        )
     }
 
     /// Returns true if the call changes no state.

@@ -52,7 +52,10 @@ pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Option<String> {
         SequenceStatus::Kept => format!("kept, after {} epochs: {gain}", metrics.get(EPOCHS)?),
         SequenceStatus::Dropped => format!("dropped, because it did not clearly improve the ranker: {gain}"),
         SequenceStatus::TooFewEvents => {
-            format!("skipped, because {} ordered events are fewer than sequence_min_events", metrics.get(ORDERED_EVENTS)?)
+            format!(
+                "skipped, because {} ordered events are fewer than sequence_min_events",
+                metrics.get(ORDERED_EVENTS)?
+            )
         }
         SequenceStatus::OverBudget => {
             format!("skipped, because it needs a sequence_budget of at least {} CPU seconds", metrics.get(CPU_SECONDS)?)

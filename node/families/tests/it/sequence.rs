@@ -1,7 +1,7 @@
 //! What the sequence model adds to sampled softmax: the order of events, dense weights, and its place in a hybrid.
 use crate::fixture::{
-    TestDataset, TrainingFixture, algorithm_registry, biased_plan, open, parse_settings, random_assignment,
-    sequence_plan, softmax_plan, train_on_one_node, with_settings, hybrid_plan, phase, with_checkpoints,
+    TestDataset, TrainingFixture, algorithm_registry, biased_plan, hybrid_plan, open, parse_settings, phase,
+    random_assignment, sequence_plan, softmax_plan, train_on_one_node, with_checkpoints, with_settings,
 };
 use crate::{hashes, incremental::continuing};
 use bytes::Bytes;

@@ -14,7 +14,8 @@ use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
 use crate::user_rules::rules_for_user;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
+    FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest,
+    ShardResponse,
 };
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::rules::CompiledRules;

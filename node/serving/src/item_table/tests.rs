@@ -117,7 +117,8 @@ impl TestShard {
             entries.push((id, PopularityCounts { event_count: likes.into(), buckets }));
         }
         let virtual_worker = if likes[0].0.is_empty() { CATALOG_COUNTS_WORKER } else { 0 };
-        let chunk = PopularityCountsChunk { virtual_worker, digest, extends, segments: vec![encode(&entries).to_vec()] };
+        let chunk =
+            PopularityCountsChunk { virtual_worker, digest, extends, segments: vec![encode(&entries).to_vec()] };
         let user_shard = ShardId { keyspace: Keyspace::Users, index: user_shard };
         self.table.merge_counts(vec![(user_shard, &chunk)]).unwrap();
         self.table.publish_changed_counts();

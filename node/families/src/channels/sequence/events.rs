@@ -52,7 +52,8 @@ mod tests {
     #[test]
     fn the_newest_events_are_read_in_order_with_their_repeats() {
         let liked = [("a", [1, 3, 6]), ("b", [2, 4, 5])].map(|(id, times)| {
-            let like = |time_ms| LikeEvent { moment: EventMoment { time_ms, session: 0 }, weight: 1.0, is_purchase: false };
+            let like =
+                |time_ms| LikeEvent { moment: EventMoment { time_ms, session: 0 }, weight: 1.0, is_purchase: false };
             Interaction::from_likes(ItemId::new(id).unwrap(), times.map(like)).unwrap()
         });
         let feedback = UserFeedback { liked: liked.into(), ..UserFeedback::default() };

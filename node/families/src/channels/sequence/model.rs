@@ -40,7 +40,12 @@ impl SequenceModel {
         let encoder = UserEncoder::sum(global.settings.base.dim, means.all.len());
         let score_scale = ScoreScale::LogOdds { unit: global.settings.base.temperature };
         let vectors = VectorParameters { encoder, means, score_scale };
-        Ok(Self { encoder: global.encoder()?, length: global.settings.length, temperature: global.settings.base.temperature, vectors: Arc::new(vectors) })
+        Ok(Self {
+            encoder: global.encoder()?,
+            length: global.settings.length,
+            temperature: global.settings.base.temperature,
+            vectors: Arc::new(vectors),
+        })
     }
 
     /// Returns the length of an item row, including its popularity bias.

@@ -175,7 +175,8 @@ async fn build_global_part(
     let trained = &channels.last;
     let sequence = channels.sequence.clone();
     let vectors = job.build_global_part(trained).await?;
-    let request = CompositeRequest::BuildGlobalPart { vectors, sequence, ranker, item_count: trained.input.counts.items };
+    let request =
+        CompositeRequest::BuildGlobalPart { vectors, sequence, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await
 }
 

@@ -260,7 +260,8 @@ impl CompositeWorker {
                 let activity: Vec<ItemActivity> =
                     ids.map(|id| windows::item_activity(&days, id, &schema.features, is_replayed)).collect();
                 let keys = (virtual_worker, 0)..(virtual_worker + 1, 0);
-                let mut channels: Vec<Bytes> = retained.parts.lock().range(keys).map(|(_, bytes)| bytes.clone()).collect();
+                let mut channels: Vec<Bytes> =
+                    retained.parts.lock().range(keys).map(|(_, bytes)| bytes.clone()).collect();
                 let was_run_skipped = channels.len() + 1 == usize::from(preset.model_count());
                 if let Some(index) = preset.sequence_channel_index().filter(|_| was_run_skipped) {
                     channels.insert(index, inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default());

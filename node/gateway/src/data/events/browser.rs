@@ -106,7 +106,12 @@ impl Gateway {
 }
 
 /// Converts an event under the stricter rules for browsers.
-fn convert_browser_event(converter: &mut EventConverter<'_>, mut input: EventInput, schema: &Schema, retention: &EventRetention) -> Result<Event> {
+fn convert_browser_event(
+    converter: &mut EventConverter<'_>,
+    mut input: EventInput,
+    schema: &Schema,
+    retention: &EventRetention,
+) -> Result<Event> {
     refuse_server_field("import", input.import.is_some())?;
     // A user could otherwise have the cluster decrypt another person's session id into their own export.
     if input.session_id.as_deref().and_then(parse_exported).is_some() {

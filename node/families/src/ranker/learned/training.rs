@@ -26,7 +26,7 @@ const MIN_EXAMPLES_PER_KIND: usize = 100;
 const RIDGE_PENALTY: f64 = 12.0;
 /// Without smoothing, data in which nobody strays from their taste gives other items such low odds that no boost can
 /// bring them into a list.
-const LABEL_SMOOTHING: f32 = 0.08;
+const LABEL_SMOOTHING: f32 = 0.14;
 
 /// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
 const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 5] = [

@@ -233,7 +233,7 @@ impl LocalClusterLayout {
         }
         let lock = lock_directory(&dir)?;
         let is_new = existing.is_none();
-        let topology = match existing {
+        let mut topology = match existing {
             Some(topology) => {
                 requested.check_matches(&dir, &topology)?;
                 topology
@@ -241,7 +241,17 @@ impl LocalClusterLayout {
             None => requested.resolve(&dir)?,
         };
         let given_path = requested.data_key_file.as_deref().or(topology.data_key_file.as_deref());
-        let data_key_file = LocalDataKey::open(&dir, given_path, Some(&topology.data_key_fingerprint))?.path;
+        // A topology that was written by hand names no key. It may get one as long as the cluster has never started.
+        let needs_key = topology.data_key_fingerprint.is_empty() && !dir.join("secret").exists();
+        let required_key = (!needs_key).then_some(topology.data_key_fingerprint.as_str());
+        let data_key = LocalDataKey::open(&dir, given_path, required_key)?;
+        if needs_key {
+            topology.data_key_fingerprint = data_key.fingerprint;
+            // The file is written again below, with the key's fingerprint.
+            let file = dir.join(TOPOLOGY_FILE);
+            std::fs::remove_file(&file).map_err(|error| CliError::io("replace", &file, &error))?;
+        }
+        let data_key_file = data_key.path;
         let mut layout = LocalClusterLayout { dir, topology, data_key_file, credentials: None, is_new, _lock: lock };
         layout.write_missing_files()?;
         if requested.is_secure || layout.topology.is_secure {
@@ -480,6 +490,17 @@ mod tests {
         let token = std::fs::read_to_string(&token_file).unwrap();
         assert!(!prepare_two_nodes(&dir).is_new);
         assert_eq!(std::fs::read_to_string(&token_file).unwrap(), token);
+    }
+
+    #[test]
+    fn a_topology_written_by_hand_gets_a_data_key_once() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("cluster");
+        create_private_dir(&dir).unwrap();
+        let topology = "format = 1\nnodes = 2\ncoordinators = 1\nbase_port = 9700\nreplication = 1\n";
+        std::fs::write(dir.join(TOPOLOGY_FILE), topology).unwrap();
+        std::fs::remove_file(prepare_two_nodes(&dir).data_key_file).unwrap();
+        assert!(error_message(&dir, &RequestedTopology::default()).contains("cluster.key does not exist"));
     }
 
     #[test]

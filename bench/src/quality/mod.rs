@@ -56,18 +56,18 @@ enum QualitySection {
 type SectionFn = fn(&QualityArgs, &mut QualityReport) -> Result<()>;
 
 /// The measurement of one section on one dataset.
-struct QualityStep {
+struct DatasetMeasurement {
     section: QualitySection,
     dataset: &'static str,
     measure: SectionFn,
 }
 
-const fn step(section: QualitySection, dataset: &'static str, measure: SectionFn) -> QualityStep {
-    QualityStep { section, dataset, measure }
+const fn step(section: QualitySection, dataset: &'static str, measure: SectionFn) -> DatasetMeasurement {
+    DatasetMeasurement { section, dataset, measure }
 }
 
 /// The steps that run by default. The short ones come last, so that no core is idle for long at the end.
-const DEFAULT_STEPS: &[QualityStep] = &[
+const DEFAULT_STEPS: &[DatasetMeasurement] = &[
     step(QualitySection::SequenceAlone, BEAUTY, sequence::beauty_with_sequence_model),
     step(QualitySection::NextClick, DIGINETICA, next_click::diginetica),
     step(QualitySection::NextOrder, TA_FENG, next_order::ta_feng),
@@ -85,7 +85,7 @@ const DEFAULT_STEPS: &[QualityStep] = &[
 ];
 
 /// The steps that replace [`DEFAULT_STEPS`] if there are no public datasets.
-const GENERATED_STEPS: &[QualityStep] = &[
+const GENERATED_STEPS: &[DatasetMeasurement] = &[
     step(QualitySection::LaterVisit, GENERATED, generated::later_visit),
     step(QualitySection::Clicks, GENERATED, generated::clicks),
     step(QualitySection::NextDays, GENERATED, generated::next_days),
@@ -93,7 +93,7 @@ const GENERATED_STEPS: &[QualityStep] = &[
 ];
 
 /// The steps that run only on request. They print as they go, so they run one at a time.
-const EXTRA_STEPS: &[QualityStep] = &[
+const EXTRA_STEPS: &[DatasetMeasurement] = &[
     step(QualitySection::Next, MOVIELENS, next_item::movielens),
     step(QualitySection::Next, AMAZON, next_item::amazon),
     step(QualitySection::Context, FOURSQUARE, context::foursquare),
@@ -208,7 +208,7 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     }
     args.validate()?;
     let default_steps = select_default_steps(&args);
-    let extra_steps: Vec<&QualityStep> = EXTRA_STEPS
+    let extra_steps: Vec<&DatasetMeasurement> = EXTRA_STEPS
         .iter()
         .filter(|step| !args.generated && args.only.contains(&step.section) && args.includes_dataset(step.dataset))
         .collect();
@@ -234,7 +234,7 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
 
 /// Returns the selected steps among those that run by default. A missing dataset is skipped, unless it or its section
 /// was requested by name, in which case its step fails.
-fn select_default_steps(args: &QualityArgs) -> Vec<&'static QualityStep> {
+fn select_default_steps(args: &QualityArgs) -> Vec<&'static DatasetMeasurement> {
     let is_requested_by_name = !args.only.is_empty() || !args.data.is_empty();
     let has_public_data = DEFAULT_STEPS.iter().any(|step| dataset_dir::find_path(step.dataset).is_some());
     let must_generate = !has_public_data && !is_requested_by_name;
@@ -260,7 +260,7 @@ fn select_default_steps(args: &QualityArgs) -> Vec<&'static QualityStep> {
 
 /// Runs `--jobs` steps at a time, because importing, querying and parts of training leave a core idle. Returns their
 /// misses.
-fn run_concurrently(args: &QualityArgs, steps: &[&QualityStep]) -> Vec<String> {
+fn run_concurrently(args: &QualityArgs, steps: &[&DatasetMeasurement]) -> Vec<String> {
     let next_index = AtomicUsize::new(0);
     let misses = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -278,7 +278,7 @@ fn run_concurrently(args: &QualityArgs, steps: &[&QualityStep]) -> Vec<String> {
 }
 
 /// Runs one step and returns its misses. An error counts as a miss.
-fn run_step(args: &QualityArgs, step: &QualityStep, mut report: QualityReport) -> Vec<String> {
+fn run_step(args: &QualityArgs, step: &DatasetMeasurement, mut report: QualityReport) -> Vec<String> {
     let start = Instant::now();
     if let Err(error) = (step.measure)(args, &mut report) {
         report.record_failure(&error);

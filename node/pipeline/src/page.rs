@@ -7,7 +7,7 @@ use docent_types::ItemId;
 use docent_types::query::RecommendedItem;
 
 /// What the fetch rounds of one page share.
-pub(crate) struct FetchState {
+pub(crate) struct PageFetchState {
     /// The time after which no round is repeated.
     pub(crate) deadline: Deadline,
     /// The items not to retrieve again: those that are pinned or reserved, and those that hydration has dropped.

@@ -2,7 +2,7 @@
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
-use crate::page::{FetchState, FillOutcome, FilledPage, FinishedPage, item_ids};
+use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
 use crate::stages::{business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
@@ -72,7 +72,7 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
 
     let deadline = context.partial_deadline(70);
     let pins = business_rules::fetch_pinned_items(context, query, report).await?;
-    let mut fetch = FetchState { deadline, skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect() };
+    let mut fetch = PageFetchState { deadline, skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect() };
     let mut page = business_rules::new_page(context, pins);
 
     let outcome = if context.rules.reserves.is_empty() {
@@ -100,7 +100,7 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
     query: &PreparedQuery,
     filter: &ItemFilter,
     page: &mut PageBuilder,
-    fetch: &mut FetchState,
+    fetch: &mut PageFetchState,
     report: &mut QueryReport,
 ) -> Result<FillOutcome> {
     let pinned_count = fetch.skipped_ids.len();

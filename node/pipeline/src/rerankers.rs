@@ -280,7 +280,8 @@ pub(crate) fn fill_page(page: &mut PageBuilder, pool: &RerankPool<'_>, layout: P
     })
 }
 
-/// Returns those of the ascending `candidates` that are below `end`, or all of them if there are none.
+/// Narrows `candidates`, which are ascending indexes into the pool, to those among its first `end` entries. If none of
+/// them is, they are all returned, so that there is always one to choose.
 fn first_part_or_all(candidates: &[usize], end: usize) -> &[usize] {
     let first_part = &candidates[..candidates.partition_point(|candidate| *candidate < end)];
     if first_part.is_empty() { candidates } else { first_part }

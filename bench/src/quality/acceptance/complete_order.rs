@@ -3,7 +3,7 @@
 use crate::dataset_dir;
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::top_scored;
-use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolRun, TestCase, item_ids};
+use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolCluster, TestCase, item_ids};
 use crate::quality::datasets::{self, IdNumbering, ONLINE_RETAIL};
 use crate::quality::scoring::{HR_10, QualityReport, QualityRequirement};
 use anyhow::{Context, Result};
@@ -28,7 +28,7 @@ pub(crate) fn online_retail(args: &QualityArgs, report: &mut QualityReport) -> R
     let baseline = protocol.score_baseline(|basket| co_occurrence.recommend(basket));
     let requirement = QualityRequirement::ClearlyWinWithTarget(0.210);
 
-    let mut run = ProtocolRun::start(args, &protocol)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
     let basket = run.train_and_score(report)?;
     report.print_title("What completes an order", basket.len());
     report.compare(HR_10, ("plain basket", &basket), ("same orders", &baseline), requirement);

@@ -2,7 +2,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::score_popularity;
-use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolRun, TestCase};
+use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolCluster, TestCase};
 use crate::quality::datasets::{self, items_by_user, split_histories};
 use crate::quality::scoring::{NDCG_10, QualityReport, QualityRequirement};
 use anyhow::Result;
@@ -33,7 +33,7 @@ pub(super) fn measure_later_visit(
     let mut protocol = split_protocol(&events, length_before_later_visit, args.validation);
     protocol.sample(args, usize::MAX);
 
-    let mut run = ProtocolRun::start(args, &protocol)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;
     run.train(report, "--algorithm blend")?;
     let blend = run.score_live_version()?;
@@ -59,7 +59,7 @@ pub(super) fn measure_clicks(
     protocol.metadata = metadata;
     protocol.sample(args, usize::MAX);
 
-    let mut run = ProtocolRun::start(args, &protocol)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
     run.train(report, &args.train_args)?;
     let lists = run.recommend(&[])?;
     report.print_title("Clicks, lists as served", lists.len());

@@ -3,7 +3,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::top_scored;
-use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolRun, TestCase};
+use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolCluster, TestCase};
 use crate::quality::datasets::{self, CITEULIKE, items_by_user};
 use crate::quality::scoring::{NDCG_20, QualityReport, QualityRequirement, RECALL_20};
 use anyhow::{Result, ensure};
@@ -39,7 +39,7 @@ pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Resul
     let mut protocol = EvaluationProtocol { metadata, ..EvaluationProtocol::ending_with_last_event(train, cases, K) };
     protocol.sample(args, usize::MAX);
 
-    let mut run = ProtocolRun::start(args, &protocol)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
     run.train(report, &args.train_args)?;
     run.cluster.put_entities("item", &protocol.metadata.items, &cold)?;
     jobs::wait_until_idle(&run.cluster.cluster)?;

@@ -2,7 +2,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::{first_distinct, top_scored};
-use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolRun, TestCase, item_ids};
+use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolCluster, TestCase, item_ids};
 use crate::quality::datasets::{self, DIGINETICA};
 use crate::quality::scoring::{HR_20, MRR_20, QualityReport, QualityRequirement};
 use anyhow::Result;
@@ -34,7 +34,7 @@ pub(crate) fn diginetica(args: &QualityArgs, report: &mut QualityReport) -> Resu
     let mut protocol = EvaluationProtocol::new(view_events(&sessions), end_ms, cases, K);
     protocol.sample(args, SAMPLE_SIZE);
 
-    let scores = ProtocolRun::start(args, &protocol)?.train_and_score(report)?;
+    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
     let baseline = NearbyClicks::count(&sessions);
     let baseline_scores = protocol.score_baseline(|clicks| baseline.recommend(clicks));
     report.print_title("The next click", scores.len());

@@ -4,7 +4,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::score_recent_popularity;
-use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolRun, TestCase};
+use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolCluster, TestCase};
 use crate::quality::datasets::{self, AMAZON, items_by_user};
 use crate::quality::scoring::{MeanEstimate, NDCG_20, QualityReport, QualityRequirement};
 use anyhow::{Context, Result};
@@ -52,7 +52,7 @@ pub(super) fn measure(
     requirement: QualityRequirement,
 ) -> Result<()> {
     protocol.sample(args, usize::MAX);
-    let mut run = ProtocolRun::start(args, &protocol)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
     let scores = run.train_and_score(report)?;
     report.print_title(title, scores.len());
     let week = score_recent_popularity(&protocol, 7 * DAY_MS);

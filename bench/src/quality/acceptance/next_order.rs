@@ -2,7 +2,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::{first_distinct, most_frequent};
-use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolRun, TestCase};
+use crate::quality::acceptance::protocol::{DAY_MS, EvaluationProtocol, ProtocolCluster, TestCase};
 use crate::quality::datasets::{self, TA_FENG};
 use crate::quality::scoring::{NDCG_10, QualityReport, QualityRequirement, RECALL_10};
 use anyhow::{Context, Result};
@@ -23,7 +23,7 @@ pub(crate) fn ta_feng(args: &QualityArgs, report: &mut QualityReport) -> Result<
     let mut protocol = hold_out_last_orders(orders, args.validation);
     protocol.sample(args, SAMPLE_SIZE);
 
-    let scores = ProtocolRun::start(args, &protocol)?.train_and_score(report)?;
+    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
     let best_sellers = most_frequent(protocol.events.iter().map(|event| event.item));
     let baseline = protocol.score_baseline(|purchases| favourites(purchases, &best_sellers));
     report.print_title("The next order", scores.len());

@@ -2,7 +2,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::score_popularity;
-use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolRun, TestCase};
+use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolCluster, TestCase};
 use crate::quality::datasets::{self, CITEULIKE, GOWALLA, TrainTestEvents, items_by_user};
 use crate::quality::scoring::{NDCG_20, QualityReport, QualityRequirement, RECALL_20};
 use anyhow::Result;
@@ -54,7 +54,7 @@ fn measure(
     let cases = TestCase::for_known_users(&items_by_user(&train), &items_by_user(&test));
     let mut protocol = EvaluationProtocol::ending_with_last_event(datasets::without_repeats(train), cases, K);
     protocol.sample(args, SAMPLE_SIZE);
-    let scores = ProtocolRun::start(args, &protocol)?.train_and_score(report)?;
+    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
     let popularity = score_popularity(&protocol);
     report.print_title(title, scores.len());
     for (metric, requirement) in [RECALL_20, NDCG_20].into_iter().zip(requirements) {

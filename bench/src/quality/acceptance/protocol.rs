@@ -105,7 +105,7 @@ impl EvaluationProtocol {
 }
 
 /// A cluster that holds a protocol's training data.
-pub(super) struct ProtocolRun<'a> {
+pub(super) struct ProtocolCluster<'a> {
     args: &'a QualityArgs,
     protocol: &'a EvaluationProtocol,
     /// The time at which the training data ends, in milliseconds since 1970.
@@ -113,16 +113,16 @@ pub(super) struct ProtocolRun<'a> {
     pub(super) cluster: CorpusCluster,
 }
 
-impl<'a> ProtocolRun<'a> {
+impl<'a> ProtocolCluster<'a> {
     /// Starts a single node and imports the training data, shifted so that it ends now.
-    pub(super) fn start(args: &'a QualityArgs, protocol: &'a EvaluationProtocol) -> Result<ProtocolRun<'a>> {
-        ProtocolRun::start_cluster(args, protocol, 1, jiff::Timestamp::now().as_millisecond())
+    pub(super) fn start(args: &'a QualityArgs, protocol: &'a EvaluationProtocol) -> Result<ProtocolCluster<'a>> {
+        ProtocolCluster::start_cluster(args, protocol, 1, jiff::Timestamp::now().as_millisecond())
     }
 
     /// Replaces the cluster with one of `nodes` nodes that holds the same events with the same times.
-    pub(super) fn restart_with_nodes(self, nodes: usize) -> Result<ProtocolRun<'a>> {
+    pub(super) fn restart_with_nodes(self, nodes: usize) -> Result<ProtocolCluster<'a>> {
         drop(self.cluster);
-        ProtocolRun::start_cluster(self.args, self.protocol, nodes, self.end_ms)
+        ProtocolCluster::start_cluster(self.args, self.protocol, nodes, self.end_ms)
     }
 
     fn start_cluster(
@@ -130,7 +130,7 @@ impl<'a> ProtocolRun<'a> {
         protocol: &'a EvaluationProtocol,
         nodes: usize,
         end_ms: i64,
-    ) -> Result<ProtocolRun<'a>> {
+    ) -> Result<ProtocolCluster<'a>> {
         let options = TestClusterOptions {
             nodes,
             coordinators: 1,
@@ -142,7 +142,7 @@ impl<'a> ProtocolRun<'a> {
         let events = protocol.events_ending_at(end_ms);
         let cluster = CorpusCluster::load(TestCluster::start(&options)?, &events, &protocol.metadata)?;
         cluster.put_entities("item", &protocol.metadata.items, &protocol.listed_items)?;
-        Ok(ProtocolRun { args, protocol, end_ms, cluster })
+        Ok(ProtocolCluster { args, protocol, end_ms, cluster })
     }
 
     /// Trains with no flags but those of `--train-args`, and scores the lists of the new version.

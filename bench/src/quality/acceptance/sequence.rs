@@ -2,7 +2,7 @@
 
 use crate::quality::QualityArgs;
 use crate::quality::acceptance::baselines::score_popularity;
-use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolRun, TestCase};
+use crate::quality::acceptance::protocol::{EvaluationProtocol, ProtocolCluster, TestCase};
 use crate::quality::datasets::{self, BEAUTY, items_by_user};
 use crate::quality::scoring::{HR_10, NDCG_10, QualityReport, QualityRequirement};
 use anyhow::Result;
@@ -17,7 +17,7 @@ const LIKE_INTERVAL_MS: i64 = 3_600_000;
 pub(crate) fn beauty(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let mut protocol = read_beauty(args)?;
     protocol.sample(args, SAMPLE_SIZE);
-    let scores = ProtocolRun::start(args, &protocol)?.train_and_score(report)?;
+    let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
     let popularity = score_popularity(&protocol);
     report.print_title("The next item of a sequence", scores.len());
     for (metric, recorded, target) in [(HR_10, 0.102, 0.112), (NDCG_10, 0.062, 0.068)] {
@@ -33,7 +33,7 @@ pub(crate) fn beauty_with_sequence_model(args: &QualityArgs, report: &mut Qualit
     // The requirement allows no interval, so all users are scored.
     protocol.sample(args, usize::MAX);
     let flags = format!("--algorithm sequence {}", args.train_args);
-    let mut run = ProtocolRun::start(args, &protocol)?;
+    let mut run = ProtocolCluster::start(args, &protocol)?;
     run.train(report, &flags)?;
     let scores = run.score_live_version()?;
     let popularity = score_popularity(&protocol);

@@ -6,7 +6,7 @@
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
-use crate::page::{FetchState, FillOutcome, item_ids};
+use crate::page::{FillOutcome, PageFetchState, item_ids};
 use crate::pipeline::fill_positions;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
@@ -22,7 +22,7 @@ pub(crate) async fn fill_with_reserves<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
     query: &PreparedQuery,
     page: &mut PageBuilder,
-    fetch: &mut FetchState,
+    fetch: &mut PageFetchState,
     report: &mut QueryReport,
 ) -> Result<FillOutcome> {
     let reserves = &query.rules(context).reserves;

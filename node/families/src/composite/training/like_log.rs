@@ -26,7 +26,8 @@ pub(super) struct LikeLog {
 }
 
 impl LikeLog {
-    /// Adds one user's likes of one item, given by their ascending times.
+    /// Records one user's likes of one item, at ascending `times` in Unix milliseconds. Of those before `start_ms`, only
+    /// the newest counts.
     fn add_user(&mut self, times: impl Iterator<Item = i64>, start_ms: i64) {
         let mut previous_ms = None;
         let mut last_before_start = None;

@@ -11,7 +11,7 @@
 
 use super::owner_index::{ChannelLists, ReplayQuery};
 use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
-use super::replay_points::{ChosenPoint, NextLike, PointKind, choose_points, cold_start_points, next_likes};
+use super::replay_points::{ChosenPoint, PointKind, TargetLike, choose_points, cold_start_points, next_likes};
 use super::timeline::{TimelineView, UserEvents, into_batches};
 use crate::channels::{CandidateList, EventTypeTable};
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
@@ -72,8 +72,8 @@ struct GroundTruth {
 }
 
 impl GroundTruth {
-    fn new(user: TimelineView<'_>, known: &KnownItems, likes: &[NextLike]) -> GroundTruth {
-        let hits = likes.iter().filter_map(|NextLike { event, relevance }| {
+    fn new(user: TimelineView<'_>, known: &KnownItems, likes: &[TargetLike]) -> GroundTruth {
+        let hits = likes.iter().filter_map(|TargetLike { event, relevance }| {
             let number = known.get(user.item_id(event.item))?.number;
             Some(Hit { relevance: *relevance, position: user.position(event.details), ..Hit::new(number) })
         });
@@ -369,7 +369,7 @@ impl Replayer {
         known: &KnownItems,
         chosen: &ChosenPoint,
         past: &[TimelineEvent],
-        next: &[NextLike],
+        next: &[TargetLike],
     ) -> ReplayedRequest {
         let now_ms = next.first().map_or(i64::MAX, |like| like.event.timestamp_ms);
         let own: BTreeSet<u32> = past.iter().map(|event| event.item).collect();
@@ -394,11 +394,11 @@ impl Replayer {
         &self,
         user: TimelineView<'_>,
         query: &CompositeQuery,
-        next: &[NextLike],
-    ) -> Option<(CompositeQuery, Vec<NextLike>)> {
+        next: &[TargetLike],
+    ) -> Option<(CompositeQuery, Vec<TargetLike>)> {
         let has_clock = self.model.statistics.has_clock;
         let context_of =
-            |like: &NextLike| user.encoded_context(like.event.details, has_clock.then_some(like.event.timestamp_ms));
+            |like: &TargetLike| user.encoded_context(like.event.details, has_clock.then_some(like.event.timestamp_ms));
         let context = context_of(next.first()?);
         let mut with_context = query.clone();
         with_context.apply_context(&self.model, &context);

@@ -132,9 +132,9 @@ fn anonymous_history_start(events: &[TimelineEvent], offset: usize, kind: PointK
     }
 }
 
-/// A like that a point should predict.
+/// A held-out like that the ranker should predict at a replay point.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NextLike {
+pub(super) struct TargetLike {
     pub(super) event: TimelineEvent,
     /// Above 0 and at most 1.
     pub(super) relevance: f32,
@@ -145,9 +145,9 @@ pub(super) struct NextLike {
 /// Within a visit a list is replaced after each like, so it should have the very next one. At the start of a visit
 /// nothing tells what comes first, so all of the visit counts the same. The same holds for all that a cold-start
 /// user does. An event with a larger weight counts more.
-pub(super) fn next_likes(future: &[TimelineEvent], kind: PointKind, horizon: usize) -> Vec<NextLike> {
+pub(super) fn next_likes(future: &[TimelineEvent], kind: PointKind, horizon: usize) -> Vec<TargetLike> {
     let horizon = if kind == PointKind::WithinOrder { horizon.min(MAX_ORDER_LIKES) } else { horizon };
-    let mut likes: Vec<NextLike> = Vec::new();
+    let mut likes: Vec<TargetLike> = Vec::new();
     let mut nearness = 1.0;
     for (index, event) in future.iter().enumerate() {
         let previous = future[index.saturating_sub(1)];
@@ -164,7 +164,7 @@ pub(super) fn next_likes(future: &[TimelineEvent], kind: PointKind, horizon: usi
         let relevance = nearness * event.weight.sqrt();
         match likes.iter_mut().find(|like| like.event.item == event.item) {
             Some(like) => like.relevance = like.relevance.max(relevance),
-            None => likes.push(NextLike { event: *event, relevance }),
+            None => likes.push(TargetLike { event: *event, relevance }),
         }
     }
     let max_relevance = likes.iter().map(|like| like.relevance).fold(f32::MIN_POSITIVE, f32::max);

@@ -56,6 +56,23 @@ test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout 
 TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || echo 2)
 test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=N for a larger machine
 	$(call run-tests,--tests,$(TEST_THREADS))
+	$(MAKE) --no-print-directory test-web
+
+.PHONY: setup-web test-binary test-web typescript-types
+setup-web: # Only the targets below need Node.js and Chromium.
+	@.ci/setup web
+
+# Builds target/debug/docent with the features that the tests unify, so that nothing is built twice.
+test-binary: setup
+	cargo test --locked --workspace --tests --no-run --quiet
+
+NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
+
+test-web: setup-web test-binary ## The last part of `make test`: the TypeScript client, and the console in Chromium
+	(cd clients/typescript && $(NPM_INSTALL) && npm test)
+
+typescript-types: setup-web test-binary ## Generate the TypeScript client's types from the OpenAPI document
+	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)
 
 quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
 	target/release/docent-bench quality $(ARGS)

@@ -165,6 +165,13 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -timeout=60 -entropic_scale_per_exec_time=1 -print_final_stats=1
 	done
 
+.PHONY: console
+console: ## Check the web console and rebuild its bundle, node/console/dist, which is committed. Needs Node.js 20.19 or later
+	cd node/console
+	npm ci
+	npm run check
+	npm run build
+
 DENY_CHECKS ?= licenses bans sources advisories
 .PHONY: deny
 deny: ## Licences, sources and security advisories of all dependencies. Needs cargo-deny, and the network for advisories

@@ -1,0 +1,9 @@
+// The client through which the console calls the public API of the node that served it.
+
+import { DocentClient } from "@docent/client";
+import { session } from "./session";
+
+/** The address of the API, with any path prefix that a proxy has added. It ends in a slash. */
+export const API_URL = new URL(".", location.href);
+
+export const client = new DocentClient({ baseUrl: API_URL, apiKey: () => session.get().apiKey, timeoutMs: 15_000 });

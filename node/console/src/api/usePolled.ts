@@ -1,0 +1,63 @@
+// Reads from the API and keeps the result fresh.
+
+import { keepPreviousData, useQuery } from "@tanstack/react-query";
+import { useRef } from "react";
+import { errorStatus } from "./errors";
+
+/** The latest result of a repeated call. If the last call failed, it has both the earlier data and the error. */
+export interface Polled<T> {
+  data: T | undefined;
+  error: Error | undefined;
+  /** When `data` arrived, in milliseconds since 1970. */
+  updatedMs: number | undefined;
+  isFetching: boolean;
+  refresh(): void;
+}
+
+export interface PollOptions {
+  /** The time between calls, or false to call only when the key changes or after an action. Default: 5,000. */
+  intervalMs?: number | false;
+  /** Whether to call at all. Default: true. */
+  isEnabled?: boolean;
+  /** Whether the previous key's data stays until the new key's arrives, as suits a search box. Default: false. */
+  keepsPreviousData?: boolean;
+}
+
+/**
+ * Calls `load` now and then at an interval, except while the tab is hidden. Components with equal keys share one call,
+ * so `key` must contain everything that `load` depends on.
+ */
+export function usePolled<T>(
+  key: readonly unknown[],
+  load: (signal: AbortSignal) => Promise<T>,
+  { intervalMs = 5000, isEnabled = true, keepsPreviousData = false }: PollOptions = {},
+): Polled<T> {
+  const query = useQuery({
+    queryKey: key,
+    queryFn: ({ signal }) => load(signal),
+    enabled: isEnabled,
+    // The cluster audits every refusal, and a key's roles never change, so a refused call is not repeated.
+    refetchInterval: ({ state }) => (isRefusal(state.error) ? false : intervalMs),
+    refetchOnWindowFocus: ({ state }) => intervalMs !== false && !isRefusal(state.error),
+    placeholderData: keepsPreviousData ? keepPreviousData : undefined,
+  });
+
+  // While it repeats a call that has never succeeded, the library forgets the error, and the view would flicker.
+  const lastError = useRef<Error>(undefined);
+  const isRepeatingFailedCall = query.isPending && query.errorUpdateCount > 0;
+  if (!isRepeatingFailedCall) {
+    lastError.current = query.error ?? undefined;
+  }
+
+  return {
+    data: query.data,
+    error: lastError.current,
+    updatedMs: query.dataUpdatedAt === 0 ? undefined : query.dataUpdatedAt,
+    isFetching: query.isFetching,
+    refresh: () => void query.refetch(),
+  };
+}
+
+function isRefusal(error: Error | null): boolean {
+  return errorStatus(error ?? undefined) === 403;
+}

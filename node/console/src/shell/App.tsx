@@ -1,0 +1,77 @@
+// The frame around all views.
+
+import "./shell.css";
+import { Compass } from "lucide-react";
+import { Suspense, useEffect, useRef } from "react";
+import { errorStatus } from "@/api/errors";
+import { useCaller } from "@/api/queries";
+import { session } from "@/api/session";
+import { useRoute } from "@/lib/navigation";
+import { hrefTo } from "@/lib/route";
+import { useStore } from "@/lib/store";
+import { Button, Card, EmptyState, LinkButton, Loaded, LoadingState, Page, Toasts } from "@/ui";
+import { OutageBanner } from "./OutageBanner";
+import { Sidebar } from "./Sidebar";
+import { SignInPage } from "./SignInPage";
+import { ViewErrorBoundary } from "./ViewErrorBoundary";
+import { VIEWS } from "./views";
+
+export function App() {
+  const needsKey = useStore(session).signIn !== undefined;
+  return (
+    <>
+      {needsKey ? <SignInPage /> : <ConsoleOnceIdentified />}
+      <Toasts />
+    </>
+  );
+}
+
+/** Shows no view until the node has said who the viewer is, so that views need not guess what is allowed. */
+function ConsoleOnceIdentified() {
+  const caller = useCaller();
+  // A key for web pages is valid, but not for the console.
+  if (errorStatus(caller.error) === 403) {
+    return <SignInPage />;
+  }
+  return <Loaded from={caller}>{() => <Console />}</Loaded>;
+}
+
+function Console() {
+  const segment = useRoute().segments[0] ?? "";
+  const view = VIEWS.find((view) => view.segment === segment);
+  const mainRef = useRef<HTMLElement>(null);
+
+  // A new view starts at its top, as a new page would.
+  useEffect(() => {
+    scrollTo(0, 0);
+  }, [segment]);
+
+  return (
+    <div className="console">
+      <div className="skip-link">
+        <Button onClick={() => mainRef.current?.focus()}>Skip to content</Button>
+      </div>
+      <Sidebar currentView={view} />
+      <main ref={mainRef} className="stack" tabIndex={-1}>
+        <OutageBanner />
+        <ViewErrorBoundary key={segment}>
+          <Suspense fallback={<LoadingState />}>{view ? <view.component /> : <UnknownView />}</Suspense>
+        </ViewErrorBoundary>
+      </main>
+    </div>
+  );
+}
+
+function UnknownView() {
+  return (
+    <Page title="Page not found">
+      <Card>
+        <EmptyState
+          icon={Compass}
+          title="The console has no page at this address"
+          action={<LinkButton href={hrefTo([])}>Go to the overview</LinkButton>}
+        />
+      </Card>
+    </Page>
+  );
+}

@@ -1,0 +1,22 @@
+// Says which node the console is connected to, and with which key.
+
+import { API_URL } from "@/api/client";
+import { useCaller } from "@/api/queries";
+
+export function ConnectionSummary() {
+  const { data: caller, error } = useCaller();
+  return (
+    <div className="connection" data-tone={error ? "danger" : "good"}>
+      <span className="dot" />
+      <strong>{error ? "Disconnected" : "Connected"}</strong>
+      <span className="muted truncate" title={API_URL.href}>
+        {API_URL.host}
+      </span>
+      {caller?.key && (
+        <span className="muted truncate" title={`Roles: ${caller.roles.join(", ")}`}>
+          Key: {caller.key.name}
+        </span>
+      )}
+    </div>
+  );
+}

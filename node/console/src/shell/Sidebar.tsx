@@ -1,0 +1,50 @@
+// The navigation. On a phone it is a bar with a menu button.
+
+import { LogOut, Menu, X } from "lucide-react";
+import { useState } from "react";
+import { session, signOut } from "@/api/session";
+import { hrefTo } from "@/lib/route";
+import { useStore } from "@/lib/store";
+import { IconButton } from "@/ui";
+import { Brand } from "./Brand";
+import { ConnectionSummary } from "./ConnectionSummary";
+import { ThemeSwitch } from "./ThemeSwitch";
+import { type View, VIEWS } from "./views";
+
+export function Sidebar({ currentView }: { currentView: View | undefined }) {
+  const [isMenuOpen, setIsMenuOpen] = useState(false);
+  const hasKey = useStore(session).apiKey !== undefined;
+  return (
+    <header className="sidebar" data-open={isMenuOpen}>
+      <div className="sidebar-top">
+        <Brand />
+        <IconButton
+          icon={isMenuOpen ? X : Menu}
+          label="Menu"
+          aria-expanded={isMenuOpen}
+          onClick={() => setIsMenuOpen(!isMenuOpen)}
+        />
+      </div>
+      <nav aria-label="Main">
+        {VIEWS.map((view) => (
+          <a
+            key={view.segment}
+            href={hrefTo([view.segment])}
+            aria-current={view === currentView ? "page" : undefined}
+            onClick={() => setIsMenuOpen(false)}
+          >
+            <view.icon />
+            {view.label}
+          </a>
+        ))}
+      </nav>
+      <div className="sidebar-bottom">
+        <ConnectionSummary />
+        <div className="row spread">
+          <ThemeSwitch />
+          {hasKey && <IconButton icon={LogOut} label="Sign out" onClick={() => signOut()} />}
+        </div>
+      </div>
+    </header>
+  );
+}

@@ -1,0 +1,7 @@
+// The Cluster view.
+
+import { Page } from "@/ui";
+
+export default function ClusterView() {
+  return <Page title="Cluster">{null}</Page>;
+}

@@ -1,0 +1,7 @@
+// The Data view.
+
+import { Page } from "@/ui";
+
+export default function DataView() {
+  return <Page title="Data">{null}</Page>;
+}

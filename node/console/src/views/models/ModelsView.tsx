@@ -1,0 +1,7 @@
+// The Models view.
+
+import { Page } from "@/ui";
+
+export default function ModelsView() {
+  return <Page title="Models">{null}</Page>;
+}

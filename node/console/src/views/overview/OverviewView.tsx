@@ -1,0 +1,7 @@
+// The Overview view.
+
+import { Page } from "@/ui";
+
+export default function OverviewView() {
+  return <Page title="Overview">{null}</Page>;
+}

@@ -172,6 +172,12 @@ console: ## Check the web console and rebuild its bundle, node/console/dist, whi
 	npm run check
 	npm run build
 
+.PHONY: check-intervals
+check-intervals: setup ## Compare the fixed-horizon interval of experiments with that of tea-tasting from PyPI
+	[ -d target/tea-tasting/tea_tasting ] || .ci/pip target/tea-tasting tea-tasting==1.14.0
+	cargo build --locked -p docent-types --example compare_means
+	PYTHONPATH=target/tea-tasting python3 bench/baselines/welch_interval.py target/debug/examples/compare_means
+
 DENY_CHECKS ?= licenses bans sources advisories
 .PHONY: deny
 deny: ## Licences, sources and security advisories of all dependencies. Needs cargo-deny, and the network for advisories

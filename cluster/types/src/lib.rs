@@ -20,6 +20,7 @@
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
 //! | [`outcomes`] | click and purchase rates with confidence intervals |
 //! | [`audience`] | the limits of an item's audience |
+//! | [`statistics`] | intervals and checks for online experiments |
 //! | [`listing`] | pages of items, users and jobs |
 //! | [`shard`] | keyspaces, slots, shards and log positions |
 //! | [`command`] | the commands of the shards' logs, and their outcomes |
@@ -77,6 +78,7 @@ pub mod schedule;
 pub mod schema;
 pub mod shard;
 pub mod split;
+pub mod statistics;
 pub mod study;
 pub mod training;
 pub mod user;

@@ -11,6 +11,7 @@ use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::algorithm::UserFeedback;
 use docent_serving::cache::{CacheVersion, HeapSize};
+use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
@@ -39,6 +40,8 @@ pub struct HistorySummary {
     hidden_until_ms: i64,
     /// The user's likes and dislikes.
     pub feedback: UserFeedback,
+    /// See [`UserHistoryView::ignored_items`].
+    pub ignored_items: Option<IgnoredItems>,
 }
 
 /// User state that applies regardless of the history.
@@ -82,6 +85,7 @@ impl HeapSize for HistorySummary {
             + hidden_bytes
             + interaction_bytes
             + block_bytes
+            + self.ignored_items.as_ref().map_or(0, IgnoredItems::heap_bytes)
     }
 }
 
@@ -278,7 +282,7 @@ impl HistoryReader {
             attribute_features: history.attribute_features,
             ..self.build_feedback(history.positives, history.negatives)
         };
-        Ok(HistorySummary { restrictions, hidden, hidden_until_ms, feedback })
+        Ok(HistorySummary { restrictions, hidden, hidden_until_ms, feedback, ignored_items: history.ignored_items })
     }
 
     /// Keeps the newest likes and dislikes, up to their limits.

@@ -1,11 +1,13 @@
 //! The shard leader's side of the recommendation store: reading stored recommendations and removing expired ones.
 
 use crate::backup::ensure_not_restoring;
+use crate::histories::HistorySummary;
 use crate::internal_error;
 use crate::local_replica::{LocalReplica, LocalReplicas};
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_shard::fatigue::IgnoredItems;
 use docent_shard::recommendation_store::{self, UserRecommendationStore};
-use docent_shard::{EventInterpretation, Interaction, StateView};
+use docent_shard::{EventInterpretation, StateView};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ItemId, Keyspace, Result, TenantId, codec};
@@ -21,19 +23,23 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the work of one log entry: applying it reads up to 10,000 impressions for each user.
 const MAX_USERS_PER_PROPOSAL: usize = 20;
 
-/// Returns the items to demote because the user was shown them repeatedly without liking them, each with its number of
-/// impressions. Reads nothing unless the schema enables fatigue.
+/// Returns the items to demote because the user keeps ignoring them, each with its number of visits. Reads the stored
+/// recommendations only if the schema enables fatigue and the user has no recent impression events.
 pub(crate) fn fatigued_items(
     replica: &LocalReplica,
     user_store: UserRecommendationStore<'_>,
-    likes: &[Interaction],
+    history: &HistorySummary,
     EventInterpretation { schema, now_ms }: EventInterpretation<'_>,
 ) -> Result<BTreeMap<ItemId, u32>> {
-    let Some(settings) = schema.recommendations.as_ref().filter(|settings| settings.fatigue > 0) else {
+    let (Some(settings), Some(threshold)) = (&schema.recommendations, schema.fatigue_threshold()) else {
         return Ok(BTreeMap::new());
     };
+    if let Some(ignored_items) = &history.ignored_items {
+        return Ok(ignored_items.fatigued_items(threshold, now_ms));
+    }
     let recommendations = user_store.read_since(&*replica.view()?, settings.retention_start_ms(now_ms))?;
-    Ok(recommendation_store::fatigued_items(&recommendations, likes, settings.fatigue))
+    let ignored_items = IgnoredItems::from_recommendations(&recommendations, &history.feedback.liked);
+    Ok(ignored_items.fatigued_items(threshold, now_ms))
 }
 
 /// Runs a long read at the leader, off the serving thread. The deadline bounds only the read barrier.

@@ -89,7 +89,7 @@ impl UserQueryService {
         };
 
         let user_store = users.machine.stored_recommendations(tenant, user_id);
-        match fatigued_items(replica, user_store, &history.feedback.liked, self.event_interpretation(&schema)) {
+        match fatigued_items(replica, user_store, &history, self.event_interpretation(&schema)) {
             Ok(fatigued) => state.fatigued = fatigued,
             // Fatigue only demotes items, so the query can proceed without it.
             Err(error) => tracing::debug!(%error, "could not read a user's fatigued items"),

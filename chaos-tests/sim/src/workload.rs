@@ -288,7 +288,7 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
         ClientCall::DeleteEvent { event_id, user } => ("DELETE", format!("/v1/users/{user}/events/{event_id}"), None),
         ClientCall::SetSchema { weight } => {
             let like = json!({ "meaning": "positive", "weight": weight, "hides": "always" });
-            // Fatigue is off, because the checkers expect the items of a response to be sorted by score.
+            // Fatigue stays off, because the checkers expect the items of a response to be sorted by score.
             let store = json!({ "keep_days": 30, "fatigue": 0 });
             // No event has this type. It makes the leaders scan for expired events, which must not delete any others.
             let glance = json!({ "meaning": "neutral", "keep_days": 1 });

@@ -222,6 +222,7 @@ fn a_browser_cannot_override_a_scenario_see_private_attributes_or_exceed_its_lim
         ("deadline_ms", json!(1), 403),
         ("n", json!(101), 400),
         ("n", json!(100), 200),
+        ("shown", json!(false), 200),
     ] {
         let mut request = json!({ "user_id": "v", "scenario": "home" });
         request[field] = value;

@@ -1,4 +1,4 @@
-//! Tests traffic splits, the recommendation store, fatigue and outcomes on a cluster.
+//! Tests traffic splits, the recommendation store and outcomes on a cluster.
 
 use crate::support::{must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
@@ -169,26 +169,13 @@ fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
     assert_eq!(users_on_version_2(&client).len(), USERS);
 }
 
-fn check_fatigue(client: &NodeClient) {
-    let ranking = item_ids(&client.recommend("u1", 4).unwrap());
-    let responses = [(); 2].map(|()| client.recommend("u1", 2).unwrap());
-    wait_for_history(client, "u1", 3);
-    assert_eq!(item_ids(&client.recommend("u1", 2).unwrap()), ranking[2..]);
-    let verdict = || must(client.get(&format!("/v1/explain/u1/{}", ranking[0])))["verdict"].take();
-    assert_eq!(verdict(), "fatigued");
-    let all = client.recommend_with(json!({ "user_id": "u1", "candidates": ranking })).unwrap();
-    assert_eq!(item_ids(&all), [&ranking[2..], &ranking[..2]].concat());
-    send_feedback(client, "u1", "click", &responses[0], 0);
-    assert_ne!(verdict(), "fatigued");
-}
-
 #[test]
 fn recommendations_are_stored_with_their_user_until_erased_or_expired() {
     let mut cluster = start_shop();
     let client = cluster.client(0);
     client.recommend("u0", 3).unwrap();
     assert_eq!(client.get("/v1/users/u0/recommendations/history").unwrap().0, 409);
-    set_recommendation_store(&cluster, json!({ "keep_days": 1, "fatigue": 3 }));
+    set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
     must(client.patch("/v1/users/u2", &json!({ "consent": { "collect": false } })));
     for user in ["u2", "stranger", "u3"] {
         client.recommend(user, 3).unwrap();
@@ -203,14 +190,13 @@ fn recommendations_are_stored_with_their_user_until_erased_or_expired() {
         json!([stored[0]["version"], item["item_id"], item["position"], item["events"][0]["type"]]),
         json!([1, second["items"][1]["id"], 5, "click"])
     );
-    check_fatigue(&client);
     must(client.put("/v1/items/new", &json!({})));
     poll_until(|| client.metric(r#"docent_freshness_seconds_count{write="item"}"#).unwrap(), |count| *count > 0.0);
 
     wait_for_history(&client, "u3", 1);
     client.recommend("u3", 3).unwrap();
     must(client.delete("/v1/users/u3"));
-    poll_until(|| client.metric("docent_recommendations_written_total").unwrap(), |written| *written == 9.0);
+    poll_until(|| client.metric("docent_recommendations_written_total").unwrap(), |written| *written == 4.0);
     for (user, status) in [("u2", 200), ("u3", 404), ("stranger", 404)] {
         wait_for_history(&client, user, 0);
         assert_eq!(client.get(&format!("/v1/users/{user}")).unwrap().0, status);
@@ -221,7 +207,7 @@ fn recommendations_are_stored_with_their_user_until_erased_or_expired() {
 
     set_recommendation_store(&cluster, Value::Null);
     let expired = |node| cluster.client(node).metric("docent_recommendations_expired_total").unwrap();
-    poll_until(|| (0..3).map(expired).sum::<f64>(), |expired| *expired == 7.0);
+    poll_until(|| (0..3).map(expired).sum::<f64>(), |expired| *expired == 2.0);
     set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
     wait_for_history(&client, "u4", 0);
     client.recommend("u4", 3).unwrap();
@@ -238,7 +224,8 @@ const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
     ("click", false, &["accepted"]),
     ("history", true, &["┆ click", r#""type":"click""#]),
     ("ignore", false, &[]),
-    ("fatigue", true, &["fatigued: it was shown 10 times"]),
+    ("fatigue", true, &["fatigued: it was shown in 10 visits"]),
+    ("export", false, &[r#""user_id":"finn""#, "user_id,recommendation_id,", ",true,false,click"]),
     ("split", false, &["10% of users get version 2"]),
     ("outcomes", true, &["live, 90% of users", "staged, 10% of users", "0.000% (0.000 to", r#""clicks":{"count":0"#]),
     ("decide", false, &["all users get the live version", "version 2 is live"]),

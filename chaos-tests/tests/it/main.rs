@@ -24,6 +24,7 @@ mod deletions;
 mod drills;
 mod durability;
 mod experiments;
+mod fatigue;
 mod feedback;
 mod first_model;
 mod freshness;

@@ -91,6 +91,7 @@ fn stored_recommendation(recommendation: &v1::StoredRecommendation) -> StoredRec
         timestamp_ms: recommendation.timestamp_ms,
         version: recommendation.version,
         scenario: recommendation.scenario.clone(),
+        shown: recommendation.shown,
         items: recommendation.items.iter().map(impression).collect(),
     }
 }

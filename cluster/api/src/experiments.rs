@@ -23,8 +23,8 @@ pub struct SetSplitRequest {
 pub struct RecommendationStoreSettings {
     /// Days for which recommendations are kept, 1 to 366.
     pub keep_days: u32,
-    /// Number of impressions without a positive event after which an item is demoted: at most 100, or 0 to never
-    /// demote. Default: 10.
+    /// Number of visits in which an item is shown without a positive event before it is demoted: at most 100, or 0 to
+    /// never demote. Default: 0.
     pub fatigue: Option<u32>,
     /// Event types that count as purchases. Default: `buy`, `checkout`, `order`, `purchase`, `rent`, `transaction`.
     #[serde(default, deserialize_with = "crate::list::optional")]
@@ -69,6 +69,8 @@ pub struct StoredRecommendation {
     pub version: u64,
     /// Name of the query's scenario.
     pub scenario: Option<String>,
+    /// The request's option `shown`. If false, the list does not count towards fatigue.
+    pub shown: bool,
     /// The first 100 items.
     pub items: Vec<Impression>,
 }
@@ -109,8 +111,14 @@ impl From<recommendation_store::AttributedEvent> for AttributedEvent {
 
 impl From<RecommendationWithEvents> for StoredRecommendation {
     fn from(stored: RecommendationWithEvents) -> StoredRecommendation {
-        let recommendation_store::StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items } =
-            stored.recommendation;
+        let recommendation_store::StoredRecommendation {
+            recommendation_id,
+            timestamp_ms,
+            version,
+            scenario,
+            items,
+            is_shown,
+        } = stored.recommendation;
         let mut impressions = Vec::with_capacity(items.len());
         for (item, events) in items.into_iter().zip(stored.attributed_events) {
             impressions.push(Impression {
@@ -120,7 +128,7 @@ impl From<RecommendationWithEvents> for StoredRecommendation {
                 events: events.into_iter().map(Into::into).collect(),
             });
         }
-        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, items: impressions }
+        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, shown: is_shown, items: impressions }
     }
 }
 

@@ -14,6 +14,8 @@ pub struct StoredRecommendation {
     pub version: u64,
     pub scenario: Option<String>,
     pub items: Vec<Impression>,
+    /// False if the user may not have seen the list, which then does not count towards fatigue.
+    pub is_shown: bool,
 }
 
 /// One item of a stored recommendation.

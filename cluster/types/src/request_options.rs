@@ -56,6 +56,10 @@ macro_rules! with_request_options {
                 /// Fills a short list with popular items that pass the same rules. Default: true for recommendations
                 /// only.
                 backfill: bool { allowed: Boolean, scope: AllLists }
+
+                /// Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when
+                /// fetching ahead. Default: true, but false with `candidates`.
+                shown: bool { allowed: Boolean, scope: AllLists }
             ]
             $($($arguments)+)?
         }

@@ -197,6 +197,11 @@ impl Schema {
         self.types.get(event_type).map_or(0.0, |declared| declared.signal(value))
     }
 
+    /// Returns the number of visits after which an ignored item is fatigued, or `None` if fatigue is off.
+    pub fn fatigue_threshold(&self) -> Option<u32> {
+        self.recommendations.as_ref().map(|settings| settings.fatigue).filter(|visit_count| *visit_count > 0)
+    }
+
     /// Returns true if events of this type are purchases: those that `recommendations.purchases` names, or without that
     /// section those with one of the usual names, such as `purchase` and `order`.
     pub fn is_purchase(&self, event_type: &str) -> bool {

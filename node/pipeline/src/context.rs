@@ -229,6 +229,8 @@ fn compile_rules(
         let distinct_count = BTreeSet::from_iter(candidates).len() as u32;
         rules.options.n = Some(request.rules.n.unwrap_or(distinct_count));
         rules.options.include_seen.get_or_insert(true);
+        // The client chose these items, for example as search results, and may display any part of them.
+        rules.options.shown.get_or_insert(false);
     }
     Ok(rules)
 }

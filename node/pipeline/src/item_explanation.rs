@@ -289,7 +289,7 @@ struct RetrievalOrder<'a> {
 impl<'a> RetrievalOrder<'a> {
     fn new(item: &'a RecommendedItem, query: &PreparedQuery, report: &QueryReport) -> RetrievalOrder<'a> {
         RetrievalOrder {
-            is_fatigued: query.user.fatigue_impressions(&item.item_id).is_some(),
+            is_fatigued: query.user.fatigue_visit_count(&item.item_id).is_some(),
             is_backfilled: report.backfilled_items.contains(&item.item_id),
             negated_score: -item.score,
             item_id: &item.item_id,
@@ -298,8 +298,9 @@ impl<'a> RetrievalOrder<'a> {
 }
 
 fn fatigue_message(query: &PreparedQuery, item_id: &ItemId) -> Option<String> {
-    let impressions = query.user.fatigue_impressions(item_id)?;
-    Some(format!("it was shown {impressions} times without a positive event, so other items come first"))
+    let visit_count = query.user.fatigue_visit_count(item_id)?;
+    let visits = if visit_count == 1 { "visit" } else { "visits" };
+    Some(format!("it was shown in {visit_count} {visits} without a positive event, so other items come first"))
 }
 
 /// Returns a note about the positions for which the item competes, if some are reserved.

@@ -4,6 +4,7 @@
 //! Callers that need the order of arrival find it in [`SequencedEvent::sequence`].
 
 use crate::context_features::attribute_features;
+use crate::fatigue::{self, IgnoredItems};
 use crate::feedback::aggregate_dislikes;
 use crate::key::{self, RecordKind};
 use crate::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
@@ -14,7 +15,7 @@ use docent_types::context::ContextFeature;
 use docent_types::error::Result;
 use docent_types::event::Event;
 use docent_types::query::EventSignal;
-use docent_types::schema::Schema;
+use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::user::{Consent, User};
 use docent_types::visit::EventMoment;
 use docent_types::{EventId, ItemId, Slot, SlotRange, TenantId, UserId};
@@ -103,6 +104,9 @@ pub struct UserHistoryView {
     pub positives: Vec<Interaction>,
     /// Dislikes, sorted by item.
     pub negatives: Vec<Interaction>,
+    /// The items that the user's impression events may make fatigued. It is `None` if fatigue is off, or if the user
+    /// has no impression event that still counts.
+    pub ignored_items: Option<IgnoredItems>,
     /// False if the user has more events than the reader's limit. `hidden`, `positives` and `negatives` are then empty.
     pub is_complete: bool,
 }
@@ -119,6 +123,7 @@ impl Default for UserHistoryView {
             attribute_features: Vec::new(),
             positives: Vec::new(),
             negatives: Vec::new(),
+            ignored_items: None,
             is_complete: false,
         }
     }
@@ -136,6 +141,7 @@ impl UserHistoryView {
                 timestamp_ms: event.timestamp_ms,
                 session: 0,
                 is_purchase: event.is_purchase,
+                is_recent_impression: false,
                 hidden_until_ms: None,
             });
         }
@@ -241,7 +247,8 @@ impl UserShard {
         max_events: usize,
     ) -> Result<Option<UserHistoryView>> {
         let Some(record) = self.user_record(view, tenant, user_id)? else { return Ok(None) };
-        let mut aggregator = HistoryAggregator::default();
+        let fatigue_threshold = interpretation.schema.fatigue_threshold();
+        let mut aggregator = HistoryAggregator { fatigue_threshold, ..HistoryAggregator::default() };
         let mut is_complete = true;
         view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
             if aggregator.events.len() >= max_events {
@@ -418,6 +425,8 @@ fn decode_sequenced_event(user_id: UserId, event_id: &[u8], value: &[u8]) -> Res
 struct HistoryAggregator {
     item_id_buffer: String,
     events: Vec<HistoryEvent>,
+    /// See [`Schema::fatigue_threshold`].
+    fatigue_threshold: Option<u32>,
 }
 
 struct HistoryEvent {
@@ -427,6 +436,8 @@ struct HistoryEvent {
     /// See [`EventMoment::session`].
     session: u32,
     is_purchase: bool,
+    /// True for an impression event that is recent enough to count towards fatigue.
+    is_recent_impression: bool,
     /// Until when the event hides its item, if it currently does.
     hidden_until_ms: Option<i64>,
 }
@@ -442,6 +453,13 @@ fn unretracted_likes(events: &[HistoryEvent]) -> impl Iterator<Item = LikeEvent>
     })
 }
 
+/// Returns the times of the visits in which an item was shown since its newest like, according to its events.
+fn ignored_visits(events: &[HistoryEvent], newest_like_ms: Option<i64>) -> Vec<i64> {
+    let ignored = events.iter().filter(|event| event.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
+    let moments = ignored.map(|event| EventMoment { time_ms: event.timestamp_ms, session: event.session });
+    fatigue::visits_of_impressions(moments.collect())
+}
+
 impl HistoryAggregator {
     /// Appends an item id to the shared buffer and returns its byte range.
     fn push_item_id(&mut self, item_id: &str) -> std::ops::Range<usize> {
@@ -453,20 +471,23 @@ impl HistoryAggregator {
     fn add(&mut self, event: &EventRecord<'_>, interpretation: EventInterpretation<'_>) {
         let event_type = interpretation.schema.types.get(event.event_type);
         let item_id_range = self.push_item_id(event.item_id);
+        let is_impression = event_type.is_some_and(|event_type| event_type.meaning == FeedbackKind::Impression);
+        let age_ms = interpretation.now_ms.saturating_sub(event.timestamp_ms);
         self.events.push(HistoryEvent {
             item_id_range,
             signal: event_type.map_or(0.0, |event_type| event_type.signal(event.value)),
             timestamp_ms: event.timestamp_ms,
             session: event.session_id.map_or(0, |id| (fingerprint(id) as u32).max(1)),
             is_purchase: interpretation.schema.is_purchase(event.event_type),
+            is_recent_impression: is_impression && age_ms < fatigue::FADE_END_MS,
             hidden_until_ms: event_type
                 .and_then(|event_type| event_type.hidden_until(event.value, event.timestamp_ms, interpretation.now_ms)),
         });
     }
 
-    /// Returns a history in which only the likes, dislikes and hidden items are filled in, each sorted by item id.
+    /// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.
     fn finish(self) -> Result<UserHistoryView> {
-        let HistoryAggregator { item_id_buffer, mut events } = self;
+        let HistoryAggregator { item_id_buffer, mut events, fatigue_threshold } = self;
         let item_id_str = |event: &HistoryEvent| &item_id_buffer[event.item_id_range.clone()];
         events.sort_by(|a, b| {
             let by_item = item_id_str(a).cmp(item_id_str(b));
@@ -477,6 +498,17 @@ impl HistoryAggregator {
         for item_events in events.chunk_by(|a, b| item_id_str(a) == item_id_str(b)) {
             let likes = item_events.iter().filter(|event| event.signal > 0.0);
             let newest_like_ms = likes.map(|event| event.timestamp_ms).max();
+            if let Some(threshold) = fatigue_threshold
+                && item_events.iter().any(|event| event.is_recent_impression)
+            {
+                let ignored_items = history.ignored_items.get_or_insert_default();
+                let visit_times = ignored_visits(item_events, newest_like_ms);
+                // Visits only fade, so an item below the threshold cannot reach it without a new event.
+                if visit_times.len() >= threshold as usize {
+                    ignored_items.insert(check_stored_id(ItemId::new(item_id_str(&item_events[0])))?, visit_times);
+                }
+            }
+
             // A dislike stops hiding its item once a later like has overridden it.
             let hidden_until_ms = item_events
                 .iter()

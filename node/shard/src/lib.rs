@@ -37,7 +37,8 @@
 //! | [`restore`] | reading a backup from a shard, and restoring a shard from one |
 //! | [`erasure_list`] | the list of erasures and opt-outs, and its effect on a restore |
 //! | [`split`] | the phases of a split, and the copying of records from a parent to its children |
-//! | [`recommendation_store`] | stored recommendations, their expiry, and fatigue |
+//! | [`recommendation_store`] | stored recommendations and their expiry |
+//! | [`fatigue`] | the items that a user keeps ignoring |
 //! | `outcomes` | clicks and purchases, counted from stored recommendations and events |
 
 pub mod audience;
@@ -50,6 +51,7 @@ pub mod erasure_list;
 mod event_details;
 pub mod event_expiry;
 pub mod event_view;
+pub mod fatigue;
 mod feedback;
 mod forwarded_writes;
 pub mod history;

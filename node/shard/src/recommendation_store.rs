@@ -2,7 +2,6 @@
 //!
 //! No write here reports its user as changed, so cached histories and queries stay valid.
 
-use crate::history::Interaction;
 use crate::key::{self, RecordKind};
 use crate::record::{self, EventRecord, check_stored_id, decode, encode};
 use crate::user::UserShard;
@@ -12,7 +11,7 @@ use docent_types::recommendation_store::{
     AttributedEvent, ClickedRecommendation, RecommendationWithEvents, StoredRecommendation,
 };
 use docent_types::schema::Schema;
-use docent_types::{EventId, ItemId, Result, Slot, SlotRange, TenantId, UserId};
+use docent_types::{EventId, Result, Slot, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -271,23 +270,4 @@ pub fn users_due_for_expiry(
         Ok(())
     })?;
     Ok(user_ids)
-}
-
-/// Returns the items that were shown at least `threshold` times since their last positive event, with that count.
-/// `likes` must be sorted by item id.
-pub fn fatigued_items(
-    recommendations: &[StoredRecommendation],
-    likes: &[Interaction],
-    threshold: u32,
-) -> BTreeMap<ItemId, u32> {
-    let mut counts: BTreeMap<&ItemId, u32> = BTreeMap::new();
-    for recommendation in recommendations {
-        for item in &recommendation.items {
-            let like = likes.binary_search_by(|like| like.item_id.cmp(&item.item_id)).ok();
-            if like.is_none_or(|index| likes[index].last_ms < recommendation.timestamp_ms) {
-                *counts.entry(&item.item_id).or_default() += 1;
-            }
-        }
-    }
-    counts.into_iter().filter(|(_, count)| *count >= threshold).map(|(id, count)| (id.clone(), count)).collect()
 }

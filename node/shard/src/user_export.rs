@@ -136,6 +136,7 @@ mod tests {
             version: 1,
             scenario: None,
             items: Vec::new(),
+            is_shown: true,
         };
         let recommendations = vec![(person(), recommendation)];
         apply(&mut view, UserCommand::StoreRecommendations { tenant, recommendations, schema_revision: 1 });

@@ -33,6 +33,7 @@ impl From<RecommendationWithEvents> for v1::StoredRecommendation {
             timestamp_ms: recommendation.timestamp_ms,
             version: recommendation.version,
             scenario: recommendation.scenario,
+            shown: recommendation.is_shown,
             items,
         }
     }

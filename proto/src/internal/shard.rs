@@ -518,7 +518,7 @@ pub struct UserState {
     pub has_fold_in_failed: bool,
     /// Keys of the context that had no effect.
     pub ignored_context_keys: Vec<String>,
-    /// The items to demote for fatigue, each with its impressions since the last positive event.
+    /// The items to demote for fatigue, each with the number of visits in which the user ignored it.
     pub fatigued: BTreeMap<ItemId, u32>,
 }
 

@@ -12,16 +12,13 @@ use serde::{Deserialize, Serialize};
 pub struct RecommendationStoreSettings {
     /// The number of days for which recommendations are stored, 1 to 366.
     pub keep_days: u32,
-    /// The number of impressions without a positive event after which an item counts as fatigued. 0 turns fatigue off.
-    #[serde(default = "default_fatigue")]
+    /// The number of visits in which an item must be shown without a positive event to count as fatigued. With the
+    /// default of 0, fatigue is off.
+    #[serde(default)]
     pub fatigue: u32,
     /// Event types that count as purchases.
     #[serde(default = "default_purchases")]
     pub purchases: Vec<String>,
-}
-
-fn default_fatigue() -> u32 {
-    10
 }
 
 fn default_purchases() -> Vec<String> {
@@ -33,7 +30,7 @@ impl RecommendationStoreSettings {
     pub fn new(keep_days: u32, fatigue: Option<u32>, purchases: Option<Vec<String>>) -> RecommendationStoreSettings {
         RecommendationStoreSettings {
             keep_days,
-            fatigue: fatigue.unwrap_or_else(default_fatigue),
+            fatigue: fatigue.unwrap_or_default(),
             purchases: purchases.unwrap_or_else(default_purchases),
         }
     }
@@ -50,7 +47,7 @@ impl RecommendationStoreSettings {
         if self.fatigue > MAX_STORED_RECOMMENDATIONS {
             return Err(Error::invalid(
                 "fatigue",
-                format!("fatigue must be 1 to {MAX_STORED_RECOMMENDATIONS} impressions, or 0 to turn it off"),
+                format!("fatigue must be 1 to {MAX_STORED_RECOMMENDATIONS} visits, or 0 to turn it off"),
             ));
         }
         if !(1..=MAX_TYPES).contains(&self.purchases.len()) {

@@ -298,6 +298,7 @@ impl UserInput for DatasetView {
                 version: 1,
                 scenario: None,
                 items,
+                is_shown: true,
             };
             ClickedRecommendation { recommendation: response, items: [clicked_index].into() }
         };

@@ -223,8 +223,14 @@ mod tests {
     #[tokio::test]
     async fn the_outbox_is_bounded_in_total_and_per_shard_until_batches_are_written() {
         let items = vec![Impression { item_id: ItemId::new("i").unwrap(), position: 1, probability: None }; 100];
-        let answer =
-            StoredRecommendation { recommendation_id: "r".into(), timestamp_ms: 0, version: 1, scenario: None, items };
+        let answer = StoredRecommendation {
+            recommendation_id: "r".into(),
+            timestamp_ms: 0,
+            version: 1,
+            scenario: None,
+            items,
+            is_shown: true,
+        };
         let outbox = RecommendationOutbox::default();
         let to = |index| (TenantId::default(), ShardId { keyspace: Keyspace::Users, index });
         let push = |shard| outbox.push(to(shard), UserId::new("u").unwrap(), answer.clone());

@@ -45,7 +45,7 @@ pub(crate) struct ResolvedUser {
     pub(crate) log_position: LogPosition,
     /// True if the user is known and consents to having recommendations stored.
     pub(crate) should_store_recommendations: bool,
-    /// The items that were shown too often without a positive event, each with its number of impressions.
+    /// The items that were shown too often without a positive event, each with its number of visits.
     pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
     /// The attributes that the business rules name and that the user has.
     pub(crate) attributes: BTreeMap<String, String>,
@@ -85,8 +85,8 @@ impl UserContext {
         self.blocks.as_ref().is_none_or(|blocks| blocks.binary_search(item_id).is_ok())
     }
 
-    /// Returns the number of impressions of a fatigued item, or `None` if the item is not fatigued.
-    pub(crate) fn fatigue_impressions(&self, item_id: &ItemId) -> Option<u32> {
+    /// Returns the number of visits in which a fatigued item was shown, or `None` if the item is not fatigued.
+    pub(crate) fn fatigue_visit_count(&self, item_id: &ItemId) -> Option<u32> {
         self.resolved.as_ref()?.fatigued_items.get(item_id).copied()
     }
 }

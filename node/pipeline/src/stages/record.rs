@@ -55,6 +55,7 @@ fn enqueue_if_user_consents(
         version: query.user.model_version,
         scenario: context.request.scenario.clone(),
         items: impressions,
+        is_shown: context.rules.options.shown.unwrap_or(true),
     };
 
     let is_queued = context.backend.enqueue_recommendation(user.shard, user.id.clone(), recommendation);

@@ -103,7 +103,7 @@ fn run_rerankers(
     report: &mut QueryReport,
 ) -> FillProgress {
     let ranked = &candidates[..candidates.partition_point(|candidate| candidate.source != ItemSource::Explored)];
-    let unfatigued_count = item_ids(ranked).take_while(|id| query.user.fatigue_impressions(id).is_none()).count();
+    let unfatigued_count = item_ids(ranked).take_while(|id| query.user.fatigue_visit_count(id).is_none()).count();
     let layout = PoolLayout {
         preferred_count: item_ids(&ranked[..unfatigued_count])
             .take_while(|id| !report.backfilled_items.contains(*id))

@@ -1,9 +1,9 @@
-//! Tests the recommendation store: its limits, expiry, erasure, consent and fatigue.
+//! Tests the recommendation store: its limits, expiry, erasure and consent.
 
 use crate::support::*;
 use docent_shard::digest::compute_digest;
-use docent_shard::recommendation_store::{fatigued_items, users_due_for_expiry};
-use docent_shard::{InMemoryView, Interaction, restore};
+use docent_shard::recommendation_store::users_due_for_expiry;
+use docent_shard::{InMemoryView, restore};
 use docent_types::command::UserCommand;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::user::Consent;
@@ -16,6 +16,7 @@ fn recommendation(timestamp_ms: i64) -> StoredRecommendation {
         version: 1,
         scenario: None,
         items,
+        is_shown: true,
     }
 }
 
@@ -79,14 +80,4 @@ fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
     let [without, with] =
         states.map(|state| restore::read_backup_page(&state, None, 1 << 20, &mut |_, _| Ok(())).unwrap());
     assert_eq!(with, without);
-}
-
-#[test]
-fn a_positive_event_restarts_the_count_towards_fatigue() {
-    let recommendations = [4, 3, 2, 1].map(recommendation);
-    let fatigue_after_like_at = |last_ms| {
-        let liked = [Interaction::new(item_id(0), 1.0, last_ms)];
-        fatigued_items(&recommendations, &liked, 3).into_values().next()
-    };
-    assert_eq!([0, 1, 2].map(fatigue_after_like_at), [Some(4), Some(3), None]);
 }

@@ -11,13 +11,15 @@ use docent_runtime::Deadline;
 use docent_shard::erasure::imported_marks;
 use docent_shard::history::{ExportCursor, export_events, scan_users};
 use docent_shard::item::scan_items;
+use docent_shard::recommendation_store::users_with_recommendations;
 use docent_shard::view::StateView;
 use docent_types::backup::ErasureListEntry;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
+use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::{Keyspace, Result, Slot, SlotRange, TenantId, UserId, codec};
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,6 +84,10 @@ impl ExportService {
             ExportKind::Items => {
                 let (_, items) = self.replicas.item_replica(request.shard)?;
                 Ok(item_pages(view, tenant, replica.slots, items))
+            }
+            ExportKind::StoredRecommendations { since_ms } => {
+                let (_, users) = self.replicas.user_replica(request.shard)?;
+                Ok(stored_recommendation_pages(view, tenant, replica.slots, users, since_ms))
             }
             ExportKind::UserIds => Ok(user_id_pages(view, tenant, replica.slots)),
             ExportKind::Users => {
@@ -251,6 +257,49 @@ fn user_pages(
         }
         Ok(pages)
     })
+}
+
+/// Streams stored recommendations user by user, because those of a whole slot may be too large to hold in memory.
+fn stored_recommendation_pages(
+    view: Arc<dyn StateView>,
+    tenant: TenantId,
+    slots: SlotRange,
+    users: Arc<UserReplicaState>,
+    since_ms: i64,
+) -> ChunkStream {
+    let user_ids = {
+        let view = view.clone();
+        let tenant = tenant.clone();
+        futures::stream::iter(slots.first..slots.end)
+            .map(move |slot| users_with_recommendations(&*view, &tenant, SlotRange { first: slot, end: slot + 1 }))
+            .map_ok(|user_ids| futures::stream::iter(user_ids).map(Ok))
+            .try_flatten()
+    };
+    let pages = user_ids.map(move |user_id: Result<UserId>| {
+        let user_id = user_id?;
+        let stored = users.machine.stored_recommendations(&tenant, &user_id).read_for_export(&*view, since_ms)?;
+        Ok(paginate_recommendations(user_id, stored))
+    });
+    flatten_pages(pages.boxed())
+}
+
+/// Divides a user's recommendations into pages by size. A user without any gets an empty page, so that the reader does
+/// not time out while many users are skipped.
+fn paginate_recommendations(user_id: UserId, recommendations: Vec<RecommendationWithEvents>) -> Vec<ExportPage> {
+    let mut pages = Vec::new();
+    let mut page = Vec::new();
+    let mut page_bytes = 0;
+    for recommendation in recommendations {
+        let bytes = codec::encode(&recommendation).len();
+        if page_bytes + bytes > PAGE_BYTES {
+            pages.push(ExportPage::StoredRecommendations(user_id.clone(), std::mem::take(&mut page)));
+            page_bytes = 0;
+        }
+        page_bytes += bytes;
+        page.push(recommendation);
+    }
+    pages.push(ExportPage::StoredRecommendations(user_id, page));
+    pages
 }
 
 fn erasure_pages(

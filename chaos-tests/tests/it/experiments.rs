@@ -1,7 +1,7 @@
 //! Tests traffic splits, the recommendation store and outcomes on a cluster.
 
 use crate::support::{must, start_cluster};
-use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::client::NodeClient;
 use docent_chaos::docs;
 use docent_chaos::test_cluster::{self, TestCluster};
 use serde_json::{Value, json};

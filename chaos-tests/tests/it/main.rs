@@ -66,6 +66,7 @@ mod smoke;
 mod splits;
 mod stale_data_dirs;
 mod storage;
+mod stored_recommendation_export;
 mod support;
 mod training;
 mod transitions;

@@ -172,6 +172,7 @@ const MATRIX: &str = "
     ExportErasures                                 | operate personal-data
     ExportVectors                                  | train operate personal-data
     ExportRecommendations                          | train operate personal-data
+    ExportStoredRecommendations                    | train operate personal-data
     DescribePlacement                              | ingest catalog train operate personal-data
     BackupShard                                    | operate
     GetRestoreStatus                               | operate

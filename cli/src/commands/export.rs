@@ -1,4 +1,6 @@
-//! `docent export all|events|items|users|vectors|recommendations`.
+//! `docent export all|events|items|users|vectors|recommendations|stored-recommendations`.
+
+mod stored_recommendations;
 
 use crate::error::{CliError, Result};
 use crate::export_manifest::ExportManifest;
@@ -71,6 +73,13 @@ enum ExportCommand {
     },
     /// Export the top n items for every user in the model, one user per line: user<TAB>item item ...
     Recommendations(RecommendationsArgs),
+    /// Export the lists that users were served, with their probabilities and outcomes; omits users with any opt-out
+    StoredRecommendations {
+        /// File format: jsonl has a line for each list, and csv one for each item [default: from the file extension,
+        /// otherwise jsonl]
+        #[arg(long, value_enum)]
+        format: Option<EventFileFormat>,
+    },
 }
 
 /// Flags of `docent export recommendations`.
@@ -127,13 +136,16 @@ pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
         return export_all(source, dir).await;
     }
     let mut target = OutputFile::open(args.out.as_deref())?;
+    let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
+    let default_format = if is_csv { EventFileFormat::Csv } else { EventFileFormat::Jsonl };
     let lines = match &args.command {
         // This case was handled above, because it writes a directory and not one file.
         ExportCommand::All => 0,
         ExportCommand::Events { format } => {
-            let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
-            let format = format.unwrap_or(if is_csv { EventFileFormat::Csv } else { EventFileFormat::Jsonl });
-            export_events(source, format, &mut target).await?
+            export_events(source, format.unwrap_or(default_format), &mut target).await?
+        }
+        ExportCommand::StoredRecommendations { format } => {
+            stored_recommendations::export(source, format.unwrap_or(default_format), &mut target).await?
         }
         ExportCommand::Items => export_items(source, &mut target).await?,
         ExportCommand::Users => export_users(source, &mut target).await?,

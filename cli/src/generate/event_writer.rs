@@ -92,7 +92,7 @@ fn format_csv_record(event: &Event) -> std::io::Result<String> {
 }
 
 /// Writes a time as text, because the import reads a number below 100,000,000,000 as seconds.
-fn format_csv_time(time_ms: i64) -> String {
+pub(crate) fn format_csv_time(time_ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(time_ms) {
         Ok(time) => time.to_string(),
         Err(_) => time_ms.to_string(),
@@ -100,7 +100,7 @@ fn format_csv_time(time_ms: i64) -> String {
 }
 
 /// Quotes a field if RFC 4180 requires it.
-fn quote_csv_field(text: &str) -> std::borrow::Cow<'_, str> {
+pub(crate) fn quote_csv_field(text: &str) -> std::borrow::Cow<'_, str> {
     if text.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\"")).into()
     } else {

@@ -17,5 +17,5 @@ pub use cluster::{cluster, replica_move, shard_split};
 pub use data::{event, item, user};
 pub use fields::convert_all;
 pub use purges::{erasure_receipt, purge_status};
-pub use recommendations::{explanation, outcomes, recommend_response, recommendation_history};
+pub use recommendations::{explanation, outcomes, recommend_response, recommendation_history, stored_recommendation};
 pub use training::{job, model, schedule, study};

@@ -85,7 +85,8 @@ pub fn recommendation_history(recommendations: &[v1::StoredRecommendation]) -> R
     RecommendationHistory { recommendations: recommendations.iter().map(stored_recommendation).collect() }
 }
 
-fn stored_recommendation(recommendation: &v1::StoredRecommendation) -> StoredRecommendation {
+/// Converts one stored recommendation with its events.
+pub fn stored_recommendation(recommendation: &v1::StoredRecommendation) -> StoredRecommendation {
     StoredRecommendation {
         recommendation_id: recommendation.recommendation_id.clone(),
         timestamp_ms: recommendation.timestamp_ms,

@@ -14,6 +14,7 @@ use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
 use docent_types::pseudonym::{DataKeyFingerprint, format_exported, parse_exported, parse_stored};
 use docent_types::query::{RecommendRequest, RecommendedItem};
+use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::user::User;
@@ -180,6 +181,13 @@ impl IdTranslator {
             }
         }
         Ok(events)
+    }
+
+    pub(crate) fn present_attributed_events(&mut self, recommendations: &mut [RecommendationWithEvents]) -> Result<()> {
+        for event in recommendations.iter_mut().flat_map(|entry| &mut entry.attributed_events).flatten() {
+            event.event_id = self.present_event_id(&event.event_id)?;
+        }
+        Ok(())
     }
 
     /// Presents the pseudonyms in an item's attributes. They are recognized by authentication and not by the schema,

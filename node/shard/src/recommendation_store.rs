@@ -231,6 +231,29 @@ impl UserRecommendationStore<'_> {
             .map(|(recommendation, attributed_events)| RecommendationWithEvents { recommendation, attributed_events })
             .collect())
     }
+
+    /// Returns all recommendations served at or after `since_ms` with their events, for an export of all users. Such an
+    /// export serves analysis and training, so it has nothing of a user who opted out of anything.
+    pub fn read_for_export(&self, view: &dyn StateView, since_ms: i64) -> Result<Vec<RecommendationWithEvents>> {
+        if let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? {
+            let has_full_consent = user.consent.collect && user.consent.recommend && user.consent.train;
+            // The recommendations of a merged visitor are exported with the account.
+            if !has_full_consent || user.merged_into().is_some() {
+                return Ok(Vec::new());
+            }
+        }
+        self.read_with_events(view, since_ms, usize::MAX)
+    }
+}
+
+/// Returns the users of `slots` who have stored recommendations.
+pub fn users_with_recommendations(view: &dyn StateView, tenant: &TenantId, slots: SlotRange) -> Result<Vec<UserId>> {
+    let mut user_ids = Vec::new();
+    scan_windows(view, tenant, slots, |user_id, _| {
+        user_ids.push(user_id);
+        Ok(())
+    })?;
+    Ok(user_ids)
 }
 
 /// Visits the users of `slots` who have stored recommendations.

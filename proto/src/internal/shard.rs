@@ -599,6 +599,8 @@ pub enum ExportKind {
     Erasures,
     /// The erasures and opt-outs of a user shard, for the erasure list.
     ErasureList,
+    /// The recommendations that a user shard has stored since this time, in milliseconds since the Unix epoch.
+    StoredRecommendations { since_ms: i64 },
 }
 
 /// A page of an export, at most 1 MiB of payload.
@@ -625,6 +627,8 @@ pub enum ExportPage {
         slots: SlotRange,
         max_sequence: u64,
     },
+    /// Stored recommendations of one user, newest first. There may be none.
+    StoredRecommendations(UserId, Vec<RecommendationWithEvents>),
 }
 
 /// A basket or an anonymous session, to be folded into a query for a model version.

@@ -937,6 +937,12 @@ operations! {
             permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
             rpcs: ["ExportRecommendations"],
         }
+        /// Streams the stored recommendations with their probabilities and events.
+        ExportStoredRecommendations {
+            name: "export_stored_recommendations",
+            permission: stream(&[Train, Operate, PersonalData]).audit_personal(),
+            rpcs: ["ExportStoredRecommendations"],
+        }
         /// Describes the shards, which a backup records.
         DescribePlacement {
             name: "describe_placement",

@@ -2,6 +2,7 @@
 //!
 //! An error ends the stream, so a client can never mistake a partial export for a complete one.
 
+use crate::data::recommendation_store::store_disabled_error;
 use crate::data::snapshot::UserSnapshot;
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
@@ -12,6 +13,7 @@ use docent_types::event::Event;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
 use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::rules::BusinessRules;
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId, codec};
@@ -53,6 +55,14 @@ pub struct RecommendationPage {
     pub users: Vec<(UserId, Vec<ItemId>)>,
     /// The first few distinct warnings about the lists, including those of users who were skipped.
     pub warnings: Vec<String>,
+}
+
+/// Stored recommendations of one user, newest first. They may continue on the next page.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StoredRecommendationPage {
+    pub user_id: UserId,
+    /// At least one recommendation.
+    pub recommendations: Vec<RecommendationWithEvents>,
 }
 
 /// One user's list in an export of recommendations.
@@ -135,6 +145,30 @@ impl Gateway {
             _ => Err(unexpected_page_error()),
         });
         Ok(marks.boxed())
+    }
+
+    /// Streams the unexpired stored recommendations, with their events, of all users without an opt-out.
+    ///
+    /// # Errors
+    /// `Conflict` if the recommendation store is off; otherwise the same as [`Gateway::export_events`].
+    pub async fn export_stored_recommendations(
+        &self,
+        read_point: ExportReadPoint,
+    ) -> Result<PageStream<StoredRecommendationPage>> {
+        let since_ms = self.retention_horizon_ms().ok_or_else(store_disabled_error)?;
+        let kind = ExportKind::StoredRecommendations { since_ms };
+        let operation = Operation::ExportStoredRecommendations;
+        let pages = self.export_keyspace(operation, Keyspace::Users, kind, read_point).await?;
+        let mut ids = self.id_translator();
+        let presented = pages.map(move |page| {
+            let ExportPage::StoredRecommendations(user_id, mut recommendations) = page? else {
+                return Err(unexpected_page_error());
+            };
+            ids.present_attributed_events(&mut recommendations)?;
+            Ok(StoredRecommendationPage { user_id: ids.present_user_id(&user_id)?, recommendations })
+        });
+        // An empty page would reveal the id of a user who opted out.
+        Ok(presented.try_filter(|page| std::future::ready(!page.recommendations.is_empty())).boxed())
     }
 
     /// Streams all items.

@@ -168,9 +168,7 @@ impl Gateway {
             {
                 recommendations = self.read_stored_recommendations(&account, since_ms, n, deadline).await?;
             }
-            for event in recommendations.iter_mut().flat_map(|entry| &mut entry.attributed_events).flatten() {
-                event.event_id = ids.present_event_id(&event.event_id)?;
-            }
+            ids.present_attributed_events(&mut recommendations)?;
             Ok(recommendations)
         };
         self.admit(Operation::GetRecommendationHistory, work).await

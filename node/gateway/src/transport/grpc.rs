@@ -544,6 +544,20 @@ impl Docent for GrpcService {
         to_grpc_stream(result, |users| v1::UserPage { users: encode_list(users) })
     }
 
+    type ExportStoredRecommendationsStream = GrpcStream<v1::StoredRecommendationPage>;
+    async fn export_stored_recommendations(
+        &self,
+        request: Request<v1::ExportRequest>,
+    ) -> GrpcResult<Self::ExportStoredRecommendationsStream> {
+        let request = request.into_inner();
+        let read_point = backup::decode_read_point(request.snapshot)?;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_stored_recommendations(read_point).await;
+        to_grpc_stream(result, |page| v1::StoredRecommendationPage {
+            user_id: page.user_id.into(),
+            recommendations: encode_list(page.recommendations),
+        })
+    }
+
     type ExportErasuresStream = GrpcStream<v1::ErasurePage>;
     async fn export_erasures(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportErasuresStream> {
         let read_point = backup::decode_read_point(request.into_inner().snapshot)?;

@@ -672,6 +672,7 @@ impl FakeClusterState {
             | ExportKind::Events { .. }
             | ExportKind::State
             | ExportKind::Erasures
+            | ExportKind::StoredRecommendations { .. }
             | ExportKind::ErasureList => Vec::new(),
         })
     }

@@ -18,6 +18,8 @@ export default defineConfig({
     modulePreload: { polyfill: false },
     reportCompressedSize: false,
     rolldownOptions: {
+      // Libraries mark their modules with "use client", which matters only for rendering on a server.
+      checks: { moduleLevelDirective: false },
       // Libraries change rarely. In files of their own, they stay in browsers' caches and out of most commits.
       output: {
         codeSplitting: {

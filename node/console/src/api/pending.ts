@@ -1,6 +1,20 @@
 // TEMPORARY: types and calls that the client gains when its types are next generated.
 
-import type { Cluster, DocentClient, Model } from "@docent/client";
+import type * as api from "@docent/client";
+import type { DocentClient } from "@docent/client";
+
+export type HealthProblem = Omit<api.HealthProblem, "kind"> & {
+  kind: api.HealthProblem["kind"] | "coordinators_unreachable";
+  fix: string;
+};
+export type Cluster = Omit<api.Cluster, "problems"> & { problems: HealthProblem[] };
+export interface ModelQuality {
+  metric: string;
+  value: number;
+  users?: number | null;
+  baselines: { metric: string; description: string; value: number }[];
+}
+export type Model = api.Model & { quality?: ModelQuality | null };
 
 export interface Caller {
   are_keys_required: boolean;

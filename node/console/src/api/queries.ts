@@ -1,8 +1,8 @@
 // The reads that several views share.
 
-import type { Job, Model } from "@docent/client";
+import type { Job } from "@docent/client";
 import { client } from "./client";
-import { type Caller, type Overview, pendingGet } from "./pending";
+import { type Caller, type Model, type Overview, pendingGet } from "./pending";
 import { type Polled, usePolled } from "./usePolled";
 
 const LIVE_INTERVAL_MS = 2000;

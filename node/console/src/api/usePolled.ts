@@ -17,11 +17,15 @@ export interface Polled<T> {
 export interface PollOptions {
   /** The time between calls, or false to call only when the key changes or after an action. Default: 5,000. */
   intervalMs?: number | false;
+  /** Whether to call just once for as long as the component is shown, not even after an action. Default: false. */
+  isReadOnce?: boolean;
   /** Whether to call at all. Default: true. */
   isEnabled?: boolean;
   /** Whether the previous key's data stays until the new key's arrives, as suits a search box. Default: false. */
   keepsPreviousData?: boolean;
 }
+
+const READ_ONCE = { refetchInterval: false, staleTime: "static", gcTime: 0 } as const;
 
 /**
  * Calls `load` now and then at an interval, except while the tab is hidden. Components with equal keys share one call,
@@ -30,7 +34,7 @@ export interface PollOptions {
 export function usePolled<T>(
   key: readonly unknown[],
   load: (signal: AbortSignal) => Promise<T>,
-  { intervalMs = 5000, isEnabled = true, keepsPreviousData = false }: PollOptions = {},
+  { intervalMs = 5000, isReadOnce = false, isEnabled = true, keepsPreviousData = false }: PollOptions = {},
 ): Polled<T> {
   const query = useQuery({
     queryKey: key,
@@ -40,6 +44,7 @@ export function usePolled<T>(
     refetchInterval: ({ state }) => (isRefusal(state.error) ? false : intervalMs),
     refetchOnWindowFocus: ({ state }) => intervalMs !== false && !isRefusal(state.error),
     placeholderData: keepsPreviousData ? keepPreviousData : undefined,
+    ...(isReadOnce && READ_ONCE),
   });
 
   // While it repeats a call that has never succeeded, the library forgets the error, and the view would flicker.

@@ -1,12 +1,15 @@
 // The components that all views share. `LineChart` has its own module, so that only views with charts load its library.
 
+import "./barList.css";
 import "./controls.css";
 import "./feedback.css";
 import "./surfaces.css";
 import "./table.css";
 
 export { Age, RelativeTime } from "./Age";
+export { ApiText } from "./ApiText";
 export { Badge } from "./Badge";
+export { BarList, type Bar } from "./BarList";
 export { Button, IconButton, LinkButton } from "./Button";
 export { Card } from "./Card";
 export { CodeBlock, CopyButton } from "./CodeBlock";

@@ -15,6 +15,8 @@ export interface ChartSeries {
   color?: ChartColor;
   /** Whether the area below the line is shaded. */
   isFilled?: boolean;
+  /** Whether the line continues across nulls. */
+  spansGaps?: boolean;
   /** The bounds of an interval, which is shaded around the line. */
   band?: { low: ChartValues; high: ChartValues };
 }
@@ -76,6 +78,7 @@ export function toPlotOptions(
       stroke: color,
       fill,
       width: 1.75,
+      spanGaps: series.spansGaps,
       points: { show: false, filter: isolatedPoints, size: 5, fill: color },
     });
     if (series.band) {

@@ -1,7 +1,71 @@
-// The Keys view.
+// Lists, creates and revokes API keys.
 
-import { Page } from "@/ui";
+import "./keys.css";
+import type { CreateKeyResponse } from "@docent/client";
+import { KeyRound, Plus, RefreshCw } from "lucide-react";
+import { useState } from "react";
+import { client } from "@/api/client";
+import { useCaller, useIsAllowed } from "@/api/queries";
+import { usePolled } from "@/api/usePolled";
+import { Age, Button, Card, EmptyState, IconButton, Loaded, Notice, Page, Permitted } from "@/ui";
+import { CreateKeyDialog } from "./CreateKeyDialog";
+import { KeysTable } from "./KeysTable";
+import { SecretDialog } from "./SecretDialog";
 
 export default function KeysView() {
-  return <Page title="Keys">{null}</Page>;
+  const [isCreating, setIsCreating] = useState(false);
+  const [createdKey, setCreatedKey] = useState<CreateKeyResponse>();
+  const areKeysRequired = useCaller().data?.are_keys_required;
+  const canCreate = useIsAllowed("create_key");
+  return (
+    <Page
+      title="API keys"
+      description="Give each application and person a key with only the roles that they need."
+      actions={
+        canCreate && (
+          <Button variant="primary" icon={Plus} onClick={() => setIsCreating(true)}>
+            Create key
+          </Button>
+        )
+      }
+    >
+      {!areKeysRequired && (
+        <Notice title="This node does not require keys">
+          Anyone who can reach it may do everything. A cluster on several machines requires keys by default, and{" "}
+          <code>docent up --secure</code> starts a local one that does.
+        </Notice>
+      )}
+      <Permitted operation="list_keys" roles="admin">
+        <KeysCard />
+      </Permitted>
+      {isCreating && <CreateKeyDialog onCreated={setCreatedKey} onClose={() => setIsCreating(false)} />}
+      {createdKey && <SecretDialog created={createdKey} onClose={() => setCreatedKey(undefined)} />}
+    </Page>
+  );
+}
+
+function KeysCard() {
+  // Every listing is written to the audit log, so it is not repeated by itself.
+  const listing = usePolled(["keys"], (signal) => client.keys.list({ signal }), { intervalMs: false });
+  const actions = (
+    <>
+      <Age of={listing} />
+      <IconButton icon={RefreshCw} label="Refresh" onClick={listing.refresh} />
+    </>
+  );
+  return (
+    <Card title="Keys" actions={actions} isFlush>
+      <Loaded from={listing}>
+        {({ keys }) =>
+          keys.length > 0 ? (
+            <KeysTable keys={keys} />
+          ) : (
+            <EmptyState icon={KeyRound} title="No keys yet">
+              A backend usually needs a key with the roles ingest and query. A web page needs a publishable key.
+            </EmptyState>
+          )
+        }
+      </Loaded>
+    </Card>
+  );
 }

@@ -1,0 +1,9 @@
+// Shows a message of the API as a sentence.
+
+import { toSentence } from "@/lib/format";
+
+/** The API puts commands and names of settings between backticks. Nothing else in the text is interpreted. */
+export function ApiText({ text }: { text: string }) {
+  const parts = toSentence(text).split("`");
+  return parts.map((part, index) => (index % 2 === 1 ? <code key={index}>{part}</code> : part));
+}

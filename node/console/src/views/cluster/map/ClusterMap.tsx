@@ -1,0 +1,54 @@
+// The map: a tile for each node, with a chip for each of its replicas.
+
+import "./map.css";
+import { useState } from "react";
+import type { Overview } from "@/api/pending";
+import { hrefTo } from "@/lib/route";
+import { Card } from "@/ui";
+import { ConditionBadge, coordinatorCondition } from "../ConditionBadge";
+import { layOutMap } from "./mapLayout";
+import { NodeTile } from "./NodeTile";
+import { MapLegend } from "./ReplicaChip";
+
+export function ClusterMap({ overview }: { overview: Overview }) {
+  const [hoveredShardId, setHoveredShardId] = useState<string>();
+  const zones = layOutMap(overview);
+  return (
+    <Card
+      title="Cluster map"
+      description="Point at a replica to see the others of its shard. Select a node or a replica to manage it."
+    >
+      {zones.map((zone) => (
+        <div key={zone.name} className="stack tight">
+          {zones.length > 1 && <h3>Zone {zone.name}</h3>}
+          <div className="node-tiles">
+            {zone.nodes.map((node) => (
+              <NodeTile
+                key={node.member.id}
+                node={node}
+                isResponding={node.member.id === overview.cluster.node}
+                hoveredShardId={hoveredShardId}
+                onHoverShard={setHoveredShardId}
+              />
+            ))}
+          </div>
+        </div>
+      ))}
+      <Coordinators overview={overview} />
+      <MapLegend />
+    </Card>
+  );
+}
+
+function Coordinators({ overview }: { overview: Overview }) {
+  return (
+    <ul className="row plain-list" aria-label="Coordinators">
+      {overview.cluster.coordinators.map((coordinator) => (
+        <li key={coordinator.id} className="coordinator-tile">
+          <a href={hrefTo(["cluster"], { member: coordinator.id })}>Coordinator {coordinator.id}</a>
+          <ConditionBadge condition={coordinatorCondition(coordinator, overview)} />
+        </li>
+      ))}
+    </ul>
+  );
+}

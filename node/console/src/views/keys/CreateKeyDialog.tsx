@@ -1,0 +1,156 @@
+// The form that creates a key.
+
+import type { CreateKeyResponse } from "@docent/client";
+import { useState } from "react";
+import { client } from "@/api/client";
+import { ActionDialog, Checkbox, type Choice, SegmentedControl, SelectField, TextField } from "@/ui";
+import { EMPTY_KEY_FORM, type KeyForm, type KeyKind, toCreateKeyRequest } from "./keyForm";
+
+const KINDS: Choice<KeyKind>[] = [
+  { value: "secret", label: "Secret" },
+  { value: "publishable", label: "Publishable" },
+  { value: "signing", label: "Signing" },
+];
+
+const KIND_HINTS: Record<KeyKind, string> = {
+  secret: "For your servers and for people. Never put it in a web page or an app.",
+  publishable: "For web pages. It can only send events and request lists, and only for anonymous visitors.",
+  signing: "For your servers, which use it to sign short-lived tokens for the browsers of signed-in users.",
+};
+
+const ROLES = [
+  { name: "ingest", hint: "Send events and users' attributes" },
+  { name: "query", hint: "Request recommendations" },
+  { name: "catalog", hint: "Manage items, scenarios and the schema" },
+  { name: "train", hint: "Train models and run experiments" },
+  { name: "operate", hint: "Manage nodes, shards and backups" },
+  { name: "metrics", hint: "Read the Prometheus metrics" },
+  { name: "personal-data", hint: "Read and erase a person's data" },
+  { name: "admin", hint: "Do everything, and manage keys" },
+];
+
+const LIFETIMES: Choice[] = [
+  { value: "", label: "Never" },
+  { value: "1d", label: "In 1 day" },
+  { value: "30d", label: "In 30 days" },
+  { value: "90d", label: "In 90 days" },
+  { value: "365d", label: "In 1 year" },
+];
+
+interface FieldGroupProps {
+  form: KeyForm;
+  onChange(change: Partial<KeyForm>): void;
+}
+
+export function CreateKeyDialog({
+  onCreated,
+  onClose,
+}: {
+  onCreated(created: CreateKeyResponse): void;
+  onClose(): void;
+}) {
+  const [form, setForm] = useState(EMPTY_KEY_FORM);
+  const isSecret = form.kind === "secret";
+
+  function update(change: Partial<KeyForm>) {
+    setForm({ ...form, ...change });
+  }
+
+  async function create() {
+    onCreated(await client.keys.create(toCreateKeyRequest(form)));
+  }
+
+  return (
+    <ActionDialog
+      title="Create an API key"
+      confirmLabel="Create key"
+      isWide
+      isConfirmDisabled={isSecret && form.roles.length === 0}
+      onConfirm={create}
+      onClose={onClose}
+    >
+      <TextField
+        label="Name"
+        placeholder="shop-backend"
+        pattern="[a-z0-9_\-]*"
+        hint="Lower-case letters, digits, - and _. It appears in the audit log."
+        value={form.name}
+        onChange={(name) => update({ name })}
+      />
+      <div className="stack tight">
+        <SegmentedControl label="Kind of key" value={form.kind} choices={KINDS} onChange={(kind) => update({ kind })} />
+        <p className="muted small">{KIND_HINTS[form.kind]}</p>
+      </div>
+      {isSecret ? <RoleFields form={form} onChange={update} /> : <BrowserFields form={form} onChange={update} />}
+      <div className="field-pairs">
+        <SelectField
+          label="Expires"
+          value={form.lifetime}
+          choices={LIFETIMES}
+          onChange={(lifetime) => update({ lifetime })}
+        />
+        <TextField
+          label="Requests per second on each node"
+          type="number"
+          min={1}
+          placeholder="No limit"
+          value={form.rateLimit}
+          onChange={(rateLimit) => update({ rateLimit })}
+        />
+      </div>
+    </ActionDialog>
+  );
+}
+
+function RoleFields({ form: { roles }, onChange }: FieldGroupProps) {
+  function setRole(role: string, isChecked: boolean) {
+    onChange({ roles: isChecked ? [...roles, role] : roles.filter((other) => other !== role) });
+  }
+
+  return (
+    <fieldset>
+      <legend>Roles (at least one)</legend>
+      <div className="field-pairs">
+        {ROLES.map(({ name, hint }) => (
+          <Checkbox
+            key={name}
+            label={name}
+            hint={hint}
+            isChecked={roles.includes(name)}
+            onChange={(isChecked) => setRole(name, isChecked)}
+          />
+        ))}
+      </div>
+    </fieldset>
+  );
+}
+
+function BrowserFields({ form, onChange }: FieldGroupProps) {
+  return (
+    <>
+      <TextField
+        label="Origins"
+        placeholder="Any"
+        hint="The sites whose pages may use it, such as https://shop.example. Separate entries with commas."
+        value={form.origins}
+        onChange={(origins) => onChange({ origins })}
+      />
+      <div className="field-pairs">
+        <TextField
+          label="Scenarios"
+          placeholder="Any"
+          hint="Each request must name one of these."
+          value={form.scenarios}
+          onChange={(scenarios) => onChange({ scenarios })}
+        />
+        <TextField
+          label="Item attributes"
+          placeholder="None"
+          hint="Responses include only these."
+          value={form.attributes}
+          onChange={(attributes) => onChange({ attributes })}
+        />
+      </div>
+    </>
+  );
+}

@@ -1,0 +1,120 @@
+// The table of keys, and the dialog that revokes one.
+
+import type { ApiKey } from "@docent/client";
+import { useState } from "react";
+import { client } from "@/api/client";
+import { useCaller } from "@/api/queries";
+import { capitalize, formatCount, formatList } from "@/lib/format";
+import { ActionDialog, Badge, Button, type Column, Notice, RelativeTime, showToast, Table } from "@/ui";
+
+export function KeysTable({ keys }: { keys: ApiKey[] }) {
+  const [keyToRevoke, setKeyToRevoke] = useState<ApiKey>();
+  const newestFirst = keys.toReversed();
+  const rows = [...newestFirst.filter(isActive), ...newestFirst.filter((key) => !isActive(key))];
+  const columns: Column<ApiKey>[] = [
+    {
+      header: "Name",
+      cell: (key) => (
+        <>
+          <strong>{key.name}</strong>
+          <div className="muted">
+            <code>{key.id}</code>
+          </div>
+        </>
+      ),
+    },
+    { header: "Access", cell: (key) => <KeyAccess apiKey={key} /> },
+    {
+      header: "State",
+      cell: (key) => (
+        <Badge tone={isActive(key) ? "good" : "neutral"} hasDot>
+          {capitalize(key.state)}
+        </Badge>
+      ),
+    },
+    { header: "Created", isSecondary: true, cell: (key) => <RelativeTime timeMs={key.created_ms} /> },
+    { header: "Last used", isSecondary: true, cell: (key) => <TimeOrNever timeMs={key.last_used_ms} /> },
+    { header: "Expires", isSecondary: true, cell: (key) => <TimeOrNever timeMs={key.revoked_ms ?? key.expires_ms} /> },
+    {
+      header: "Actions",
+      kind: "actions",
+      cell: (key) =>
+        isActive(key) && (
+          <Button isSmall aria-label={`Revoke ${key.name}`} onClick={() => setKeyToRevoke(key)}>
+            Revoke
+          </Button>
+        ),
+    },
+  ];
+  return (
+    <>
+      <Table label="API keys" columns={columns} rows={rows} rowKey={(key) => key.id} pageSize={20} />
+      {keyToRevoke && <RevokeDialog apiKey={keyToRevoke} onClose={() => setKeyToRevoke(undefined)} />}
+    </>
+  );
+}
+
+function isActive(key: ApiKey): boolean {
+  return key.state === "active";
+}
+
+function TimeOrNever({ timeMs }: { timeMs: number | null | undefined }) {
+  return timeMs == null ? <span className="muted">Never</span> : <RelativeTime timeMs={timeMs} />;
+}
+
+function KeyAccess({ apiKey: key }: { apiKey: ApiKey }) {
+  const limits = [
+    key.origins && `Origins: ${key.origins.join(", ")}`,
+    key.scenarios && `Scenarios: ${key.scenarios.join(", ")}`,
+    key.attributes && `Attributes: ${key.attributes.join(", ")}`,
+    key.rate_limit != null && `${formatCount(key.rate_limit)} requests per second on each node`,
+  ].filter(Boolean);
+  return (
+    <div className="key-access">
+      {key.kind !== "secret" && <Badge tone="accent">{key.kind}</Badge>}
+      {key.roles.map((role) => (
+        <Badge key={role} tone={role === "admin" ? "warning" : "neutral"}>
+          {role}
+        </Badge>
+      ))}
+      {limits.length > 0 && <p className="muted small">{limits.join(" · ")}</p>}
+    </div>
+  );
+}
+
+function RevokeDialog({ apiKey: key, onClose }: { apiKey: ApiKey; onClose(): void }) {
+  const isOwnKey = useCaller().data?.key?.id === key.id;
+
+  async function revoke() {
+    const { unreachable_nodes: nodes } = await client.keys.revoke(key.id);
+    if (nodes.length === 0) {
+      showToast(`The key ${key.name} was revoked.`);
+    } else {
+      showToast(
+        `The key was revoked, but these nodes accept it until they reconnect: ${formatList(nodes)}.`,
+        "warning",
+      );
+    }
+  }
+
+  return (
+    <ActionDialog
+      title={`Revoke the key ${key.name}?`}
+      confirmLabel="Revoke key"
+      isDangerous
+      onConfirm={revoke}
+      onClose={onClose}
+    >
+      <p>
+        Requests with {key.kind === "signing" ? "tokens that it signed" : "this key"} will be refused within seconds.
+        This cannot be undone.
+      </p>
+      {key.last_used_ms != null && (
+        <p className="muted">
+          It was last used <RelativeTime timeMs={key.last_used_ms} />, give or take ten minutes.
+        </p>
+      )}
+      {isOwnKey && <Notice tone="warning">You are signed in with this key, and will be signed out.</Notice>}
+    </ActionDialog>
+  );
+}

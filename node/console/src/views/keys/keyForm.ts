@@ -1,0 +1,52 @@
+// The values of the form that creates a key, and the request that they make.
+
+import type { CreateKeyRequest } from "@docent/client";
+
+export type KeyKind = "secret" | "publishable" | "signing";
+
+export interface KeyForm {
+  name: string;
+  kind: KeyKind;
+  roles: string[];
+  /** Such as `90d`, or empty for a key that never expires. */
+  lifetime: string;
+  rateLimit: string;
+  /** This and the next two are lists, separated by commas or spaces. */
+  origins: string;
+  scenarios: string;
+  attributes: string;
+}
+
+export const EMPTY_KEY_FORM: KeyForm = {
+  name: "",
+  kind: "secret",
+  roles: [],
+  lifetime: "",
+  rateLimit: "",
+  origins: "",
+  scenarios: "",
+  attributes: "",
+};
+
+/** Leaves out empty fields, and those that were filled in for another kind of key. */
+export function toCreateKeyRequest(form: KeyForm): CreateKeyRequest {
+  const request: CreateKeyRequest = {
+    kind: form.kind,
+    name: form.name.trim() || undefined,
+    expires_in: form.lifetime || undefined,
+    rate_limit: form.rateLimit === "" ? undefined : Number(form.rateLimit),
+  };
+  if (form.kind === "secret") {
+    return { ...request, roles: form.roles };
+  }
+  return {
+    ...request,
+    origins: splitList(form.origins),
+    scenarios: splitList(form.scenarios),
+    attributes: splitList(form.attributes),
+  };
+}
+
+function splitList(text: string): string[] {
+  return text.split(/[\s,]+/).filter((entry) => entry !== "");
+}

@@ -1,0 +1,49 @@
+// Every setting of a job, and every metric of its model.
+
+import type { TrainSettings } from "@docent/client";
+import type { Model } from "@/api/pending";
+import { Card, type Column, Table } from "@/ui";
+import { listMetricNames, readMetric } from "../quality/metrics";
+import { MetricValue } from "../quality/MetricValue";
+
+const PAGE_SIZE = 10;
+
+const SETTING_COLUMNS: Column<[string, unknown]>[] = [
+  { header: "Setting", cell: ([name]) => <code>{name}</code> },
+  { header: "Value", kind: "number", cell: ([, value]) => String(value) },
+];
+
+export function ReferenceTables({ settings, model }: { settings: TrainSettings; model: Model | undefined }) {
+  return (
+    <div className="columns reference-tables">
+      <Card title="Settings" isFlush>
+        <Table
+          label="Settings"
+          columns={SETTING_COLUMNS}
+          rows={Object.entries(settings)}
+          rowKey={([name]) => name}
+          pageSize={PAGE_SIZE}
+        />
+      </Card>
+      {model && <AllMetrics model={model} />}
+    </div>
+  );
+}
+
+function AllMetrics({ model }: { model: Model }) {
+  const columns: Column<string>[] = [
+    { header: "Metric", cell: (name) => <code>{name}</code> },
+    { header: "Value", kind: "number", cell: (name) => <MetricValue measurement={readMetric(model, name)} /> },
+  ];
+  return (
+    <Card title="All metrics" isFlush>
+      <Table
+        label="All metrics"
+        columns={columns}
+        rows={listMetricNames(model)}
+        rowKey={(name) => name}
+        pageSize={PAGE_SIZE}
+      />
+    </Card>
+  );
+}

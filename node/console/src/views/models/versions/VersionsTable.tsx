@@ -1,0 +1,89 @@
+// The table of model versions.
+
+import { useState } from "react";
+import type { Model } from "@/api/pending";
+import { useIsAllowed } from "@/api/queries";
+import { formatChange, NO_VALUE } from "@/lib/format";
+import { hrefTo } from "@/lib/route";
+import { ApiText, Button, type Column, LinkButton, RelativeTime, Table } from "@/ui";
+import { gainOverBaselines, readMetric } from "../quality/metrics";
+import { MetricValue } from "../quality/MetricValue";
+import { ModelStateBadge } from "../StateBadges";
+import { ActivateDialog } from "./ActivationDialogs";
+
+export function VersionsTable({ models }: { models: Model[] }) {
+  const [modelToActivate, setModelToActivate] = useState<Model>();
+  const canActivate = useIsAllowed("activate_model");
+
+  function renderActions(model: Model) {
+    const { version, state } = model;
+    return (
+      <>
+        {canActivate && state === "staged" && (
+          <Button isSmall aria-label={`Activate version ${version}`} onClick={() => setModelToActivate(model)}>
+            Activate
+          </Button>
+        )}
+        {models.length > 1 && state !== "live" && (
+          <LinkButton
+            isSmall
+            aria-label={`Compare version ${version}`}
+            href={hrefTo(["models", "compare"], { version })}
+          >
+            Compare
+          </LinkButton>
+        )}
+      </>
+    );
+  }
+
+  const columns: Column<Model>[] = [
+    { header: "Version", cell: (model) => <VersionName model={model} /> },
+    { header: "State", cell: (model) => <VersionState model={model} /> },
+    { header: "Trained", isSecondary: true, cell: (model) => <RelativeTime timeMs={model.created_ms} /> },
+    {
+      header: "NDCG@20 on held-out data",
+      kind: "number",
+      isSecondary: true,
+      cell: (model) => <MetricValue measurement={readMetric(model, "ndcg@20")} />,
+    },
+    { header: "Over its best baseline", kind: "number", isSecondary: true, cell: formatGain },
+    { header: "Actions", kind: "actions", cell: renderActions },
+  ];
+  return (
+    <>
+      <Table label="Model versions" columns={columns} rows={models} rowKey={(model) => model.version} pageSize={15} />
+      {modelToActivate && <ActivateDialog model={modelToActivate} onClose={() => setModelToActivate(undefined)} />}
+    </>
+  );
+}
+
+function VersionName({ model }: { model: Model }) {
+  return (
+    <>
+      <a className="nowrap" href={hrefTo(["models", "jobs", model.job])}>
+        Version {model.version}
+      </a>
+      <div className="muted small">{model.settings.algorithm}</div>
+    </>
+  );
+}
+
+function VersionState({ model }: { model: Model }) {
+  const reason = model.state === "staged" ? model.held_back : model.error;
+  return (
+    <>
+      <ModelStateBadge model={model} />
+      {reason && (
+        <p className="muted small table-note">
+          <ApiText text={reason} />
+        </p>
+      )}
+    </>
+  );
+}
+
+function formatGain({ quality }: Model): string {
+  const gain = quality ? gainOverBaselines(quality) : undefined;
+  return gain === undefined ? NO_VALUE : formatChange(gain, 0);
+}

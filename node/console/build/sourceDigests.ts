@@ -36,8 +36,8 @@ function listFiles(path: string): string[] {
   if (!statSync(absolutePath).isDirectory()) {
     return [path];
   }
-  const visibleNames = readdirSync(absolutePath).filter((name) => !name.startsWith("."));
-  return visibleNames.flatMap((name) => listFiles(`${path}/${name}`));
+  const inputNames = readdirSync(absolutePath).filter((name) => !name.startsWith(".") && !name.includes(".test."));
+  return inputNames.flatMap((name) => listFiles(`${path}/${name}`));
 }
 
 function digestLine(path: string): string {

@@ -87,6 +87,9 @@ export function capitalize(text: string): string {
 
 /** Turns a message of the API, which starts in lower case and has no full stop, into a sentence. */
 export function toSentence(message: string): string {
-  const text = capitalize(message.trim());
+  const trimmed = message.trim();
+  // A name such as `users/3` or `user_id` must stay as it is written elsewhere.
+  const startsWithName = /^[a-z]+[_/.[@\d]/.test(trimmed);
+  const text = startsWithName ? trimmed : capitalize(trimmed);
   return /[.!?]$/.test(text) ? text : `${text}.`;
 }

@@ -26,7 +26,7 @@ export function OutageBanner() {
     const ageMs = overview.metadata_age_ms;
     return (
       <Notice tone="warning" title="The coordinators are unreachable">
-        Recommendations and events still work. Training, repairs, and changes of models, keys and settings do not.
+        Recommendations and events do not need them. Training, repairs, and changes of models and keys are paused.
         Nodes, jobs and models are shown as this node last knew them
         {ageMs != null && (
           <>

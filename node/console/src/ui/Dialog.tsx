@@ -22,14 +22,18 @@ export function Dialog({ title, isWide = false, onClose, children }: DialogProps
   useLayoutEffect(() => {
     const dialog = dialogRef.current;
     dialog?.showModal();
+    // The focus starts in the first text field, or else on the title.
+    dialog?.querySelector<HTMLElement>("input.input")?.focus();
     return () => dialog?.close();
   }, []);
 
   return (
     <dialog ref={dialogRef} className={isWide ? "dialog wide" : "dialog"} aria-labelledby={titleId} onCancel={onClose}>
-      <h2 id={titleId}>{title}</h2>
+      <h2 id={titleId} tabIndex={-1}>
+        {title}
+      </h2>
       <div className="stack">{children}</div>
-      {/* This comes last, so that the first field has the focus when the dialog opens. */}
+
       <div className="dialog-close">
         <IconButton icon={X} label="Close" onClick={onClose} />
       </div>
@@ -69,17 +73,19 @@ export function ActionDialog(props: ActionDialogProps) {
     <Dialog title={props.title} isWide={props.isWide} onClose={onClose}>
       <form className="stack" onSubmit={submit}>
         {props.children}
-        {action.error && <ErrorNotice error={action.error} />}
-        <div className="row end">
-          <Button onClick={onClose}>{dismissLabel}</Button>
-          <Button
-            type="submit"
-            variant={isDangerous ? "danger" : "primary"}
-            isBusy={action.isRunning}
-            disabled={isConfirmDisabled}
-          >
-            {confirmLabel}
-          </Button>
+        <div className="dialog-footer stack">
+          {action.error && <ErrorNotice error={action.error} />}
+          <div className="row end">
+            <Button onClick={onClose}>{dismissLabel}</Button>
+            <Button
+              type="submit"
+              variant={isDangerous ? "danger" : "primary"}
+              isBusy={action.isRunning}
+              disabled={isConfirmDisabled}
+            >
+              {confirmLabel}
+            </Button>
+          </div>
         </div>
       </form>
     </Dialog>

@@ -3,7 +3,7 @@
 import "./cluster.css";
 import type { Overview } from "@/api/pending";
 import { useOverview } from "@/api/queries";
-import { formatCount, NO_VALUE } from "@/lib/format";
+import { formatCount } from "@/lib/format";
 import { clusterTotals } from "@/lib/health";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
@@ -68,7 +68,8 @@ function ClusterStats({ overview }: { overview: Overview }) {
 }
 
 function ShareStat({ label, count, total }: { label: string; count: number | undefined; total: number }) {
-  return (
-    <Stat label={label} value={count ?? NO_VALUE} unit={`of ${total}`} tone={count === total ? undefined : "warning"} />
-  );
+  if (count === undefined) {
+    return <Stat label={label} value="Unknown" tone="warning" />;
+  }
+  return <Stat label={label} value={count} unit={`of ${total}`} tone={count === total ? undefined : "warning"} />;
 }

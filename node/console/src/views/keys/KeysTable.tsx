@@ -7,6 +7,9 @@ import { useCaller } from "@/api/queries";
 import { capitalize, formatCount, formatList } from "@/lib/format";
 import { ActionDialog, Badge, Button, type Column, Notice, RelativeTime, showToast, Table } from "@/ui";
 
+/** The key that is derived from the cluster secret. It cannot be revoked. */
+const BOOTSTRAP_KEY_ID = "0000000000000000";
+
 export function KeysTable({ keys }: { keys: ApiKey[] }) {
   const [keyToRevoke, setKeyToRevoke] = useState<ApiKey>();
   const newestFirst = keys.toReversed();
@@ -26,6 +29,7 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
     { header: "Access", cell: (key) => <KeyAccess apiKey={key} /> },
     {
       header: "State",
+      isSecondary: true,
       cell: (key) => (
         <Badge tone={isActive(key) ? "good" : "neutral"} hasDot>
           {capitalize(key.state)}
@@ -34,12 +38,13 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
     },
     { header: "Created", isSecondary: true, cell: (key) => <RelativeTime timeMs={key.created_ms} /> },
     { header: "Last used", isSecondary: true, cell: (key) => <TimeOrNever timeMs={key.last_used_ms} /> },
-    { header: "Expires", isSecondary: true, cell: (key) => <TimeOrNever timeMs={key.revoked_ms ?? key.expires_ms} /> },
+    { header: "Ends", isSecondary: true, cell: (key) => <TimeOrNever timeMs={key.revoked_ms ?? key.expires_ms} /> },
     {
       header: "Actions",
       kind: "actions",
       cell: (key) =>
-        isActive(key) && (
+        isActive(key) &&
+        key.id !== BOOTSTRAP_KEY_ID && (
           <Button isSmall aria-label={`Revoke ${key.name}`} onClick={() => setKeyToRevoke(key)}>
             Revoke
           </Button>
@@ -64,6 +69,8 @@ function TimeOrNever({ timeMs }: { timeMs: number | null | undefined }) {
 
 function KeyAccess({ apiKey: key }: { apiKey: ApiKey }) {
   const limits = [
+    !isActive(key) && capitalize(key.state),
+    key.id === BOOTSTRAP_KEY_ID && "Derived from the cluster secret, so it cannot be revoked",
     key.origins && `Origins: ${key.origins.join(", ")}`,
     key.scenarios && `Scenarios: ${key.scenarios.join(", ")}`,
     key.attributes && `Attributes: ${key.attributes.join(", ")}`,

@@ -2,12 +2,12 @@
 
 import "./keys.css";
 import type { CreateKeyResponse } from "@docent/client";
-import { KeyRound, Plus, RefreshCw } from "lucide-react";
+import { Plus, RefreshCw } from "lucide-react";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { useCaller, useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
-import { Age, Button, Card, EmptyState, IconButton, Loaded, Notice, Page, Permitted } from "@/ui";
+import { Age, Button, Card, IconButton, Loaded, Notice, Page, Permitted } from "@/ui";
 import { CreateKeyDialog } from "./CreateKeyDialog";
 import { KeysTable } from "./KeysTable";
 import { SecretDialog } from "./SecretDialog";
@@ -54,18 +54,13 @@ function KeysCard() {
     </>
   );
   return (
-    <Card title="Keys" actions={actions} isFlush>
-      <Loaded from={listing}>
-        {({ keys }) =>
-          keys.length > 0 ? (
-            <KeysTable keys={keys} />
-          ) : (
-            <EmptyState icon={KeyRound} title="No keys yet">
-              A backend usually needs a key with the roles ingest and query. A web page needs a publishable key.
-            </EmptyState>
-          )
-        }
-      </Loaded>
+    <Card
+      title="Keys"
+      description="A backend usually needs the roles ingest and query. A web page needs a publishable key."
+      actions={actions}
+      isFlush
+    >
+      <Loaded from={listing}>{({ keys }) => <KeysTable keys={keys} />}</Loaded>
     </Card>
   );
 }

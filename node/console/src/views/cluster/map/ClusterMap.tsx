@@ -6,18 +6,23 @@ import type { Overview } from "@/api/pending";
 import { hrefTo } from "@/lib/route";
 import { Card } from "@/ui";
 import { ConditionBadge, coordinatorCondition } from "../ConditionBadge";
-import { layOutMap } from "./mapLayout";
+import { layOutMap, type MapNode } from "./mapLayout";
 import { NodeTile } from "./NodeTile";
 import { MapLegend } from "./ReplicaChip";
+
+/** With more nodes, their tiles do not fit on a screen. */
+const MAX_NODES_AT_A_GLANCE = 8;
 
 export function ClusterMap({ overview }: { overview: Overview }) {
   const [hoveredShardId, setHoveredShardId] = useState<string>();
   const zones = layOutMap(overview);
+  const nodes = zones.flatMap((zone) => zone.nodes);
   return (
     <Card
       title="Cluster map"
       description="Point at a replica to see the others of its shard. Select a node or a replica to manage it."
     >
+      {nodes.length > MAX_NODES_AT_A_GLANCE && <NodeIndex nodes={nodes} />}
       {zones.map((zone) => (
         <div key={zone.name} className="stack tight">
           {zones.length > 1 && <h3>Zone {zone.name}</h3>}
@@ -37,6 +42,24 @@ export function ClusterMap({ overview }: { overview: Overview }) {
       <Coordinators overview={overview} />
       <MapLegend />
     </Card>
+  );
+}
+
+/** One small mark for each node, so that a failure is visible without scrolling. */
+function NodeIndex({ nodes }: { nodes: MapNode[] }) {
+  return (
+    <ul className="node-index plain-list" aria-label="All nodes">
+      {nodes
+        .toSorted((a, b) => a.member.id - b.member.id)
+        .map(({ member: { id }, condition }) => (
+          <li key={id}>
+            <a href={hrefTo(["cluster"], { member: id })} data-condition={condition} tabIndex={-1}>
+              {id}
+              {condition !== "up" && ` ${condition}`}
+            </a>
+          </li>
+        ))}
+    </ul>
   );
 }
 

@@ -26,14 +26,14 @@ export interface ProblemGroup extends Required<KindDescription> {
 
 const MODELS_LINK = { label: "Review models", href: hrefTo(["models"]) };
 const SCHEMA_LINK = { label: "Edit the schema", href: hrefTo(["data", "schema"]) };
-const CLUSTER_LINK = { label: "Open the map", href: hrefTo(["cluster"]) };
+const CLUSTER_LINK = { label: "Show on the map", href: hrefTo(["cluster"]) };
 
 const KINDS: Record<ProblemKind, KindDescription> = {
   no_writes: { title: "Some writes are failing", severity: "danger" },
   coordinators_unreachable: { title: "The coordinators have no leader", severity: "danger" },
   under_replicated: { title: "One more failure would stop writes", severity: "warning" },
   replica_lagging: { title: "A replica is behind", severity: "warning" },
-  member_down: { title: "A member is down", severity: "danger" },
+  member_down: { title: "A node or coordinator is down", severity: "danger" },
   certificate_overdue: { title: "A certificate has not been renewed", severity: "warning" },
   secret_rotation: { title: "The rotation of the cluster secret is not finished", severity: "accent" },
   slow_move: { title: "A replica move is slow", severity: "warning" },
@@ -68,10 +68,10 @@ function linkToSubject([problem, ...others]: HealthProblem[]): FixLink {
     return CLUSTER_LINK;
   }
   if (problem.shard != null) {
-    return { label: `Open ${problem.shard}`, href: hrefTo(["cluster"], { shard: problem.shard }) };
+    return { label: "Show on the map", href: hrefTo(["cluster"], { shard: problem.shard }) };
   }
   if (problem.member != null) {
-    return { label: `Open member ${problem.member}`, href: hrefTo(["cluster"], { member: problem.member }) };
+    return { label: "Show on the map", href: hrefTo(["cluster"], { member: problem.member }) };
   }
   return CLUSTER_LINK;
 }

@@ -54,7 +54,7 @@ export function CompareTab() {
         />
       </div>
       {!haveSameTestData(candidate, reference) && (
-        <Notice tone="warning" title="These versions were not measured on the same events">
+        <Notice tone="warning" title="These versions were not measured on exactly the same events">
           A difference may come from the data and not from the model. An{" "}
           <a href={hrefTo(["experiments"])}>experiment</a> compares them on live traffic.
         </Notice>

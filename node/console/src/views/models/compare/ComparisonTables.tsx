@@ -40,7 +40,11 @@ export function MetricComparison({ candidate, reference }: ModelPair) {
       ),
     },
   ];
-  return <Table label="Metrics of both versions" columns={columns} rows={MAIN_METRICS} rowKey={({ name }) => name} />;
+  return (
+    <div className="metric-comparison">
+      <Table label="Metrics of both versions" columns={columns} rows={MAIN_METRICS} rowKey={({ name }) => name} />
+    </div>
+  );
 }
 
 function Difference({ measurement, reference }: { measurement?: Measurement; reference?: Measurement }) {

@@ -39,6 +39,8 @@ export function QualitySummary({ model, isBrief = false }: { model: Model; isBri
         <p className="muted small">
           The score, <code>{quality.metric}</code>, is from 0 to 1. It says how well each list predicted what {users}{" "}
           went on to like, which training did not see.
+          {quality.metric.startsWith("replay.") &&
+            " It replays single requests, so it differs from the NDCG@20 on all held-out data."}
         </p>
       )}
     </div>

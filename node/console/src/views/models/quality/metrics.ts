@@ -45,7 +45,7 @@ export function listMetricNames({ metrics }: Model): string[] {
 
 /** Formats a count as a whole number, and anything else with four decimals. */
 export function formatMetric(value: number): string {
-  return Number.isInteger(value) && value > 1 ? formatCount(value) : value.toFixed(4);
+  return Number.isInteger(value) ? formatCount(value) : value.toFixed(4);
 }
 
 /** Returns the model's gain over its best baseline, where 0.25 is 25%, unless no baseline found anything. */

@@ -4,9 +4,9 @@ import type { Job } from "@docent/client";
 import { ArchiveX } from "lucide-react";
 import type { Model } from "@/api/pending";
 import { useJobs, useModels } from "@/api/queries";
-import { formatBytes, formatCount, formatDuration, formatTime } from "@/lib/format";
+import { formatBytes, formatCount, formatDuration } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
-import { Age, ApiText, Card, EmptyState, Facts, Loaded, Notice, Page } from "@/ui";
+import { Age, ApiText, Card, EmptyState, Facts, Loaded, Notice, Page, RelativeTime } from "@/ui";
 import { isUnfinished, JobProgressCard } from "../jobs/JobProgressCard";
 import { modelBytes } from "../quality/metrics";
 import { JobStateBadge } from "../StateBadges";
@@ -50,7 +50,9 @@ function Report({ job, model }: { job: Job | undefined; model: Model | undefined
         </Notice>
       )}
       <Card>
-        <JobFacts job={job} model={model} />
+        <div className="job-facts">
+          <JobFacts job={job} model={model} />
+        </div>
       </Card>
       {model && <QualitySection model={model} />}
       {job && <ProgressSection job={job} likeCount={model?.metrics.positives} />}
@@ -66,7 +68,7 @@ function JobFacts({ job, model }: { job: Job | undefined; model: Model | undefin
     <Facts
       facts={[
         { label: "Algorithm", value: (job ?? model)?.settings.algorithm },
-        { label: "Queued", value: job && formatTime(job.created_ms) },
+        { label: "Queued", value: job && <RelativeTime timeMs={job.created_ms} /> },
         { label: "Ran for", value: progress && formatDuration(progress.seconds) },
         { label: "Attempt", value: job && job.attempt > 1 ? job.attempt : undefined },
         { label: "Nodes", value: job?.progress_history?.at(-1)?.workers },

@@ -20,7 +20,7 @@ export function ProgressSection({ job, likeCount }: { job: Job; likeCount: numbe
           <BarList bars={secondsByStep(history)} formatValue={formatSeconds} />
         </div>
       </Card>
-      <div className="columns">
+      <div className="progress-charts">
         {buildProgressCharts(history, likeCount).map(({ title, description, spec }) => (
           <Card key={title} title={title} description={description}>
             <LineChart label={title} height={180} {...spec} />

@@ -23,7 +23,6 @@ interface ProgressInterval {
   /** The number of epochs that finished in the interval. It is 0 in phases without epochs. */
   epochCount: number;
   seconds: number;
-  waitedSeconds: number;
 }
 
 /** Builds the charts that have enough points for a line. `likeCount` is the number of likes that an epoch processes. */
@@ -33,12 +32,12 @@ export function buildProgressCharts(history: ProgressSample[], likeCount: number
   const charts: ProgressChart[] = [
     {
       title: "Training loss",
-      description: "After each epoch, which is one pass over the data. It should fall and level off.",
+      description: "It should fall and then level off.",
       spec: { ...chartByEpoch(epochs, ({ end }) => end.loss), formatValue: formatLoss, includesZero: false },
     },
     {
       title: "Time per epoch",
-      description: "How long each pass over the data took.",
+      description: "An epoch is one pass over the data.",
       spec: {
         ...chartByEpoch(epochs, ({ seconds, epochCount }) => (1000 * seconds) / epochCount),
         formatValue: formatMillis,
@@ -46,7 +45,7 @@ export function buildProgressCharts(history: ProgressSample[], likeCount: number
     },
     {
       title: "Throughput",
-      description: "Likes processed per second, summed over all nodes.",
+      description: "Likes processed per second, on all nodes.",
       spec: {
         ...chartByEpoch(epochs, ({ seconds, epochCount }) => likeCount && (likeCount * epochCount) / seconds),
         formatValue: formatCompact,
@@ -62,7 +61,7 @@ export function buildProgressCharts(history: ProgressSample[], likeCount: number
     },
     {
       title: "Waiting for the slowest node",
-      description: "The share of the nodes' time that they spent waiting.",
+      description: "The share of the nodes' time that they have spent waiting since the job started.",
       spec: { ...chartByTime(intervals, "Waiting", waitingShare), formatValue: formatPercent },
     },
   ];
@@ -90,7 +89,6 @@ function toIntervals(history: ProgressSample[]): ProgressInterval[] {
       end,
       epochCount: hasEpochs ? Math.max(end.epoch - firstEpoch, 0) : 0,
       seconds: Math.max(end.seconds - (start?.seconds ?? 0), 0),
-      waitedSeconds: Math.max(end.waited_seconds - (start?.waited_seconds ?? 0), 0),
     };
   });
 }
@@ -141,8 +139,8 @@ function chartByTime(
   };
 }
 
-function waitingShare({ end, seconds, waitedSeconds }: ProgressInterval): number {
-  return Math.min(waitedSeconds / (end.workers * seconds), 1);
+function waitingShare({ end }: ProgressInterval): number {
+  return Math.min(end.waited_seconds / (end.workers * end.seconds), 1);
 }
 
 function formatLoss(loss: number): string {

@@ -26,6 +26,7 @@ export function AddScheduleDialog({ takenNames, onClose }: { takenNames: string[
     <ActionDialog
       title="Add a schedule"
       confirmLabel="Add schedule"
+      isWide
       isConfirmDisabled={isNameTaken}
       onConfirm={add}
       onClose={onClose}

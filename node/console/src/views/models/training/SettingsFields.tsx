@@ -76,7 +76,7 @@ export function SettingsFields({ form: { schemas, error, texts, setText } }: { f
       />
       <details>
         <summary>Advanced settings</summary>
-        <div className="stack">
+        <div className="field-pairs">
           {advancedNames.map((name) => (
             <SettingField
               key={name}

@@ -22,6 +22,7 @@ export function TrainDialog() {
     <ActionDialog
       title="Train a model"
       confirmLabel="Start training"
+      isWide
       onConfirm={startTraining}
       onClose={removeRouteParameters}
     >

@@ -56,8 +56,8 @@ function LiveModel({ model }: { model: Model }) {
 function NoVersions() {
   return (
     <EmptyState icon={Boxes} title="No model has been trained yet">
-      Once you have <a href={hrefTo(["data"])}>imported events</a>, train a model on them. Until then, users
-      get the most popular items.
+      Once you have <a href={hrefTo(["data"])}>imported events</a>, train a model on them. Until then, users get the
+      most popular items.
     </EmptyState>
   );
 }

@@ -119,7 +119,7 @@ enum CliCommand {
     /// Search for the best hyperparameters on held-out data
     #[command(subcommand)]
     Tune(tune::TuneCommand),
-    /// Write an HTML report on a training job and the quality of its model
+    /// Print the address at which the console shows a training job and the quality of its model
     Report(report::ReportArgs),
     /// Cancel a training job
     Cancel(train::CancelArgs),

@@ -24,7 +24,6 @@
 //! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
 //! | [`generate`] | the deterministic data generator |
 //! | [`local`] | the local cluster of `docent up` and `docent demo` |
-//! | [`report`] | the HTML report on a training job |
 
 pub mod backup;
 pub mod cli;
@@ -49,7 +48,6 @@ pub mod output_file;
 mod page_stream;
 pub mod paging;
 mod profiles;
-pub mod report;
 pub mod scenarios;
 pub mod schedules;
 pub mod schema;

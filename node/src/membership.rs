@@ -524,6 +524,7 @@ impl HeartbeatSender {
         let request = CoordinatorRequest::Heartbeat(heartbeat);
         match self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await {
             Ok(CoordinatorResponse::MetadataIndex(index)) => {
+                self.gateway.record_leader_metadata_index(index);
                 self.coordinators.newest_metadata_index.send_if_modified(|newest_index| {
                     let is_newer = index > *newest_index;
                     *newest_index = index.max(*newest_index);

@@ -15,6 +15,7 @@ use chunks::EncodedCounts;
 use count::CountRules;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
+use docent_proto::internal::statistics::ShardCounts;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;
@@ -68,8 +69,10 @@ struct LatestCounts {
     input: Option<CountInput>,
     counts: Arc<EncodedCounts>,
     baseline: Option<Baseline>,
-    /// The number of users with events at the latest full scan.
+    /// The number of users with events.
     user_count: u64,
+    /// The monotonic time at which the counted state was current.
+    counted_at: Duration,
     /// How long the latest count took.
     count_duration: Duration,
     /// The monotonic time from which an update is overdue if the shard has changed.
@@ -279,13 +282,13 @@ impl ShardPopularity {
         let baseline = latest.baseline.take().filter(|_| can_update);
         let has_new_layout = latest.input.is_some_and(|previous| previous.layout != input.layout);
         let previous_counts = latest.counts.clone();
+        let mut user_count = latest.user_count;
         drop(latest);
 
         let Some(baseline) = baseline else {
             let (counts, user_count) = rules.count_all(&*current.view, slots)?;
             metrics::counter!("docent_popularity_counts_total").increment(1);
-            self.latest.lock().user_count = user_count;
-            self.set_counts(input, counts, current);
+            self.set_counts(input, counts, user_count, current);
             return Ok(CountMethod::FullScan);
         };
         let mut counts = EncodedCounts::clone(&previous_counts);
@@ -293,18 +296,35 @@ impl ShardPopularity {
             counts.coarsen(input.layout)?;
         }
         if !users.is_empty() {
-            rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
+            let user_count_change = rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
+            user_count = user_count.saturating_add_signed(user_count_change);
             metrics::counter!("docent_popularity_updates_total").increment(1);
         }
-        self.set_counts(input, counts, current);
+        self.set_counts(input, counts, user_count, current);
         Ok(CountMethod::Update)
     }
 
-    fn set_counts(&self, input: CountInput, counts: EncodedCounts, baseline: Baseline) {
+    fn set_counts(&self, input: CountInput, counts: EncodedCounts, user_count: u64, baseline: Baseline) {
         let mut latest = self.latest.lock();
         latest.input = Some(input);
         latest.counts = Arc::new(counts);
+        latest.user_count = user_count;
+        latest.counted_at = baseline.taken_at;
         latest.baseline = Some(baseline);
+    }
+
+    /// Returns the numbers of users and events at the latest count, or `None` before the first. `now` is monotonic.
+    pub(crate) fn shard_counts(&self, now: Duration) -> Result<Option<ShardCounts>> {
+        let latest = self.latest.lock();
+        if latest.input.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(ShardCounts {
+            users: latest.user_count,
+            events: latest.counts.event_count()?,
+            items: 0,
+            age_ms: now.saturating_sub(latest.counted_at).as_millis() as u64,
+        }))
     }
 
     /// Records that a count ended at the monotonic time `now` after `duration`, on a node that leads `shard_count` user

@@ -25,6 +25,7 @@ use crate::settings::NodeSettings;
 use crate::shard_service::{ShardService, StalenessLimits};
 use crate::staging::ModelStager;
 use crate::stale_data_dir;
+use crate::statistics::StatisticsService;
 use crate::training::checkpoints::DiskCheckpoints;
 use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
@@ -36,7 +37,7 @@ use crate::training::transport::{RpcWorkerTransport, TrainService};
 use crate::user_query::UserQueryService;
 use docent_families::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
-use docent_gateway::{Gateway, GatewaySettings};
+use docent_gateway::{ConsoleFiles, Gateway, GatewaySettings};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
@@ -107,6 +108,7 @@ struct NodeDependencies {
     data_key: DataKey,
     /// The query port's certificate, unless it uses the cluster's own.
     certificate_files: Option<Arc<CertificateFiles>>,
+    console_files: ConsoleFiles,
     supervisor: Supervisor,
     platform: Platform,
     background: BackgroundRuntime,
@@ -156,6 +158,7 @@ impl Node {
         platform: Platform,
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
+        console_files: ConsoleFiles,
     ) -> Result<Node> {
         settings.validate()?;
         let settings = Arc::new(settings);
@@ -212,6 +215,7 @@ impl Node {
             settings,
             data_key,
             certificate_files,
+            console_files,
             supervisor,
             platform,
             background,
@@ -329,7 +333,7 @@ impl NodeDependencies {
         // The internal port.
         let user_queries = self.build_user_query_service(&shared);
         let worker = Arc::new(self.build_training_worker(&shared, &user_queries, &gateway)?);
-        let handlers = self.build_rpc_handlers(&shared, user_queries, worker.clone());
+        let handlers = self.build_rpc_handlers(&shared, &gateway, user_queries, worker.clone());
         for (service, handler) in &handlers {
             self.peers.serve_locally(*service, handler.clone());
         }
@@ -460,6 +464,7 @@ impl NodeDependencies {
     fn build_rpc_handlers(
         &self,
         shared: &SharedComponents,
+        gateway: &Gateway,
         user_queries: UserQueryService,
         worker: Arc<TrainingWorker>,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
@@ -484,8 +489,14 @@ impl NodeDependencies {
             threads,
             self.platform.clock.clone(),
         );
+        let statistics_service = StatisticsService {
+            replicas: shared.replicas.clone(),
+            gateway: gateway.clone(),
+            clock: self.platform.clock.clone(),
+        };
         vec![
             (ServiceId::Shard, Arc::new(shard_service)),
+            (ServiceId::Statistics, Arc::new(statistics_service)),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
             (ServiceId::Parts, Arc::new(PartsHandler(shared.part_store.clone()))),
             (ServiceId::Train, Arc::new(TrainService::new(worker, self.background.clone()))),
@@ -764,6 +775,7 @@ impl NodeDependencies {
             None
         };
         let render = Arc::new(move || metrics.as_ref().map(MetricsExporter::render).unwrap_or_default());
+        gateway.set_console_files(self.console_files.clone());
         docent_gateway::serve(gateway.clone(), render, port, tls, &self.supervisor);
         Ok(())
     }

@@ -225,7 +225,7 @@ pub async fn run_coordinator(
 pub async fn run_node(handle: MemberHandle, settings: docent_node::NodeSettings, platform: Platform) {
     let supervisor = Supervisor::new();
     let started = tokio::select! {
-        started = Node::start(settings, platform, supervisor.clone(), None) => started,
+        started = Node::start(settings, platform, supervisor.clone(), None, docent_gateway::ConsoleFiles::new()) => started,
         reason = supervisor.wait_fatal() => return handle.record_exit(ProcessExit::Fatal(reason)),
     };
     let node = match started {

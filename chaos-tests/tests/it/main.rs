@@ -19,6 +19,7 @@ mod client_tls;
 mod clients;
 mod cluster_kills;
 mod concurrent_updates;
+mod console_api;
 mod default_model;
 mod deletions;
 mod drills;

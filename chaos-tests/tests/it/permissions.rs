@@ -83,6 +83,8 @@ const MATRIX: &str = "
     GET /v1/popular                                | query publishable token
     GET /v1/trending                               | query publishable token
     GET /v1/explain/{user}/{item}                  | personal-data
+    POST /v1/explain                               | personal-data
+    POST /v1/recommend:preview                     | train operate
     Recommend                                      | query publishable token
     RecommendBatch                                 | query publishable token
     RecommendRows                                  | query publishable token
@@ -184,6 +186,7 @@ const MATRIX: &str = "
     RestoreErasureList                             | operate
 
     GET /v1/cluster                                | operate
+    GET /v1/overview                               | operate
     POST /v1/placement                             | operate
     GetCluster                                     | operate
     ChangePlacement                                | operate
@@ -195,6 +198,7 @@ const MATRIX: &str = "
     ListJoinTokens                                 | operate
     RevokeJoinToken                                | operate
 
+    GET /v1/caller                                 | any
     GET /v1/openapi.json                           | any
     GET /metrics                                   | metrics
     GET /healthz                                   | public

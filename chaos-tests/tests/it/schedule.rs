@@ -62,8 +62,6 @@ fn a_schedule_trains_after_new_events_and_survives_coordinator_restarts() {
     let phases: Vec<&str> =
         ended["progress_history"].as_array().unwrap().iter().filter_map(|step| step["phase"].as_str()).collect();
     assert!(phases.contains(&"count_pairs"), "{ended}");
-    let page = cluster.run_cli(&["report", &second.to_string()]).unwrap();
-    assert!(page.contains(&format!("Training job {second}: succeeded")) && page.contains("<svg"), "{page}");
     assert_eq!(
         schedule(&cluster.client(0), "fresh").unwrap()["runs"],
         2,

@@ -23,6 +23,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-ingest", &["types", "runtime", "proto"]),
     ("docent-shard", &["types", "placement"]),
     ("docent-store", &["types", "runtime", "shard"]),
+    ("docent-console", &[]),
     ("docent-index", &[]),
     ("docent-model", &[]),
     ("docent-train", &["types", "placement", "model", "runtime"]),
@@ -66,6 +67,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "rpc",
             "ingest",
             "client",
+            "console",
             "coordinator",
             "node",
         ],
@@ -234,7 +236,7 @@ fn sources() -> Vec<PathBuf> {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
             match path.is_dir() {
-                true if name != "target" && !name.starts_with('.') => walk(&path, found),
+                true if name != "target" && name != "node_modules" && !name.starts_with('.') => walk(&path, found),
                 false if name.ends_with(".rs") => found.push(path),
                 _ => {}
             }

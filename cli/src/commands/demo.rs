@@ -121,6 +121,7 @@ fn print_next_steps(layout: &LocalClusterLayout) {
     for command in access::example_commands(&layout.query_addr(1), layout.credentials.as_ref(), &subcommands) {
         print_indented(&command);
     }
+    print_indented(&format!("Or open the console: {}", access::console_url(layout)));
     access::warn_about_current_profile(layout);
     print_indented(&format!("To restart it later: docent up --data-dir {}", layout.dir.display()));
 }
@@ -134,6 +135,7 @@ async fn run_demo_steps(args: &DemoArgs, layout: &LocalClusterLayout, children: 
         state.shards.len(),
         state.replication
     ));
+    print_indented(&format!("the console is at {} while the cluster runs", access::console_url(layout)));
 
     let first_node = layout.client(1, CALL_TIMEOUT)?;
     import_data(args, &first_node, &layout.query_addr(1)).await?;

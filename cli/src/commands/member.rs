@@ -63,7 +63,7 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());
-    let start = Node::start(settings, Platform::real(), supervisor.clone(), Some(metrics));
+    let start = Node::start(settings, Platform::real(), supervisor.clone(), Some(metrics), docent_console::files());
     run_until_shutdown("node", start, supervisor, Node::shutdown).await
 }
 

@@ -1,37 +1,32 @@
-//! `docent report`: writes an HTML report on a training job.
+//! `docent report`: prints the address at which the console shows a training job.
 
 use crate::commands::jobs;
-use crate::error::{CliError, Result};
+use crate::error::Result;
 use crate::global_flags::GlobalFlags;
-use crate::model_versions;
 use crate::output;
-use crate::output_file::OutputFile;
-use crate::report;
-use std::path::PathBuf;
+use docent_client::ClusterClient;
 
 /// Flags of `docent report`.
 #[derive(Debug, clap::Args)]
 pub struct ReportArgs {
     /// The job's number, from `docent jobs`
     job: u64,
-    /// Output HTML file [default: stdout]
-    #[arg(long)]
-    out: Option<PathBuf>,
 }
 
-/// Writes the report on a job to a file or to stdout.
+/// Prints the address of a job's view, after checking that the job exists.
 pub async fn run(flags: &GlobalFlags, args: &ReportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let job = jobs::fetch_job(&cluster, args.job).await?;
-    let models = model_versions::fetch_all(&cluster).await?;
-    // A job without a model has version 0, which matches no model.
-    let model = models.into_iter().find(|model| model.version == job.version);
-    let page = report::render_page(&job, model.as_ref()).map_err(CliError::failed)?;
-    let mut target = OutputFile::open(args.out.as_deref())?;
-    target.write(|out| out.write_all(page.as_bytes()))?;
-    target.finish()?;
-    if let Some(path) = &args.out {
-        output::print_note(format!("job {}: {}", job.id, path.display()));
+    let url = job_view_url(&cluster, job.id);
+    if flags.is_json() {
+        output::print_json(&serde_json::json!({ "url": url }));
+    } else {
+        output::print_line(url);
     }
     Ok(())
+}
+
+/// Returns the address of a job's view in the console of the node that `cluster` last reached.
+pub(crate) fn job_view_url(cluster: &ClusterClient, job: u64) -> String {
+    format!("{}/#/models/jobs/{job}", cluster.preferred_address().url())
 }

@@ -1,7 +1,7 @@
 //! `docent train` and `docent cancel`.
 
-use crate::commands::jobs;
 use crate::commands::training_flags::JobArgs;
+use crate::commands::{jobs, report};
 use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -70,6 +70,7 @@ pub async fn run_train(flags: &GlobalFlags, args: &TrainArgs) -> Result<()> {
         output::print_json(&serde_json::json!({ "job": http_types::job(&job)?, "model": http_types::model(&model)? }));
     } else {
         output::print_line(model_summary::format_summary(&job, &model));
+        output::print_note(format!("charts and all metrics: {}", report::job_view_url(&cluster, job.id)));
     }
     Ok(())
 }

@@ -166,6 +166,7 @@ fn print_cluster_info(
     if flags.is_json() {
         let mut info =
             json!({ "cluster_id": state.cluster_id, "dir": layout.dir.display().to_string(), "members": members });
+        info["console"] = json!(access::console_url(layout));
         if let Some(credentials) = &layout.credentials {
             info["ca_file"] = json!(credentials.ca_file.display().to_string());
             info["key_file"] = json!(credentials.key_file.display().to_string());
@@ -182,6 +183,7 @@ fn print_cluster_info(
         "ready: gRPC and HTTP at every query address{requirements}; Ctrl-C stops everything, `docent up` starts \
          it again\n"
     ));
+    output::print_line(format!("open   {} for the console", access::console_url(layout)));
     let subcommands = ["import generated", "train --wait", "recommend u1 --explain"];
     let commands = access::example_commands(&layout.query_addr(1), layout.credentials.as_ref(), &subcommands);
     output::print_line(format!("try    {}", commands.join("\n       ")));

@@ -4,6 +4,7 @@ use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::Result;
 use docent_api::cluster::{ChildShard, Cluster, HealthProblem, Member, Replica, ReplicaMove, Shard, ShardSplit};
 use docent_proto::v1;
+use docent_types::health::HealthProblemKind;
 
 /// Converts the cluster's status.
 pub fn cluster(cluster: &v1::Cluster) -> Result<Cluster> {
@@ -76,8 +77,10 @@ fn shard(shard: &v1::Shard) -> Result<Shard> {
 }
 
 fn health_problem(problem: &v1::HealthProblem) -> Result<HealthProblem> {
+    let kind: HealthProblemKind = parse_variant(&problem.kind)?;
     Ok(HealthProblem {
-        kind: parse_variant(&problem.kind)?,
+        kind,
+        fix: kind.fix().to_owned(),
         shard: non_empty(&problem.shard),
         member: non_zero(problem.member),
         message: problem.message.clone(),

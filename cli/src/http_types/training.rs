@@ -3,14 +3,14 @@
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::{CliError, Result};
 use docent_api::jobs::{Job, JobProgress};
-use docent_api::models::{Model, ModelPart};
+use docent_api::models::{Model, ModelPart, ModelQuality};
 use docent_api::schedules::Schedule;
 use docent_api::studies::{SearchRangeSpec, Study, Trial};
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 use jiff::SignedDuration;
 
-/// Converts a training job. Its progress history is omitted, because `docent report` presents it.
+/// Converts a training job. Its progress history is omitted, because the console presents it.
 pub fn job(job: &v1::Job) -> Result<Job> {
     Ok(Job {
         id: job.id,
@@ -45,6 +45,7 @@ pub fn model(model: &v1::Model) -> Result<Model> {
         state: parse_variant(&model.state)?,
         job: model.job,
         settings: settings_from_proto(model.settings.as_ref()),
+        quality: ModelQuality::from_metrics(&model.metrics),
         metrics: model.metrics.clone(),
         created_ms: model.created_ms,
         parts: convert_all(&model.parts, model_part)?,

@@ -50,6 +50,12 @@ pub(super) fn client(addr: String, credentials: Option<&LocalCredentials>, timeo
     Ok(ClusterClient::with_options(&[addr], options)?)
 }
 
+/// Returns the address of the web console on the cluster's first node.
+pub fn console_url(layout: &LocalClusterLayout) -> String {
+    let scheme = if layout.credentials.is_some() { "https" } else { "http" };
+    format!("{scheme}://{}/", layout.query_addr(1))
+}
+
 /// Returns shell commands that run each of `subcommands`, and then `curl`, against the node at `addr`.
 pub fn example_commands(addr: &str, credentials: Option<&LocalCredentials>, subcommands: &[&str]) -> Vec<String> {
     let Some(credentials) = credentials else {

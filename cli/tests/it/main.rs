@@ -156,7 +156,6 @@ fn a_url_is_refused_wherever_a_path_is_expected() {
         "import all",
         "import csv local.csv",
         "import csv local.csv --rejects",
-        "report 1 --out",
         "generate --out",
         "up --from-backup",
         "schema apply",

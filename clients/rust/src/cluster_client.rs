@@ -76,6 +76,11 @@ impl ClusterClient {
         self.nodes.len()
     }
 
+    /// Returns the address of the node that last served a call, or of the first node before any call.
+    pub fn preferred_address(&self) -> &NodeAddress {
+        &self.nodes[self.preferred_index.load(Ordering::Relaxed)].address
+    }
+
     /// Returns the timeout of one attempt on one node.
     pub fn timeout(&self) -> Duration {
         self.timeout

@@ -51,6 +51,8 @@ pub struct HealthProblem {
     pub member: Option<u64>,
     /// Description of the problem and its consequences.
     pub message: String,
+    /// What to do about it. Commands are in backticks.
+    pub fix: String,
 }
 
 impl From<health::HealthProblem> for HealthProblem {
@@ -61,6 +63,7 @@ impl From<health::HealthProblem> for HealthProblem {
             shard: shard.map(|shard| shard.to_string()),
             member: member.map(|member| member.0),
             message,
+            fix: kind.fix().to_owned(),
         }
     }
 }

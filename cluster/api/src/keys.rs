@@ -156,3 +156,26 @@ mod tests {
         }
     }
 }
+
+/// The caller of a request, and what it may do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Caller {
+    /// Whether this port refuses requests without a key. If it does not, such requests have all roles.
+    pub are_keys_required: bool,
+    /// The key that the caller presented, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<CallerKey>,
+    /// Names of the caller's roles. `admin` includes all others.
+    pub roles: Vec<String>,
+    /// Names of the operations that these roles allow, such as `start_training`.
+    pub operations: Vec<String>,
+    /// Origins from which the console may load item pictures (`gateway.console_image_origins`).
+    pub image_origins: Vec<String>,
+}
+
+/// The id and name of the caller's API key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CallerKey {
+    pub id: String,
+    pub name: String,
+}

@@ -17,7 +17,8 @@
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
 //! | [`experiments`] | traffic splits, stored recommendations, outcomes |
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
-//! | [`keys`] | API keys |
+//! | [`overview`] | the health, size and traffic of the whole cluster |
+//! | [`keys`] | API keys, and the caller of a request |
 //! | `permission` | the roles that may use an operation, and whether it is audited |
 //! | [`purges`] | purges, and the receipts of erasures |
 //! | [`errors`] | the error body and HTTP statuses |
@@ -48,6 +49,7 @@ mod limits;
 mod list;
 pub mod models;
 pub mod operations;
+pub mod overview;
 mod page_limit;
 mod path;
 mod permission;

@@ -3,6 +3,8 @@
 use crate::external_schemas;
 use docent_types::Keyspace;
 use docent_types::metadata::{self, ModelState};
+use docent_types::quality::COMPARISON_METRIC;
+use docent_types::quality::baselines::{BaselineComparison, BaselineScore};
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,6 +32,9 @@ pub struct Model {
     pub settings: RawSettings,
     /// Quality metrics, such as `ndcg@20`, and dataset counts.
     pub metrics: BTreeMap<String, f64>,
+    /// The main quality figure beside its baselines. Absent if nothing was held out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quality: Option<ModelQuality>,
     /// Time at which it was registered, in milliseconds since 1970.
     pub created_ms: i64,
     /// Files with the user and item rows, by slot range.
@@ -62,6 +67,7 @@ impl From<metadata::RegisteredModel> for Model {
             parts: model.parts.iter().map(Into::into).collect(),
             global: (&model.global).into(),
             settings: (&model.settings).into(),
+            quality: ModelQuality::from_metrics(&model.metrics),
             metrics: model.metrics,
             created_ms: model.created_ms,
             parent: model.parent,
@@ -70,6 +76,43 @@ impl From<metadata::RegisteredModel> for Model {
             split_percent: None,
             error: model.error,
         }
+    }
+}
+
+/// A model's quality on held-out data beside that of simpler rankings, all measured on the same users.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ModelQuality {
+    /// What is measured: `ndcg@20`. If the job replayed requests, all values come from the replay.
+    pub metric: String,
+    /// The model's value, from 0 to 1. Higher is better.
+    pub value: f64,
+    /// Number of users on whom it was measured, if known.
+    pub users: Option<u64>,
+    pub baselines: Vec<QualityBaseline>,
+}
+
+impl ModelQuality {
+    /// Reads the quality from a model's metrics, or returns `None` if nothing was held out.
+    pub fn from_metrics(metrics: &BTreeMap<String, f64>) -> Option<ModelQuality> {
+        let BaselineComparison { value, users, baselines } = BaselineComparison::from_metrics(metrics)?;
+        let baselines = baselines.into_iter().map(Into::into).collect();
+        Some(ModelQuality { metric: COMPARISON_METRIC.to_owned(), value, users, baselines })
+    }
+}
+
+/// The quality of a simpler ranking.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct QualityBaseline {
+    /// Name of the value in the model's `metrics`.
+    pub metric: String,
+    /// The ranking in words, such as "the most popular items".
+    pub description: String,
+    pub value: f64,
+}
+
+impl From<BaselineScore> for QualityBaseline {
+    fn from(BaselineScore { metric, description, value }: BaselineScore) -> QualityBaseline {
+        QualityBaseline { metric, description, value }
     }
 }
 

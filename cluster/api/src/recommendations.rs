@@ -97,6 +97,32 @@ impl RecommendRequest {
     }
 }
 
+/// Body of `POST /v1/recommend:preview`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"request": {"user_id": "ann", "n": 5, "diversity": 0.5}})))]
+pub struct PreviewRequest {
+    /// Model version: a staged one, the live one, or the one to which a rollback returns. Default: the live one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+    pub request: RecommendRequest,
+}
+
+/// Body of `POST /v1/explain`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"item_id": "i7", "request": {"user_id": "ann", "filter": "price < 20"}})))]
+pub struct ExplainPreviewRequest {
+    /// Id of the item to explain.
+    #[serde(deserialize_with = "ids::item_id")]
+    #[schema(value_type = ids::Id)]
+    pub item_id: ItemId,
+    /// Model version, as for a preview. Naming one also needs the role `train` or `operate`. Default: the live one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+    pub request: RecommendRequest,
+}
+
 /// A page of recommended items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(examples(json!({

@@ -45,7 +45,9 @@ pub(crate) enum TrafficClass {
 impl TrafficClass {
     fn for_service(service: ServiceId) -> TrafficClass {
         match service {
-            ServiceId::Coordinator | ServiceId::Shard | ServiceId::MetadataWatch => TrafficClass::Query,
+            ServiceId::Coordinator | ServiceId::Shard | ServiceId::MetadataWatch | ServiceId::Statistics => {
+                TrafficClass::Query
+            }
             ServiceId::Parts | ServiceId::Export => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,
         }

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 pub enum HealthProblemKind {
     /// A shard cannot accept writes.
     NoWrites,
+    /// The responding node cannot reach a leader of the coordinators, which detects most other problems.
+    CoordinatorsUnreachable,
     /// A shard or the coordinator group would lose quorum if one more member failed.
     UnderReplicated,
     /// A replica is behind its leader.
@@ -47,6 +49,7 @@ impl HealthProblemKind {
     pub fn name(self) -> &'static str {
         match self {
             HealthProblemKind::NoWrites => "no_writes",
+            HealthProblemKind::CoordinatorsUnreachable => "coordinators_unreachable",
             HealthProblemKind::UnderReplicated => "under_replicated",
             HealthProblemKind::ReplicaLagging => "replica_lagging",
             HealthProblemKind::MemberDown => "member_down",
@@ -61,6 +64,52 @@ impl HealthProblemKind {
             HealthProblemKind::AtLimit => "at_limit",
             HealthProblemKind::UndeclaredTypes => "undeclared_types",
             HealthProblemKind::SplitAdvised => "split_advised",
+        }
+    }
+
+    /// Returns what an operator should do about a problem of this kind. Commands are in backticks.
+    pub fn fix(self) -> &'static str {
+        match self {
+            HealthProblemKind::NoWrites => {
+                "Restart the nodes that are down. If their data is lost for good, see `docent recover --help`."
+            }
+            HealthProblemKind::CoordinatorsUnreachable => {
+                "Restart a majority of the coordinators, or repair the network. Queries and events work meanwhile."
+            }
+            HealthProblemKind::UnderReplicated => {
+                "Restart the members that are down, or add a node so that the replicas can be rebuilt."
+            }
+            HealthProblemKind::ReplicaLagging => "If it does not catch up, check that node's disk, network and log.",
+            HealthProblemKind::MemberDown => {
+                "Restart the member. If it is a node that will not return, run `docent nodes remove ID`."
+            }
+            HealthProblemKind::CertificateOverdue => {
+                "Make sure that the node can reach the coordinators, and read its log."
+            }
+            HealthProblemKind::SecretRotation => {
+                "Restart the listed coordinators with the new secret file, and start or remove the listed nodes."
+            }
+            HealthProblemKind::SlowMove => {
+                "Check the target node's disk and network, or cancel the move with `docent shards cancel SHARD`."
+            }
+            HealthProblemKind::SplitStalled => {
+                "Restart the nodes that are down, or cancel the split with `docent shards cancel SHARD`."
+            }
+            HealthProblemKind::PurgeStalled => {
+                "Start the node or free its disk space. The purge then continues by itself."
+            }
+            HealthProblemKind::ErasureListOutdated => "Make `backup_dir` writable on a node. The nodes keep trying.",
+            HealthProblemKind::ModelLoadFailed => {
+                "Check that node's memory, disk and log, or return to the previous version with `docent models rollback`."
+            }
+            HealthProblemKind::HeldBack => {
+                "Train again, or make the version live anyway with `docent models activate VERSION --force`."
+            }
+            HealthProblemKind::AtLimit => "Raise the setting that is named, free disk space, or add nodes.",
+            HealthProblemKind::UndeclaredTypes => {
+                "Declare the event types in the schema, with `docent schema apply FILE`."
+            }
+            HealthProblemKind::SplitAdvised => "Split the shard with `docent shards split SHARD`.",
         }
     }
 }

@@ -34,6 +34,7 @@
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
 //! | [`backup`] | the pages of backups, and the list of erasures and opt-outs |
 //! | [`health`] | problems that need an operator's attention |
+//! | [`traffic`] | recent request counts and latencies |
 //! | [`visit`] | the division of a user's events into visits |
 //! | [`training`] | the settings of a training job |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
@@ -80,6 +81,7 @@ pub mod shard;
 pub mod split;
 pub mod statistics;
 pub mod study;
+pub mod traffic;
 pub mod training;
 pub mod user;
 pub mod user_export;

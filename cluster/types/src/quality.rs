@@ -5,6 +5,7 @@
 //! live version was trained. The two jobs' own metrics decide only if there are too few such events. See
 //! `docs/decisions/0033-comparison-with-live-version.md`.
 
+pub mod baselines;
 pub mod replay;
 pub mod sequence;
 

@@ -6,6 +6,8 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`cluster`] | cluster status, readiness, placement, and the activation of models |
+//! | `overview` | the health, size and traffic of the whole cluster |
+//! | `metadata_age` | how long ago the coordinators confirmed this node's copy |
 //! | [`join_tokens`] | listing and revoking join tokens |
 //! | [`training`] | jobs, schedules and studies |
 //! | [`schema`], [`scenarios`] | the schema, and stored business rules |
@@ -21,6 +23,8 @@ pub mod cluster;
 pub mod erasure_list;
 pub mod join_tokens;
 pub mod keys;
+pub(crate) mod metadata_age;
+mod overview;
 pub mod purges;
 pub mod recovery;
 pub mod scenarios;

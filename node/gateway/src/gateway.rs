@@ -1,5 +1,6 @@
 //! The [`Gateway`] handle: the state that all requests share, and the admission control that every request passes.
 
+use crate::admin::metadata_age::MetadataConfirmations;
 use crate::audit::AuditLog;
 use crate::authenticator::KeyAuthenticator;
 use crate::data::freshness::FreshnessSamplers;
@@ -13,6 +14,8 @@ use crate::routing::router::leader_cache::LeaderCache;
 use crate::routing::router::peer_health::PeerHealth;
 use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
+use crate::traffic::TrafficRecorder;
+use crate::transport::console::ConsoleFiles;
 use crate::transport::health::GatewayServingState;
 use crate::transport::memory_budget::MemoryBudget;
 use bytes::Bytes;
@@ -86,7 +89,9 @@ pub(crate) struct GatewayInner {
     pub(crate) algorithms: AlgorithmRegistry,
     /// The OpenAPI document as JSON, built on first use.
     pub(crate) openapi_document: OnceLock<Bytes>,
+    pub(crate) console_files: OnceLock<ConsoleFiles>,
     pub(crate) router: ShardRouter,
+    pub(crate) metadata_confirmations: Mutex<MetadataConfirmations>,
     pub(crate) coordinators: Arc<dyn CoordinatorClient>,
     pub(crate) authenticator: Arc<KeyAuthenticator>,
     pub(crate) audit_log: Arc<AuditLog>,
@@ -96,6 +101,7 @@ pub(crate) struct GatewayInner {
     pub(crate) known_items: KnownItems,
     pub(crate) recommendation_outbox: RecommendationOutbox,
     pub(crate) freshness: FreshnessSamplers,
+    pub(crate) traffic: TrafficRecorder,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) memory_budget: MemoryBudget,
     pub(crate) recent_alerts: RecentAlerts,
@@ -147,12 +153,15 @@ impl Gateway {
             coordinators,
             algorithms,
             openapi_document: OnceLock::new(),
+            console_files: OnceLock::new(),
+            metadata_confirmations: Mutex::default(),
             id_generator: IdGenerator::new(&*clock),
             pseudonym_key: PseudonymKey::new(&data_key),
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
             recommendation_outbox: RecommendationOutbox::default(),
             freshness: FreshnessSamplers::default(),
+            traffic: TrafficRecorder::new(clock.clone()),
             clock,
             memory_budget: MemoryBudget::new(
                 settings.memory_bytes_max,
@@ -329,9 +338,10 @@ impl Gateway {
     fn record_request_metrics(&self, operation: Operation, started_at: Duration, error: Option<&Error>) {
         let method = operation.name();
         let code = error.map_or("ok", |error| error.kind.name());
-        let seconds = self.inner.clock.monotonic().saturating_sub(started_at).as_secs_f64();
+        let duration = self.inner.clock.monotonic().saturating_sub(started_at);
         crate::transport::request_count::count_request(method, code);
-        metrics::histogram!("docent_request_seconds", "method" => method).record(seconds);
+        metrics::histogram!("docent_request_seconds", "method" => method).record(duration);
+        self.inner.traffic.record_request(operation, duration, error.map(|error| error.kind));
         if let Some(error) = error
             && matches!(error.kind, ErrorKind::Internal | ErrorKind::Corrupt)
         {

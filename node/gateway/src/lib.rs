@@ -5,7 +5,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`transport`] | HTTP and gRPC, compression, CORS, and the memory budget for clients |
+//! | [`transport`] | HTTP and gRPC, compression, CORS, the console's files, and the memory budget for clients |
 //! | [`gateway`] | the [`Gateway`] handle, admission control, and the interface to the coordinators |
 //! | [`principal`] | the tenant and roles of a caller |
 //! | `authenticator`, `rate_limiter` | the check of API keys, with their rate limits and last uses |
@@ -17,6 +17,7 @@
 //! | [`admin`] | cluster state, models, training, schema, scenarios, backups and verification |
 //! | `routing` | finds leaders and replicas, with retries and hedging |
 //! | [`settings`] | the `[gateway]` table of a node's settings |
+//! | `traffic` | this node's recent requests and latencies, for the overview |
 //! | `id_generator` | event ids, recommendation ids and idempotency keys |
 //! | `list_cursor` | the cursors of listings |
 
@@ -34,11 +35,13 @@ mod rate_limiter;
 pub mod recommend;
 mod routing;
 pub mod settings;
+mod traffic;
 pub mod transport;
 
 pub use docent_pipeline::session::SessionToken;
 pub use gateway::{CoordinatorClient, Gateway};
 pub use settings::GatewaySettings;
+pub use transport::console::ConsoleFiles;
 pub use transport::http::RenderMetrics;
 pub use transport::http::body::parse as parse_json_body;
 pub use transport::service::{ListenScope, connection_limits, serve, service};

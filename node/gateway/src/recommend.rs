@@ -7,6 +7,7 @@
 //! | `backend` | the gateway's implementation of the pipeline's interface to the cluster |
 //! | `hydrate` | reads of item metadata within the memory budget |
 //! | `model_search` | searches of a model version for the node's own use |
+//! | `preview` | lists from a chosen model version, which are not stored |
 //! | `quorum_blocks` | reads of a user's blocks while the shard has no leader |
 //! | `rows` | the rows of one page, without an item twice |
 
@@ -14,6 +15,7 @@ mod audience;
 mod backend;
 pub(crate) mod hydrate;
 mod model_search;
+mod preview;
 mod product_buckets;
 mod quorum_blocks;
 mod rows;

@@ -1,5 +1,6 @@
 //! The gateway's settings: the `[gateway]` table of a node.
 
+use crate::transport::cors::validate_origin;
 use docent_api::NodeLimits;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
@@ -87,6 +88,9 @@ pub struct GatewaySettings {
     /// Origins whose pages may request lists without a key from a port that needs none, such as
     /// `http://localhost:3000`. Publishable keys and user tokens have origins of their own.
     pub cors_origins: Vec<String>,
+    /// Origins from which the web console may load item pictures, such as `https://cdn.example`. Their servers learn
+    /// which items a viewer looks at. By default the console loads nothing from other origins.
+    pub console_image_origins: Vec<String>,
 }
 
 impl Default for GatewaySettings {
@@ -121,6 +125,7 @@ impl Default for GatewaySettings {
             require_keys: false,
             allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
+            console_image_origins: Vec::new(),
         }
     }
 }
@@ -163,9 +168,10 @@ impl GatewaySettings {
             let message = "gateway.tls is false, so gateway.tls_certificate_file would be ignored; remove one of them";
             return Err(Error::invalid("gateway.tls", message));
         }
-        self.cors_origins
-            .iter()
-            .try_for_each(|origin| crate::transport::cors::validate_origin("gateway.cors_origins", origin))
+        for origin in &self.console_image_origins {
+            validate_origin("gateway.console_image_origins", origin)?;
+        }
+        self.cors_origins.iter().try_for_each(|origin| validate_origin("gateway.cors_origins", origin))
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `connection_handler`, `memory_budget` | charge request and response bytes to a shared memory budget |
 //! | `large_body_queue` | makes large uploads take turns |
 //! | `gzip` | decompresses requests and compresses responses |
+//! | `console` | serves the files of the web console, which need no key |
 //! | `access` | authenticates the caller, checks its roles and rate limit, and audits the call |
 //! | `origin`, `cors` | reject cross-site requests, except for the calls that are open to browsers |
 //! | [`decoded_size`] | reserves the memory of a request before it is decoded |
@@ -18,6 +19,7 @@
 
 mod access;
 pub(crate) mod connection_handler;
+pub(crate) mod console;
 pub(crate) mod cors;
 pub mod decoded_size;
 mod grpc;

@@ -50,6 +50,8 @@ pub struct QueryContext<'a, B> {
     pub(crate) session: SessionToken,
     /// What the enabled re-rankers need, or `None` if the page is simply the top of the ranking.
     pub(crate) rerank_requirements: Option<RerankRequirements>,
+    /// The model version of a preview, or `None` for any other request.
+    pub(crate) preview_version: Option<u64>,
 }
 
 impl<'a, B: PipelineBackend> QueryContext<'a, B> {
@@ -109,7 +111,15 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             cursor,
             session: session.reset_if_foreign(metadata),
             rerank_requirements,
+            preview_version: None,
         })
+    }
+
+    /// Makes the request a preview: model `version` serves it whoever the user is, and its list is not stored. Version 0
+    /// stands for no model.
+    #[must_use]
+    pub fn into_preview(self, version: u64) -> QueryContext<'a, B> {
+        QueryContext { preview_version: Some(version), ..self }
     }
 
     /// Returns the number of items that the page should have.

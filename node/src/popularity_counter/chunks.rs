@@ -70,6 +70,14 @@ impl EncodedCounts {
         Ok(())
     }
 
+    /// Returns the number of counted events. It decodes only the sum over the whole catalog.
+    pub(super) fn event_count(&self) -> Result<u64> {
+        let segments = self.0.get(&CATALOG_COUNTS_WORKER).into_iter().flatten();
+        let entries = decode_segments(segments.map(|segment| &segment.bytes[..]))?;
+        let event_count: i64 = entries.iter().map(|(_, counts)| counts.event_count).sum();
+        Ok(event_count.try_into().unwrap_or(0))
+    }
+
     /// Returns what a caller with `known_digests` lacks, up to about [`TARGET_RESPONSE_BYTES`]. A virtual worker without
     /// events has an empty chunk with digest 0.
     pub(super) fn changed_chunks(&self, known_digests: &[(u16, u64)]) -> Vec<PopularityCountsChunk> {

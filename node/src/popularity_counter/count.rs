@@ -43,23 +43,25 @@ impl CountRules<'_> {
     }
 
     /// Turns the counts of the state `before` into those of the state `after`. `users` must include everyone whose
-    /// events differ between the two, each once.
+    /// events differ between the two, each once. Returns the change in the number of users who have events.
     pub(super) fn update(
         &self,
         encoded: &mut EncodedCounts,
         before: &dyn StateView,
         after: &dyn StateView,
         users: &[UserId],
-    ) -> Result<()> {
+    ) -> Result<i64> {
         let machine = UserShard::new(self.hasher);
         let tenant = TenantId::default();
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
+        let mut user_count_change = 0;
         for user_id in users {
             let old = machine
                 .item_signals(before, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number_event(id, -1)))?;
             let new = machine
                 .item_signals(after, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number_event(id, 1)))?;
+            user_count_change += i64::from(old.is_empty()) - i64::from(new.is_empty());
             for (number, signal) in signals_not_in(&old, &new) {
                 changes.of_item(number).subtract_signal(signal, self.layout);
             }
@@ -68,7 +70,8 @@ impl CountRules<'_> {
             }
         }
         let catalog = changes.sum();
-        encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)
+        encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)?;
+        Ok(user_count_change)
     }
 }
 

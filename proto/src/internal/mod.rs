@@ -9,6 +9,7 @@
 //! | [`fingerprints`] | compact sets of items |
 //! | [`products`] | the parts of shard requests that concern products and variants |
 //! | [`query`] | opaque model queries |
+//! | [`statistics`] | a node's traffic and shard sizes |
 
 pub mod audience;
 pub mod coordinator;
@@ -17,6 +18,7 @@ pub mod parts;
 pub mod products;
 pub mod query;
 pub mod shard;
+pub mod statistics;
 
 /// The handler that an envelope is addressed to. The numbers are on the wire: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,12 +36,16 @@ pub enum ServiceId {
     MetadataWatch = 5,
     /// Streams the pages for a [`shard::ExportShardRequest`].
     Export = 6,
+    /// Returns [`statistics::NodeStatistics`].
+    Statistics = 7,
 }
 
 impl ServiceId {
     /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;
-        [Coordinator, Shard, Train, Parts, MetadataWatch, Export].into_iter().find(|service| *service as u32 == number)
+        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics]
+            .into_iter()
+            .find(|service| *service as u32 == number)
     }
 }

@@ -21,13 +21,14 @@ use crate::imports::ListImportsResponse;
 use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
 use crate::jobs::{Job, ListJobsResponse};
 use crate::join_tokens::ListJoinTokensResponse;
-use crate::keys::{CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
+use crate::keys::{Caller, CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
+use crate::overview::Overview;
 use crate::permission::{PUBLIC, read, stream, write};
 use crate::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
 use crate::recommendations::{
-    Explanation, RecommendBatchRequest, RecommendBatchResponse, RecommendRequest, RecommendResponse,
-    RecommendRowsRequest,
+    ExplainPreviewRequest, Explanation, PreviewRequest, RecommendBatchRequest, RecommendBatchResponse,
+    RecommendRequest, RecommendResponse, RecommendRowsRequest,
 };
 use crate::rules::{ListScenariosResponse, Scenario};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
@@ -42,6 +43,7 @@ use docent_types::api_key::Role::{self, Admin, Catalog, Ingest, Metrics, Operate
 use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, DEFAULT_PAGE_LIMIT};
 use docent_types::request_options::OptionScope;
 
+const VERSION_NOT_LOADED: &str = "The nodes have not loaded that version";
 const NO_SUCH_USER: &str = "There is no such user";
 const NO_SUCH_ITEM: &str = "There is no such item";
 const ITEM_IS_HIDDEN: &str = "The item is taken down, not available yet, or expired";
@@ -451,6 +453,24 @@ operations! {
                 .with_user_parameters()
                 .returns::<Explanation>("The outcome for the item in the list that these parameters produce")
                 .error(NotFound, "There is no such item or scenario"),
+            ExplainPreview: post("/v1/explain", "explain_preview")
+                .summary("Explain why an item is or is not in a preview")
+                .body::<ExplainPreviewRequest>()
+                .returns::<Explanation>("The outcome for the item in the preview of this request and version")
+                .error(NotFound, "There is no such item, scenario or version")
+                .error(Conflict, VERSION_NOT_LOADED),
+        }
+        /// Computes a list with a chosen model version. The list is not stored, and takes no part in experiments.
+        PreviewRecommendations {
+            name: "preview_recommendations",
+            permission: read(&[Train, Operate]).audit_personal(),
+            rpcs: [],
+            PreviewRecommendations: post("/v1/recommend:preview", "preview_recommendations")
+                .summary("Preview a list, also from a version that is not live")
+                .body::<PreviewRequest>()
+                .returns::<RecommendResponse>(PAGE_OF_ITEMS)
+                .error(NotFound, "There is no such item, scenario or version")
+                .error(Conflict, VERSION_NOT_LOADED),
         }
         /// Adds reasons to a user's recommendations, for a request that sets `explain`. They name items from the user's
         /// history.
@@ -616,6 +636,15 @@ operations! {
     }
 
     group "keys", "API keys" {
+        /// Describes the caller's own key, and what it allows.
+        GetCaller {
+            name: "get_caller",
+            permission: read(&Role::ALL),
+            rpcs: [],
+            GetCaller: get("/v1/caller", "get_caller")
+                .summary("Read the caller's roles")
+                .returns::<Caller>("The caller's key, roles and operations"),
+        }
         /// Creates an API key.
         CreateKey {
             name: "create_key",
@@ -994,6 +1023,15 @@ operations! {
             GetCluster: get("/v1/cluster", "get_cluster")
                 .summary("Read the state of the cluster")
                 .returns::<Cluster>("The state, as this node knows it"),
+        }
+        /// Collects the health, the amount of data and the recent traffic of the whole cluster. It needs no coordinator.
+        GetOverview {
+            name: "get_overview",
+            permission: read(&[Operate]),
+            rpcs: [],
+            GetOverview: get("/v1/overview", "get_overview")
+                .summary("Read the health, size and traffic of the cluster")
+                .returns::<Overview>("The figures of the nodes that responded"),
         }
         /// Drains, resumes or removes a node, or moves a replica.
         ChangePlacement {

@@ -21,7 +21,7 @@ pub const HAS_COMMON_CUT: &str = "replay.common_cut";
 #[derive(Clone, Copy, Debug)]
 pub struct DescribedMetric {
     pub metric: &'static str,
-    description: &'static str,
+    pub(super) description: &'static str,
 }
 
 /// The NDCG@20 of each baseline.

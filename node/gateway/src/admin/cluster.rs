@@ -49,6 +49,17 @@ pub struct ModelListing {
     pub split_percent: Option<u32>,
 }
 
+impl ModelListing {
+    pub(super) fn new(metadata: &ClusterMetadata, model: &RegisteredModel) -> ModelListing {
+        ModelListing {
+            held_back_reason: metadata.held_back_reason(model),
+            live_comparison: metadata.describe_comparison(model),
+            split_percent: metadata.split_percent(model.version),
+            model: model.clone(),
+        }
+    }
+}
+
 /// Timeout for discovering unknown leaders.
 const LEADER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Timeout for fetching the list of problems from the coordinators.
@@ -62,30 +73,32 @@ impl Gateway {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
-        let work = async {
-            let (not_ready_reason, health) = tokio::join!(self.not_ready_reason(), self.fetch_health_report());
-            let HealthReport { problems, seconds_since_last_seen, split_progress } = health;
-            let is_ready = not_ready_reason.is_none()
-                && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
-            let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
-            let mut leaders = self.inner.router.leaders.all();
-            leaders.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
-            let splits = cluster_metadata
-                .shard_splits
-                .iter()
-                .map(|(parent, split)| (*parent, split.status(*parent, split_progress.get(parent).copied())))
-                .collect();
-            Ok(ClusterStatus {
-                splits,
-                is_ready,
-                cluster_metadata,
-                node_id: self.inner.router.local_node_id,
-                leaders,
-                problems,
-                seconds_since_last_seen,
-            })
-        };
-        self.admit(Operation::GetCluster, work).await
+        self.admit(Operation::GetCluster, async { Ok(self.read_cluster_status().await) }).await
+    }
+
+    /// Returns the cluster as this node sees it, for an operation that has been admitted.
+    pub(super) async fn read_cluster_status(&self) -> ClusterStatus {
+        let (not_ready_reason, health) = tokio::join!(self.not_ready_reason(), self.fetch_health_report());
+        let HealthReport { problems, seconds_since_last_seen, split_progress } = health;
+        let is_ready =
+            not_ready_reason.is_none() && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
+        let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
+        let mut leaders = self.inner.router.leaders.all();
+        leaders.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
+        let splits = cluster_metadata
+            .shard_splits
+            .iter()
+            .map(|(parent, split)| (*parent, split.status(*parent, split_progress.get(parent).copied())))
+            .collect();
+        ClusterStatus {
+            splits,
+            is_ready,
+            cluster_metadata,
+            node_id: self.inner.router.local_node_id,
+            leaders,
+            problems,
+            seconds_since_last_seen,
+        }
     }
 
     /// Fetches the current problems from the coordinators.
@@ -101,7 +114,7 @@ impl Gateway {
                 let message =
                     "the coordinators have no reachable leader: repairs, training and model activation are paused";
                 let problem = HealthProblem {
-                    kind: HealthProblemKind::UnderReplicated,
+                    kind: HealthProblemKind::CoordinatorsUnreachable,
                     shard: None,
                     member: None,
                     message: message.to_owned(),
@@ -164,13 +177,7 @@ impl Gateway {
     pub async fn list_models(&self) -> Result<Vec<ModelListing>> {
         let work = async {
             let metadata = self.inner.router.cluster_metadata.borrow().clone();
-            let listings = metadata.models.values().map(|model| ModelListing {
-                held_back_reason: metadata.held_back_reason(model),
-                live_comparison: metadata.describe_comparison(model),
-                split_percent: metadata.split_percent(model.version),
-                model: model.clone(),
-            });
-            Ok(listings.collect())
+            Ok(metadata.models.values().map(|model| ModelListing::new(&metadata, model)).collect())
         };
         self.admit(Operation::ListModels, work).await
     }

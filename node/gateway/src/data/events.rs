@@ -370,6 +370,8 @@ impl Gateway {
         for run in results.chunk_by(|a, b| a.outcome.name() == b.outcome.name()) {
             metrics::counter!("docent_events_total", "outcome" => run[0].outcome.name()).increment(run.len() as u64);
         }
+        let stored_count = results.iter().filter(|result| result.outcome == IngestOutcome::Accepted).count();
+        self.inner.traffic.record_stored_events(stored_count);
         if let Some((batch_index, user_id)) = freshness_sample
             && results[batch_index].outcome == IngestOutcome::Accepted
         {

@@ -4,10 +4,11 @@
 
 use crate::gateway::Gateway;
 use docent_runtime::Deadline;
+use docent_types::traffic::{TRAFFIC_INTERVAL_COUNT, TRAFFIC_INTERVAL_MS};
 use docent_types::{LogPosition, NodeId, Result, UserId};
 use parking_lot::Mutex;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// Pause between two probes of one kind.
@@ -17,6 +18,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a failed probe is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long writes are probed after a request for an overview: as long as its history is.
+const OVERVIEW_PROBING_PERIOD: Duration = Duration::from_millis((TRAFFIC_INTERVAL_COUNT * TRAFFIC_INTERVAL_MS) as u64);
 
 /// The samplers that select acknowledged writes for measuring how soon they become visible.
 #[derive(Default)]
@@ -24,6 +27,15 @@ pub(crate) struct FreshnessSamplers {
     pub(crate) events: WriteSampler<UserId>,
     /// The log position of a write, and the nodes that may serve its items.
     pub(crate) items: WriteSampler<(LogPosition, Vec<NodeId>)>,
+    /// When this node last reported its traffic for an overview.
+    overview_requested_at: watch::Sender<Option<Instant>>,
+}
+
+impl FreshnessSamplers {
+    /// Makes the probes run for [`OVERVIEW_PROBING_PERIOD`] from now.
+    pub(crate) fn record_overview_request(&self) {
+        self.overview_requested_at.send_replace(Some(Instant::now()));
+    }
 }
 
 /// Passes a write to the measuring task only if that task is idle, so that no sample's time includes queueing.
@@ -51,12 +63,13 @@ impl<T> WriteSampler<T> {
 }
 
 impl Gateway {
-    /// Runs the probes for the life of the node, whenever the recommendation store is on.
+    /// Runs the probes for the life of the node, whenever the recommendation store is on or somebody has recently
+    /// requested an overview.
     ///
     /// An event counts as visible once a complete recommendation for its user has been computed. An item counts as
     /// visible once every serving replica has indexed it.
     pub async fn probe_freshness(self) -> Result<()> {
-        let FreshnessSamplers { events, items } = &self.inner.freshness;
+        let FreshnessSamplers { events, items, .. } = &self.inner.freshness;
         tokio::join!(
             self.run_freshness_probes("event", events, |user_id, _| Box::pin(self.run_probe_query(user_id))),
             self.run_freshness_probes("item", items, |write, deadline| self.wait_until_indexed(write, deadline)),
@@ -72,20 +85,33 @@ impl Gateway {
         self.wait_for_all_replicas(&self.metadata_view()?, position, holders, deadline).await
     }
 
+    /// Waits until the recommendation store is on or an overview was requested recently. Returns false at shutdown.
+    async fn wait_until_freshness_is_needed(&self) -> bool {
+        let mut metadata = self.inner.router.cluster_metadata.clone();
+        let mut requested_at = self.inner.freshness.overview_requested_at.subscribe();
+        let is_recent = |time: &Option<Instant>| time.is_some_and(|time| time.elapsed() < OVERVIEW_PROBING_PERIOD);
+        tokio::select! {
+            biased;
+            result = metadata.wait_for(|metadata| metadata.schema.recommendations.is_some()) => result.is_ok(),
+            result = requested_at.wait_for(is_recent) => result.is_ok(),
+        }
+    }
+
     async fn run_freshness_probes<T: Clone, F: Future<Output = Result<()>>>(
         &self,
         write_kind: &'static str,
         sampler: &WriteSampler<T>,
         probe: impl Fn(T, Deadline) -> F,
     ) {
-        let mut metadata = self.inner.router.cluster_metadata.clone();
-        while metadata.wait_for(|metadata| metadata.schema.recommendations.is_some()).await.is_ok() {
+        while self.wait_until_freshness_is_needed().await {
             let Ok((sample, acknowledged_at)) = sampler.next_sample().await else { continue };
             let deadline = Deadline::after(PROBE_TIMEOUT);
             while probe(sample.clone(), deadline).await.is_err() && !deadline.has_passed() {
                 tokio::time::sleep(RETRY_DELAY).await; // Nothing notifies the gateway when a shard recovers.
             }
-            metrics::histogram!("docent_freshness_seconds", "write" => write_kind).record(acknowledged_at.elapsed());
+            let delay = acknowledged_at.elapsed();
+            metrics::histogram!("docent_freshness_seconds", "write" => write_kind).record(delay);
+            self.inner.traffic.record_freshness(delay);
             tokio::time::sleep(PROBE_INTERVAL).await; // Limits the cost of probing.
         }
     }

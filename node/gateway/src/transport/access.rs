@@ -170,6 +170,10 @@ fn check_browser_call(key: &ApiKey, headers: &HeaderMap, operation: Option<Opera
 #[derive(Clone)]
 struct CallerGateway(Gateway);
 
+/// The extension that tells a handler whether its port refuses requests without a key.
+#[derive(Clone, Copy)]
+pub(crate) struct AreKeysRequired(pub(crate) bool);
+
 /// Returns the handle that acts for the caller of `request`.
 ///
 /// # Errors
@@ -203,6 +207,9 @@ pub(crate) async fn control_access(
 
     let caller = policy.gateway.with_principal(principal);
     request.extensions_mut().insert(CallerGateway(caller.clone()));
+    if operation == Some(Operation::GetCaller) {
+        request.extensions_mut().insert(AreKeysRequired(policy.are_keys_required));
+    }
     let is_stream = operation.is_some_and(|operation| operation.permission().kind == AccessKind::Stream);
     let mut call = AuditedCall { caller: &caller, operation, peer, outcome: CallOutcome::Abandoned };
     let response = next.run(request).await;

@@ -124,8 +124,9 @@ fn canonical_origin(origin: &str) -> Option<String> {
 }
 
 /// Rejects a configured origin that no browser would send, and also `*` and `null`, which could be any page.
+/// Separators are rejected too, because an origin may become part of a content security policy.
 pub(crate) fn validate_origin(field: &str, origin: &str) -> Result<()> {
-    if canonical_origin(origin).as_deref() == Some(origin) && !origin.contains('*') {
+    if canonical_origin(origin).as_deref() == Some(origin) && !origin.contains(['*', ';', ',']) {
         return Ok(());
     }
     let message = format!(

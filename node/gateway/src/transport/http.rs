@@ -54,6 +54,9 @@ use std::sync::Arc;
 /// Renders the process's metrics in the Prometheus text format.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
+/// The response header with the milliseconds since the coordinators last confirmed this node's cluster metadata.
+const METADATA_AGE_HEADER: &str = "docent-metadata-age-ms";
+
 /// The state of a handler, which is built for each request.
 #[derive(Clone)]
 struct HttpState {
@@ -99,6 +102,21 @@ fn on<T: 'static>(method: MethodFilter, handler: impl Handler<T, HttpState>) -> 
     })
 }
 
+/// Like [`on`], for a handler that reads this node's copy of the cluster metadata. Its responses state the copy's age.
+fn on_metadata_read<T: 'static>(
+    method: MethodFilter,
+    handler: impl Handler<T, HttpState>,
+) -> MethodRouter<RenderMetrics> {
+    on(method, move |State(app): State<HttpState>, request: Request| async move {
+        let age_ms = app.gateway.metadata_age_ms();
+        let mut response = handler.call(request, app).await;
+        if let Some(age_ms) = age_ms {
+            response.headers_mut().insert(METADATA_AGE_HEADER, age_ms.into());
+        }
+        response
+    })
+}
+
 /// Returns the handler of a route.
 fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
     match route {
@@ -139,6 +157,8 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetBuyAgainItems => on(method, recommend::buy_again),
         Route::GetRecommendations => on(method, recommend::recommendations),
         Route::Explain => on(method, recommend::explain),
+        Route::ExplainPreview => on(method, recommend::explain_preview),
+        Route::PreviewRecommendations => on(method, recommend::preview),
         Route::GetSimilarItems => on(method, recommend::similar),
         Route::GetOnboardingItems => on(method, recommend::onboarding),
         Route::GetPopularItems => on(method, recommend::popular),
@@ -154,12 +174,13 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetSchema => on(method, schema::get),
         Route::PutSchema => on(method, schema::put),
 
+        Route::GetCaller => on(method, keys::caller),
         Route::CreateKey => on(method, keys::create),
         Route::ListKeys => on(method, keys::list),
         Route::RevokeKey => on(method, keys::revoke),
 
-        Route::GetJobs => on(method, listing::jobs),
-        Route::GetJob => on(method, admin::job),
+        Route::GetJobs => on_metadata_read(method, listing::jobs),
+        Route::GetJob => on_metadata_read(method, admin::job),
         Route::StartTraining => on(method, admin::start_training),
         Route::CancelJob => on(method, admin::cancel_job),
         Route::GetJoinTokens => on(method, join_tokens::list),
@@ -171,7 +192,7 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::StartStudy => on(method, study::start),
         Route::DeleteStudy => on(method, study::remove),
 
-        Route::GetModels => on(method, admin::models),
+        Route::GetModels => on_metadata_read(method, admin::models),
         Route::ActivateModel => on(method, admin::activate_model),
         Route::RollbackModel => on(method, admin::rollback),
         Route::PutSplit => on(method, experiments::set_split),
@@ -180,7 +201,8 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetOutcomes => on(method, experiments::outcomes),
 
         Route::GetImports => on(method, admin::imports),
-        Route::GetCluster => on(method, admin::cluster),
+        Route::GetCluster => on_metadata_read(method, admin::cluster),
+        Route::GetOverview => on(method, admin::overview),
         Route::ChangePlacement => on(method, admin::change_placement),
         Route::GetOpenApi => on(method, admin::openapi),
         Route::GetHealth => on(method, admin::healthz),

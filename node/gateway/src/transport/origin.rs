@@ -6,6 +6,8 @@
 //!
 //! - Browsers identify cross-site requests. They send `Origin` with every one that is not a `GET`, and newer browsers
 //!   also send `Sec-Fetch-Site`.
+//! - A page cannot read the response to a cross-site `GET`, but a request for a list is stored as shown to its user. A
+//!   `GET` that a browser marks as coming from a foreign script, image or frame is therefore rejected too. Links work.
 //! - Forms in browsers too old for that can send three content types. `text/plain` and `multipart/form-data` are
 //!   rejected. URL-encoded forms are allowed, because they cannot carry JSON (the braces are escaped) and are the
 //!   default of `curl -d`.
@@ -78,20 +80,23 @@ fn rejection_for<B>(
                use 127.0.0.1, or add the name to gateway.allowed_hosts";
         return Some((forbidden("host", message), StatusCode::MISDIRECTED_REQUEST));
     }
-    let is_from_foreign_page = headers.contains_key(header::ORIGIN) && is_cross_site(headers, host);
+    let is_cross_site = is_cross_site(headers, host, hosts);
+    let is_from_foreign_page = headers.contains_key(header::ORIGIN) && is_cross_site;
     if is_from_foreign_page && presented_key_kind(headers) == Some(ApiKeyKind::Secret) {
         let message = "a web page sent a secret key, so its visitors can read that key; revoke it, and use a \
                publishable key or a user token";
         return Some((forbidden("origin", message), StatusCode::FORBIDDEN));
     }
-    if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
-        return None;
-    }
 
-    if is_cross_site(headers, host) && !is_allowed_by_cors {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    let is_subresource = header_text(headers, "sec-fetch-dest").is_some_and(|destination| destination != "document");
+    if is_cross_site && !is_allowed_by_cors && (!is_read || is_subresource) {
         let message = "cross-site requests may only send events and request lists, with a publishable key or a user \
                token; make other calls from your own server";
         return Some((forbidden("origin", message), StatusCode::FORBIDDEN));
+    }
+    if is_read {
+        return None;
     }
 
     let content_type = header_text(headers, "content-type").unwrap_or_default().to_ascii_lowercase();
@@ -102,15 +107,22 @@ fn rejection_for<B>(
     None
 }
 
-/// Returns whether a browser has marked the request as coming from a page that `host` did not serve.
-fn is_cross_site(headers: &HeaderMap, host: Option<&str>) -> bool {
-    if let Some(origin) = header_text(headers, "origin") {
-        let is_same_origin = origin.split_once("://").is_some_and(|(_, origin_host)| Some(origin_host) == host);
-        if !is_same_origin {
-            return true;
-        }
+/// Returns whether a browser has marked the request as coming from a page of another origin.
+fn is_cross_site(headers: &HeaderMap, host: Option<&str>, hosts: &AllowedHosts) -> bool {
+    let fetch_site = header_text(headers, "sec-fetch-site");
+    // The browser's own verdict also holds behind a proxy that replaces `Host`. Pages cannot set this header.
+    if fetch_site == Some("same-origin") {
+        return false;
     }
-    header_text(headers, "sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none")
+    if fetch_site.is_some_and(|site| site != "none") {
+        return true;
+    }
+
+    // Browsers send no `Sec-Fetch-Site` over plain HTTP, except to their own machine.
+    let Some(origin) = header_text(headers, "origin") else { return false };
+    let Some((_, origin_host)) = origin.split_once("://") else { return true };
+    let forwarded_host = header_text(headers, "x-forwarded-host").filter(|name| hosts.allows(name));
+    Some(origin_host) != host && Some(origin_host) != forwarded_host
 }
 
 /// Returns a header's value. One that is not text becomes `?`, so that it still counts as present.
@@ -150,10 +162,23 @@ mod tests {
             ("POST", &[host, ("content-type", "Multipart/Form-Data; boundary=x")], 415),
             ("POST", &[("host", "evil.example:7501"), ("origin", "http://evil.example:7501")], 421),
             ("GET", &[("host", "evil.example")], 421),
+            ("POST", &[("host", "evil.example"), ("sec-fetch-site", "same-origin")], 421),
+            ("POST", &[host, ("origin", "http://evil.example"), ("x-forwarded-host", "evil.example")], 403),
+            ("GET", &[host, ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "image")], 403),
+            ("GET", &[host, ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "empty")], 403),
         ];
         for (method, headers, status) in cases {
             assert_eq!(status_of(method, headers), *status, "{method} {headers:?}");
         }
+    }
+
+    #[test]
+    fn the_console_works_behind_a_proxy_that_replaces_the_host() {
+        let host = ("host", "127.0.0.1:7501");
+        let over_tls = [host, ("origin", "https://ops.example"), ("sec-fetch-site", "same-origin")];
+        let over_plain_http = [host, ("origin", "http://docent.example"), ("x-forwarded-host", "docent.example")];
+        assert_eq!(status_of("POST", &over_tls), 200);
+        assert_eq!(status_of("POST", &over_plain_http), 200);
     }
 
     #[test]
@@ -164,7 +189,7 @@ mod tests {
             ("POST", &[host, ("content-type", "application/x-www-form-urlencoded")]),
             ("PUT", &[host, ("content-type", "application/json")]),
             ("POST", &[host, ("origin", "http://localhost:7501"), ("sec-fetch-site", "same-origin")]),
-            ("GET", &[host, ("sec-fetch-site", "cross-site")]),
+            ("GET", &[host, ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")]),
             ("POST", &[("host", "docent.example:80")]),
         ];
         for (method, headers) in cases {

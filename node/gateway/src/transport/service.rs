@@ -4,6 +4,7 @@ use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
 use crate::transport::access::{self, AccessPolicy};
 use crate::transport::connection_handler::ConnectionHandler;
+use crate::transport::console;
 use crate::transport::cors::{self, CorsPolicy};
 use crate::transport::decoded_size;
 use crate::transport::grpc::{GrpcService, add_error_kind};
@@ -75,15 +76,16 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
         .route(&format!("/{SERVICE_NAME}/{{*method}}"), any(serve_grpc))
         .merge(reflection::router(gateway.clone()));
     // A request passes the layers from the last to the first. Access control thus precedes every read of its body.
-    Routes::from(routes)
-        .add_service(health::service(gateway))
+    let api = Routes::from(routes)
+        .add_service(health::service(gateway.clone()))
         .into_axum_router()
         .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
         .layer(middleware::map_response(add_error_kind))
         .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin))
         .layer(middleware::from_fn_with_state(access_policy, access::control_access))
         // CORS is the outermost layer, so that an allowed page can also read why its request was rejected.
-        .layer(middleware::from_fn_with_state(cors_policy, cors::serve_pages))
+        .layer(middleware::from_fn_with_state(cors_policy, cors::serve_pages));
+    console::add_routes(api, &gateway)
 }
 
 /// Serves a call of `docent.v1.Docent` with a service that acts for its caller.

@@ -4,6 +4,7 @@
 
 mod access;
 mod clients;
+mod console;
 mod coordinator;
 mod document;
 mod events;

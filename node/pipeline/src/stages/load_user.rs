@@ -141,7 +141,7 @@ pub(crate) async fn load_user(
 }
 
 fn anonymous_user(context: &QueryContext<'_, impl PipelineBackend>) -> LoadedUser {
-    let model_version = live_version(context);
+    let model_version = context.preview_version.unwrap_or_else(|| live_version(context));
     let user = UserContext {
         model_version,
         resolved: None,
@@ -165,10 +165,11 @@ struct UserRoute {
 
 fn route_user(context: &QueryContext<'_, impl PipelineBackend>, user_id: UserId) -> Result<UserRoute> {
     let shard = context.backend.user_shard(&user_id)?;
-    let model_version = match context.detail {
-        ResponseDetail::Full => context.backend.version_for_user(&user_id),
+    let model_version = match (context.preview_version, context.detail) {
+        (Some(version), _) => version,
+        (None, ResponseDetail::Full) => context.backend.version_for_user(&user_id),
         // An export ignores traffic splits, so that all of its lists come from one version.
-        ResponseDetail::IdsOnly => live_version(context),
+        (None, ResponseDetail::IdsOnly) => live_version(context),
     };
     Ok(UserRoute { shard, user_id, model_version })
 }

@@ -19,7 +19,8 @@ pub(crate) fn record_recommendation(
 ) -> String {
     let recommendation_id = context.backend.next_recommendation_id();
     let is_store_enabled = context.schema().recommendations.is_some();
-    if is_store_enabled && context.is_recommendation() && !items.is_empty() {
+    let is_shown_to_user = context.is_recommendation() && context.preview_version.is_none();
+    if is_store_enabled && is_shown_to_user && !items.is_empty() {
         enqueue_if_user_consents(context, query, &recommendation_id, items, report);
     }
     recommendation_id

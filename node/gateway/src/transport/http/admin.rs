@@ -13,6 +13,7 @@ use docent_api::imports::ListImportsResponse;
 use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
 use docent_api::operations::Operation;
+use docent_api::overview::Overview;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::Error;
 use docent_types::training::RawSettings;
@@ -20,6 +21,10 @@ use serde::Deserialize;
 
 pub(super) async fn cluster(State(app): State<HttpState>) -> JsonResult<Cluster> {
     Ok(axum::Json(app.gateway.cluster_status().await?.into()))
+}
+
+pub(super) async fn overview(State(app): State<HttpState>) -> JsonResult<Overview> {
+    Ok(axum::Json(app.gateway.overview().await?))
 }
 
 pub(super) async fn change_placement(

@@ -2,8 +2,11 @@
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::transport::access::AreKeysRequired;
+use axum::Extension;
 use axum::extract::State;
-use docent_api::keys::{CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
+use docent_api::keys::{Caller, CallerKey, CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
+use docent_api::operations::Operation;
 
 pub(super) async fn create(
     State(app): State<HttpState>,
@@ -22,4 +25,20 @@ pub(super) async fn revoke(
     _: EmptyBody,
 ) -> JsonResult<RevokeKeyResponse> {
     Ok(axum::Json(app.gateway.revoke_key(decode_segment(id)?.parse()?).await?))
+}
+
+pub(super) async fn caller(
+    State(app): State<HttpState>,
+    Extension(AreKeysRequired(are_keys_required)): Extension<AreKeysRequired>,
+) -> JsonResult<Caller> {
+    let principal = &app.gateway.principal;
+    principal.authorize(Operation::GetCaller)?;
+    let allowed_operations = Operation::ALL.iter().filter(|operation| operation.permission().allows(principal.roles));
+    Ok(axum::Json(Caller {
+        are_keys_required,
+        key: principal.key().map(|key| CallerKey { id: key.id.to_string(), name: key.name.clone() }),
+        roles: principal.roles.names(),
+        operations: allowed_operations.map(|operation| operation.name().to_owned()).collect(),
+        image_origins: app.gateway.settings().console_image_origins.clone(),
+    }))
 }

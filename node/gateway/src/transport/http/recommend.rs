@@ -164,3 +164,20 @@ pub(super) async fn explain(
     let schema = app.gateway.current_schema();
     Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))
 }
+
+pub(super) async fn preview(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<recommendations::PreviewRequest>,
+) -> Result<Response, HttpError> {
+    Ok(to_json_response(&app, app.gateway.preview(to_recommend_request(body.request)?, body.version).await?))
+}
+
+pub(super) async fn explain_preview(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<recommendations::ExplainPreviewRequest>,
+) -> super::JsonResult<recommendations::Explanation> {
+    let request = to_recommend_request(body.request)?;
+    let explanation = app.gateway.explain_preview(request, body.version, body.item_id).await?;
+    let schema = app.gateway.current_schema();
+    Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))
+}

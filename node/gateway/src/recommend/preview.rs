@@ -1,0 +1,107 @@
+//! Previews: lists and explanations from a chosen model version, which leave no trace.
+//!
+//! A preview is not stored and takes no part in experiments, so looking at a user's list does not count as showing it.
+
+use super::GatewayBackend;
+use crate::gateway::Gateway;
+use docent_api::operations::Operation;
+use docent_pipeline::{PipelineBackend, QueryContext, ResponseDetail};
+use docent_runtime::Deadline;
+use docent_types::metadata::{ClusterMetadata, ModelState};
+use docent_types::query::{ItemExplanation, RecommendRequest, RecommendResponse};
+use docent_types::{Error, ErrorKind, ItemId, Result, limits};
+
+impl Gateway {
+    /// Returns the list that model `version` gives for a request. The default is the live version.
+    ///
+    /// # Errors
+    /// Those of [`Gateway::recommend`]; `NotFound` for an unknown version; `Conflict` for one that is not loaded.
+    pub async fn preview(&self, request: RecommendRequest, version: Option<u64>) -> Result<RecommendResponse> {
+        self.authorize_reasons(&request)?;
+        let mut ids = self.id_translator();
+        let work = async {
+            let request = ids.identify_subject(request)?;
+            self.check_deadline_ms(request.deadline_ms)?;
+            let deadline = self.query_deadline(request.deadline_ms);
+            loop {
+                let backend = self.backend_for_requests(&[&request], deadline).await?;
+                let context = preview_context(&backend, &request, version, deadline)?;
+                let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
+                let result = docent_pipeline::recommend(&context).await;
+                if !backend.has_met_split() {
+                    return result;
+                }
+            }
+        };
+        let mut response = self.admit(Operation::PreviewRecommendations, work).await?;
+        ids.present_recommended_items(&mut response.items);
+        Ok(response)
+    }
+
+    /// Explains why an item is or is not in the list that [`Gateway::preview`] returns for the same arguments.
+    ///
+    /// # Errors
+    /// Those of [`Gateway::preview`]; `NotFound` for an unknown item.
+    pub async fn explain_preview(
+        &self,
+        request: RecommendRequest,
+        version: Option<u64>,
+        item_id: ItemId,
+    ) -> Result<ItemExplanation> {
+        self.principal.authorize(Operation::Explain)?;
+        if version.is_some() {
+            self.principal.authorize(Operation::PreviewRecommendations)?;
+        }
+        let mut ids = self.id_translator();
+        let work = async {
+            let request = ids.identify_subject(request)?;
+            self.check_deadline_ms(request.deadline_ms)?;
+            let deadline = self.query_deadline(request.deadline_ms);
+            loop {
+                let backend = self.backend_for_requests(&[&request], deadline).await?;
+                let context = preview_context(&backend, &request, version, deadline)?;
+                // Finding the item's rank may require a list of the maximum length.
+                let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+                let result = docent_pipeline::explain_item(&context, &item_id).await;
+                if !backend.has_met_split() {
+                    return result;
+                }
+            }
+        };
+        let mut explanation = self.admit(Operation::Explain, work).await?;
+        ids.present_recommended_items(&mut explanation.scored);
+        Ok(explanation)
+    }
+}
+
+fn preview_context<'a, 'g>(
+    backend: &'a GatewayBackend<'g>,
+    request: &'a RecommendRequest,
+    version: Option<u64>,
+    deadline: Deadline,
+) -> Result<QueryContext<'a, GatewayBackend<'g>>> {
+    let metadata = backend.metadata();
+    if let Some(version) = version {
+        check_is_loaded(metadata, version)?;
+    }
+    let live_version = metadata.live.map_or(0, |live| live.version);
+    let context = QueryContext::new(backend, request, ResponseDetail::Full, deadline)?;
+    Ok(context.into_preview(version.unwrap_or(live_version)))
+}
+
+/// Checks that the nodes have loaded a version, as they do with the live one, its rollback target and staged ones.
+fn check_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
+    let version_error = |kind, message| Error { field: Some("version".to_owned()), ..Error::new(kind, message) };
+    let Some(model) = metadata.models.get(&version) else {
+        return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
+    };
+    let is_rollback_target = metadata.live.is_some_and(|live| live.previous == Some(version));
+    let reason = match model.state {
+        ModelState::Live | ModelState::Staged => return Ok(()),
+        ModelState::Retired if is_rollback_target => return Ok(()),
+        ModelState::Retired => "is retired, and the nodes have unloaded it; choose a newer one",
+        ModelState::Validated => "is still being loaded; try again when it is staged",
+        ModelState::Failed => "could not be loaded; choose another one",
+    };
+    Err(version_error(ErrorKind::Conflict, format!("version {version} {reason}")))
+}

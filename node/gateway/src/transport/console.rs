@@ -1,0 +1,130 @@
+//! Serves the files of the web console at the root of the query port.
+//!
+//! The files hold no data, so they need no key. The console reads and changes the cluster only through the public API,
+//! with its viewer's key. It shows text that anybody may have written, such as item titles, so its content security
+//! policy allows no inline code and no connection to another origin.
+
+use crate::gateway::Gateway;
+use crate::transport::gzip::accepts_gzip;
+use axum::Router;
+use axum::body::Bytes;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use docent_runtime::threads::block_in_place_if;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::sync::{Arc, OnceLock};
+
+/// The contents of the console's files by relative path. `index.html` is served at `/`.
+pub type ConsoleFiles = BTreeMap<&'static str, &'static [u8]>;
+
+/// The name of each file in this folder includes a hash of its contents, so browsers may keep it for ever.
+const HASHED_FILES_FOLDER: &str = "assets/";
+
+/// The headers that keep other sites from framing or embedding the console, and from learning its address.
+const PROTECTIVE_HEADERS: [(&str, &str); 5] = [
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("permissions-policy", "camera=(), geolocation=(), microphone=()"),
+];
+
+impl Gateway {
+    /// Sets the files of the web console. It must be called before [`serve`](crate::serve), and only the first call
+    /// counts. Without files, the port serves only the API.
+    pub fn set_console_files(&self, files: ConsoleFiles) {
+        self.inner.console_files.get_or_init(|| files);
+    }
+}
+
+/// Adds a route for each of the console's files. No layer that `router` already has applies to them.
+pub(crate) fn add_routes(mut router: Router, gateway: &Gateway) -> Router {
+    let policy = content_security_policy(&gateway.settings().console_image_origins);
+    for (path, contents) in gateway.inner.console_files.get().into_iter().flatten() {
+        let file = Arc::new(StaticFile::new(path, contents, policy.clone()));
+        let url_path = if *path == "index.html" { "/".to_owned() } else { format!("/{path}") };
+        router = router.route(&url_path, get(move |headers: HeaderMap| async move { file.respond(&headers) }));
+    }
+    router
+}
+
+fn content_security_policy(image_origins: &[String]) -> HeaderValue {
+    let mut image_sources = vec!["'self'", "data:"];
+    image_sources.extend(image_origins.iter().map(String::as_str));
+    let policy = format!(
+        "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; connect-src 'self'; img-src {}; \
+         manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        image_sources.join(" ")
+    );
+    HeaderValue::try_from(policy).expect("the origins were validated with the settings")
+}
+
+/// One file with the headers of its responses.
+struct StaticFile {
+    contents: &'static [u8],
+    /// The contents in gzip format, compressed on first use.
+    compressed: OnceLock<Bytes>,
+    /// The entity tag in quotes. It is sent as a weak one, because it stands for both encodings.
+    entity_tag: String,
+    headers: HeaderMap,
+}
+
+impl StaticFile {
+    fn new(path: &str, contents: &'static [u8], content_security_policy: HeaderValue) -> StaticFile {
+        let entity_tag = format!("\"{}\"", &blake3::hash(contents).to_hex()[..32]);
+        let is_hashed = path.starts_with(HASHED_FILES_FOLDER);
+        let cache_control = if is_hashed { "public, max-age=31536000, immutable" } else { "no-cache" };
+
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type(path)));
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cache_control));
+        headers.insert(header::ETAG, format!("W/{entity_tag}").try_into().expect("the tag is ASCII"));
+        headers.insert(header::VARY, header::ACCEPT_ENCODING.into());
+        headers.insert(header::CONTENT_SECURITY_POLICY, content_security_policy);
+        for (name, value) in PROTECTIVE_HEADERS {
+            headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
+        }
+        StaticFile { contents, compressed: OnceLock::new(), entity_tag, headers }
+    }
+
+    fn respond(&self, request_headers: &HeaderMap) -> Response {
+        let mut headers = self.headers.clone();
+        let cached_tags = request_headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
+        if cached_tags.is_some_and(|tags| tags.contains(&self.entity_tag)) {
+            return (StatusCode::NOT_MODIFIED, headers).into_response();
+        }
+        if !accepts_gzip(request_headers) {
+            return (headers, self.contents).into_response();
+        }
+
+        let is_first_use = self.compressed.get().is_none();
+        let compressed = block_in_place_if(is_first_use, || self.compressed.get_or_init(|| compress(self.contents)));
+        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        (headers, compressed.clone()).into_response()
+    }
+}
+
+fn compress(contents: &[u8]) -> Bytes {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(contents).and_then(|()| encoder.finish()).expect("writing to a vector cannot fail").into()
+}
+
+/// Returns the media type of a file. Anything unknown, such as a licence, is served as text, which no browser runs.
+fn content_type(path: &str) -> &'static str {
+    match path.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        Some("png") => "image/png",
+        Some("ico") => "image/x-icon",
+        Some("woff2") => "font/woff2",
+        Some("json") => "application/json",
+        Some("webmanifest") => "application/manifest+json",
+        _ => "text/plain; charset=utf-8",
+    }
+}

@@ -9,7 +9,7 @@ use crate::staging::required_versions;
 use docent_gateway::Gateway;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_serving::products::{ProductDirectories, ProductDirectory, ShardProducts};
+use docent_serving::products::{ProductDirectories, ProductDirectory, ShardProductAssignments};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Keyspace, Result, ShardId};
 use futures::future::join_all;
@@ -46,9 +46,9 @@ struct AttributeSources {
 #[derive(Default)]
 struct ShardSource {
     /// The table that was last found to be current, and when.
-    latest: Option<(Arc<ShardProducts>, Instant)>,
+    latest: Option<(Arc<ShardProductAssignments>, Instant)>,
     /// The copy of a remote replica's table. It is incomplete unless it is also the `latest`.
-    copy: Option<Arc<ShardProducts>>,
+    copy: Option<Arc<ShardProductAssignments>>,
 }
 
 impl ProductRefresher {
@@ -125,7 +125,7 @@ impl ProductRefresher {
     }
 
     /// Returns the table of this node's replica of a shard, if it has one that is up to date.
-    fn local_products(&self, shard: ShardId, attribute: &str) -> Option<Arc<ShardProducts>> {
+    fn local_products(&self, shard: ShardId, attribute: &str) -> Option<Arc<ShardProductAssignments>> {
         let (replica, items) = self.replicas.item_replica(shard).ok()?;
         let is_in_contact = replica.group.millis_since_leader_contact().is_some_and(|lag_ms| lag_ms <= self.max_lag_ms);
         let is_current = is_in_contact && replica.split.owns_slots() && ensure_not_restoring(&replica).is_ok();
@@ -133,7 +133,7 @@ impl ProductRefresher {
     }
 
     /// Fetches changed buckets until each has been compared with the original at least once.
-    async fn update_copy(&self, shard: ShardId, attribute: &str, copy: &ShardProducts) -> Result<()> {
+    async fn update_copy(&self, shard: ShardId, attribute: &str, copy: &ShardProductAssignments) -> Result<()> {
         let deadline = Deadline::after(FETCH_TIMEOUT);
         // Buckets that change again meanwhile wait for the next round, or constant writes could prolong this one.
         let mut first_bucket = 0;

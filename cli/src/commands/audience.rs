@@ -5,7 +5,7 @@ use crate::global_flags::GlobalFlags;
 use crate::json_lines::write_line;
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
-use docent_api::audience::{Audience, AudienceMember};
+use docent_api::audience::{AudienceMember, AudienceResponse};
 use docent_proto::v1;
 use docent_types::audience::{DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_SIZE};
 use std::path::PathBuf;
@@ -78,10 +78,10 @@ fn user_row(rank: u32, user: &AudienceMember) -> Vec<String> {
 }
 
 /// Converts the result of a complete scan.
-fn to_http_audience(audience: v1::Audience) -> Audience {
+fn to_http_audience(audience: v1::AudienceResponse) -> AudienceResponse {
     let users =
         audience.users.into_iter().map(|v1::AudienceMember { user_id, score }| AudienceMember { user_id, score });
-    Audience {
+    AudienceResponse {
         users: users.collect(),
         version: audience.version,
         progress: audience.progress,

@@ -38,8 +38,8 @@ impl ClusterClient {
     pub async fn scan_audience(
         &self,
         mut request: v1::GetAudienceRequest,
-        mut report_progress: impl FnMut(&v1::Audience),
-    ) -> Result<v1::Audience, Error> {
+        mut report_progress: impl FnMut(&v1::AudienceResponse),
+    ) -> Result<v1::AudienceResponse, Error> {
         let size = if request.n == 0 { DEFAULT_AUDIENCE_SIZE } else { request.n };
         if size > MAX_AUDIENCE_SIZE {
             return Err(Error::invalid("n", format!("n is {size}; it must be from 1 to {MAX_AUDIENCE_SIZE}")));
@@ -73,7 +73,7 @@ impl ClusterClient {
             users.extend(chunk.iter().filter(|user| eligible_ids.contains(&user.user_id)).cloned());
         }
         users.truncate(size as usize);
-        Ok(v1::Audience { users, ..response })
+        Ok(v1::AudienceResponse { users, ..response })
     }
 
     async fn call_with_retries<R: Clone, T>(

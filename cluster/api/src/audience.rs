@@ -12,7 +12,7 @@ pub struct AudienceParams {
     pub n: Option<u32>,
     /// The time in milliseconds after which the request stops scanning, or `None` for the default.
     pub scan_ms: Option<u32>,
-    /// The [`Audience::next_cursor`] of the previous response, or `None` to start a scan.
+    /// The [`AudienceResponse::next_cursor`] of the previous response, or `None` to start a scan.
     pub cursor: Option<String>,
     /// Whether to return pseudonyms instead of user ids.
     #[serde(default)]
@@ -21,7 +21,7 @@ pub struct AudienceParams {
 
 /// The best users for an item among those that one request has scanned.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Audience {
+pub struct AudienceResponse {
     /// The users, best first.
     pub users: Vec<AudienceMember>,
     /// The model version that scored them. It is the same in all responses of a scan.
@@ -53,7 +53,7 @@ pub struct AudienceMember {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"user_ids": ["ada", "ben"]})))]
-pub struct AudienceUserIds {
+pub struct EligibilityCheckUsers {
     /// Ids of the users, at most 10,000.
     #[serde(deserialize_with = "ids::list")]
     #[schema(value_type = Vec<Id>)]

@@ -82,7 +82,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("User", "blocks", Entries(0, MAX_BLOCKS)),
     ("UserChange", "block", Entries(0, MAX_BLOCKS)),
     ("UserChange", "unblock", Entries(0, MAX_BLOCKS)),
-    ("AudienceUserIds", "user_ids", Entries(0, MAX_AUDIENCE_PAGE_USERS)),
+    ("EligibilityCheckUsers", "user_ids", Entries(0, MAX_AUDIENCE_PAGE_USERS)),
     ("BlockList", "item_ids", Entries(0, MAX_BLOCKS)),
     ("RecommendBatchRequest", "queries", Entries(0, MAX_BATCH_QUERIES)),
     ("RecommendRowsRequest", "rows", Entries(1, MAX_ROWS)),

@@ -88,7 +88,7 @@ impl DecayedLikes {
 
 /// How an item's recent likes compare with its earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Trend {
+pub struct ItemLikeTrend {
     /// For each [`Horizon`], `ln((recent + 1) / (expected + 1))`.
     pub log_lifts: [f32; HORIZON_COUNT],
     /// The log lift of the last hours or the last day, as far as chance cannot explain it. It is usually 0.
@@ -97,14 +97,14 @@ pub struct Trend {
     pub likes_at_weekly_share: f32,
 }
 
-impl Trend {
+impl ItemLikeTrend {
     /// Computes an item's trend. `catalog` must have at least one like.
-    pub fn new(item: &DecayedLikes, catalog: &DecayedLikes) -> Trend {
+    pub fn new(item: &DecayedLikes, catalog: &DecayedLikes) -> ItemLikeTrend {
         let recent_likes = item.decayed_at(catalog.time_ms);
         let overall_share = item.total / catalog.total;
         let smoothing = EARLIER_SHARE_SMOOTHING * catalog.total;
 
-        let mut trend = Trend::default();
+        let mut trend = ItemLikeTrend::default();
         for (horizon, recent) in recent_likes.into_iter().enumerate() {
             let earlier = (item.total - recent).max(0.0) + smoothing * overall_share;
             let all_earlier = (catalog.total - catalog.decayed[horizon]).max(0.0) + smoothing;
@@ -142,7 +142,7 @@ mod tests {
     fn a_steady_item_has_no_trend_and_a_sudden_hit_surges() {
         let mut catalog = daily(1_000.0, 100);
         let steady = daily(10.0, 100);
-        let trend = Trend::new(&steady, &catalog);
+        let trend = ItemLikeTrend::new(&steady, &catalog);
         assert!(trend.log_lifts.iter().all(|lift| lift.abs() < 1e-3) && trend.surge == 0.0, "{trend:?}");
         assert!((trend.likes_at_weekly_share - 1_000.0).abs() < 1.0, "{trend:?}");
 
@@ -150,8 +150,8 @@ mod tests {
         for likes in [&mut hit, &mut catalog] {
             likes.add(100 * DAY_MS, 300.0);
         }
-        assert!(Trend::new(&hit, &catalog).surge > 3.0);
-        assert!(Trend::new(&steady, &catalog).log_lifts[Horizon::Hours as usize] < 0.0);
+        assert!(ItemLikeTrend::new(&hit, &catalog).surge > 3.0);
+        assert!(ItemLikeTrend::new(&steady, &catalog).log_lifts[Horizon::Hours as usize] < 0.0);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
 use crate::index::ModelIndex;
 use crate::models::LoadedModel;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
-use crate::products::ShardProducts;
+use crate::products::ShardProductAssignments;
 use crate::received_counts::ReceivedCounts;
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
@@ -42,7 +42,7 @@ pub struct ItemTable {
     /// Follows `popularity`. To avoid deadlocks, always lock it before popularity and the facets.
     unliked: RwLock<UnlikedItems>,
     /// The items' products, for each product attribute in use.
-    products: RwLock<BTreeMap<String, Arc<ShardProducts>>>,
+    products: RwLock<BTreeMap<String, Arc<ShardProductAssignments>>>,
     received_counts: Mutex<ReceivedCounts>,
     /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
     /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.

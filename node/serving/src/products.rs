@@ -15,4 +15,4 @@ mod shard_products;
 pub use directory::{ProductDirectories, ProductDirectory};
 pub(crate) use model::ProductModel;
 pub(crate) use retriever::{ProductRetriever, VariantSource};
-pub use shard_products::ShardProducts;
+pub use shard_products::ShardProductAssignments;

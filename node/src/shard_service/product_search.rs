@@ -11,7 +11,7 @@ use docent_proto::internal::shard::{PerShard, SearchRequest, ShardExclusions, Sh
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::filter_evaluator::EvaluatedFilter;
-use docent_serving::products::ShardProducts;
+use docent_serving::products::ShardProductAssignments;
 use docent_types::product::{VariantHit, VariantRank, best_variants};
 use docent_types::query::ScoredItem;
 use docent_types::{Error, ErrorKind, Result, ShardId};
@@ -26,7 +26,7 @@ const LIMIT_GROWTH: u32 = 4;
 /// The progress of a search for products on one shard.
 struct ShardProductSearch {
     items: Arc<ItemReplicaState>,
-    products: Arc<ShardProducts>,
+    products: Arc<ShardProductAssignments>,
     exclusions: ShardExclusions,
     /// The best variant of each product so far, best first.
     found: Vec<VariantHit>,

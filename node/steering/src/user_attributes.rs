@@ -16,9 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// thousands of values, which is sent to every item shard.
 pub const MAX_USER_CLAUSES: usize = 16;
 
-/// The values that replace the user attributes in a request's rules.
+/// What [`CompiledRules::for_user`] needs to know about the user of a request, in order to replace each `user.NAME` in
+/// the filters, boosts and reserves by that user's value.
 #[derive(Clone, Copy)]
 pub struct UserValues<'a> {
+    /// The user's attributes by name. An attribute that is missing equals nothing.
     pub attributes: &'a BTreeMap<String, String>,
     /// False if the user has opted out of personalization. Filters then still use the attributes, because they only
     /// remove items, as blocks do. Boosts and reserves see none.

@@ -10,7 +10,7 @@
 //! the schema. An entry without a method or a route is a part of another operation that needs a permission of its own.
 
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
-use crate::audience::{Audience, AudienceUserIds};
+use crate::audience::{AudienceResponse, EligibilityCheckUsers};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
 use crate::document::OpenApi;
 use crate::empty::Empty;
@@ -545,7 +545,7 @@ operations! {
                 .query::<u32>("scan_ms", "Milliseconds after which the request stops scanning, 1 to 20,000. Default: 10,000")
                 .query::<String>("cursor", "`next_cursor` from the previous response, on any node")
                 .query::<bool>("pseudonymous", "Whether the response has pseudonyms instead of user ids. Default: false")
-                .returns::<Audience>("The best of the users that this request has read")
+                .returns::<AudienceResponse>("The best of the users that this request has read")
                 .error(NotFound, "There is no such item, or no model is live")
                 .error(Conflict, "The item cannot be recommended now, or the scan's model version has been unloaded"),
         }
@@ -556,8 +556,8 @@ operations! {
             rpcs: ["CheckAudience"],
             CheckAudience: post("/v1/items/{id}/users:check", "check_audience")
                 .summary("Remove the users who are no longer eligible from an item's audience")
-                .body::<AudienceUserIds>()
-                .returns::<AudienceUserIds>("The eligible users, in the order and the form of the request")
+                .body::<EligibilityCheckUsers>()
+                .returns::<EligibilityCheckUsers>("The eligible users, in the order and the form of the request")
                 .error(NotFound, NO_SUCH_ITEM)
                 .error(Conflict, ITEM_IS_HIDDEN),
         }

@@ -38,7 +38,7 @@ pub(crate) use event_types::EventTypeTable;
 
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters, PastLikes};
 use crate::part::PartRange;
-use docent_model::trend::Trend;
+use docent_model::trend::ItemLikeTrend;
 use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, TrainableAlgorithm, WorkerTrainer};
 use docent_train::memory::{MemoryEstimate, WorkerShare};
@@ -261,7 +261,7 @@ pub struct ChannelScores {
     /// The same for likes in the request's context.
     pub context_log_lift: f32,
     /// `None` if there are no live counts for the request's time.
-    pub trend: Option<Trend>,
+    pub trend: Option<ItemLikeTrend>,
     /// `None` unless the user has liked the item.
     pub past_likes: Option<PastLikes>,
 }

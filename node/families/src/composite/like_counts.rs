@@ -3,7 +3,7 @@
 //! Both list the *leaders* of each horizon, which are the items with at least 1 in 4,096 of the catalog's recent likes.
 //! That rule bounds the lists, and gives the same ones however the catalog is divided.
 
-use docent_model::trend::{DecayedLikes, Horizon, Trend};
+use docent_model::trend::{DecayedLikes, Horizon, ItemLikeTrend};
 use docent_serving::algorithm::LikeBucket;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -88,14 +88,14 @@ pub(crate) struct CountsAtRequest<'a> {
 
 impl CountsAtRequest<'_> {
     /// Returns the trend of the item with this number.
-    pub(crate) fn trend(&self, number: u32) -> Trend {
+    pub(crate) fn trend(&self, number: u32) -> ItemLikeTrend {
         let likes = match self.source {
             LikeCounts::Live(live) => live.items.get(number as usize).copied(),
             LikeCounts::Replayed(history) => {
                 history.items.get(number as usize).map(|states| before(states, self.request_ms))
             }
         };
-        Trend::new(&likes.unwrap_or_default(), &self.catalog)
+        ItemLikeTrend::new(&likes.unwrap_or_default(), &self.catalog)
     }
 
     /// Hints that an item's [`Self::trend`] will be read soon.

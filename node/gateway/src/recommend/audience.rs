@@ -10,7 +10,7 @@ use crate::list_cursor::ListCursorCodec;
 use crate::pseudonyms::for_field;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::retry_after_splits;
-use docent_api::audience::{Audience, AudienceMember, AudienceParams};
+use docent_api::audience::{AudienceMember, AudienceParams, AudienceResponse};
 use docent_api::operations::Operation;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::audience::{AudienceCandidate, AudienceScanPage, AudienceScanRequest};
@@ -65,7 +65,7 @@ impl Gateway {
     /// `Invalid` for a bad parameter. `NotFound` if the item does not exist or no model is live. `Conflict` if the item
     /// cannot be recommended now, or the scan's model version is no longer loaded. `Overloaded` if too many exports
     /// are running. The error of any shard that the scan needs, after which the same request can be repeated.
-    pub async fn audience(&self, item_id: ItemId, params: AudienceParams) -> Result<Audience> {
+    pub async fn audience(&self, item_id: ItemId, params: AudienceParams) -> Result<AudienceResponse> {
         let gateway = self.with_pseudonyms(params.pseudonymous);
         let (audience, _permit) =
             self.admit_export(Operation::Audience, gateway.read_audience(&item_id, params)).await?;
@@ -97,7 +97,7 @@ impl Gateway {
         self.admit(Operation::CheckAudience, work).await
     }
 
-    async fn read_audience(&self, item_id: &ItemId, params: AudienceParams) -> Result<Audience> {
+    async fn read_audience(&self, item_id: &ItemId, params: AudienceParams) -> Result<AudienceResponse> {
         let size = check_range("n", params.n.unwrap_or(DEFAULT_AUDIENCE_SIZE), MAX_AUDIENCE_SIZE)?;
         let scan_ms = check_range("scan_ms", params.scan_ms.unwrap_or(DEFAULT_AUDIENCE_SCAN_MS), MAX_AUDIENCE_SCAN_MS)?;
         let mut state = self.initial_scan_state(item_id, params.cursor.as_deref())?;
@@ -123,7 +123,7 @@ impl Gateway {
         }
         reservation.hold_until_response_is_sent();
         let cursors = ListCursorCodec::new(self, Operation::Audience);
-        Ok(Audience {
+        Ok(AudienceResponse {
             users,
             version: state.version,
             progress: f32::from(state.position.slot.0) / f32::from(SLOTS),

@@ -620,7 +620,7 @@ impl Docent for GrpcService {
         to_grpc_stream(result, convert::encode_recommendation_page)
     }
 
-    async fn get_audience(&self, request: Request<v1::GetAudienceRequest>) -> GrpcResult<v1::Audience> {
+    async fn get_audience(&self, request: Request<v1::GetAudienceRequest>) -> GrpcResult<v1::AudienceResponse> {
         audience::get(&self.gateway, request.into_inner()).await
     }
 

@@ -2,7 +2,7 @@
 //! [module documentation](super) has the formulas.
 use super::{
     SequenceHyperparameters,
-    feed_forward::{FeedForward, FeedForwardPass},
+    feed_forward::{FeedForward, FeedForwardActivations},
     linear::LinearLayer,
 };
 use crate::{
@@ -40,7 +40,7 @@ pub(crate) struct EncoderPass {
     dropout_factors: Vec<f32>,
     gates: Vec<f32>,
     states: Vec<f32>,
-    feed_forward: FeedForwardPass,
+    feed_forward: FeedForwardActivations,
 }
 
 /// One user's encoded history, from which scores can be explained.
@@ -51,7 +51,7 @@ pub struct EncodedSequence<'a> {
     input: EncoderInput,
     gates: Vec<f32>,
     /// The pass over the last event, which is its first row.
-    feed_forward: FeedForwardPass,
+    feed_forward: FeedForwardActivations,
     event_count: usize,
 }
 

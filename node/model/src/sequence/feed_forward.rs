@@ -13,7 +13,7 @@ pub(super) struct FeedForward {
 
 /// The outputs of a forward pass, with the activations that backpropagation needs.
 #[derive(Debug)]
-pub(super) struct FeedForwardPass {
+pub(super) struct FeedForwardActivations {
     inputs: UnitRows,
     /// The hidden activations after the ReLU.
     hidden: Vec<f32>,
@@ -45,7 +45,7 @@ impl UnitRows {
     }
 }
 
-impl FeedForwardPass {
+impl FeedForwardActivations {
     pub(super) fn outputs(&self) -> &[f32] {
         &self.outputs.values
     }
@@ -71,7 +71,7 @@ impl FeedForward {
     }
 
     /// Runs the forward pass on rows of `dim` values, which do not affect each other.
-    pub(super) fn forward(&self, kernel: TrainingKernel, inputs: Vec<f32>) -> FeedForwardPass {
+    pub(super) fn forward(&self, kernel: TrainingKernel, inputs: Vec<f32>) -> FeedForwardActivations {
         let inputs = UnitRows::new(kernel, self.dim, inputs);
         let mut hidden = self.first.forward(kernel, &inputs.values);
         for value in &mut hidden {
@@ -80,11 +80,16 @@ impl FeedForward {
         }
         let mut outputs = self.second.forward(kernel, &hidden);
         kernel.add_scaled(&mut outputs, 1.0, &inputs.values);
-        FeedForwardPass { inputs, hidden, outputs: UnitRows::new(kernel, self.dim, outputs) }
+        FeedForwardActivations { inputs, hidden, outputs: UnitRows::new(kernel, self.dim, outputs) }
     }
 
     /// Replaces the `gradients` of the outputs with those of the inputs. Returns the gradient of the weights.
-    pub(super) fn backward(&self, kernel: TrainingKernel, pass: &FeedForwardPass, gradients: &mut [f32]) -> Vec<f32> {
+    pub(super) fn backward(
+        &self,
+        kernel: TrainingKernel,
+        pass: &FeedForwardActivations,
+        gradients: &mut [f32],
+    ) -> Vec<f32> {
         pass.outputs.backpropagate(kernel, self.dim, gradients);
         let second_gradient = self.second.weight_gradient(kernel, &pass.hidden, gradients);
         let hidden_gradients = self.backpropagate_layers(kernel, pass, gradients);
@@ -95,7 +100,7 @@ impl FeedForward {
 
     /// Linearizes the layer, which is exact while the same hidden units stay active. Replaces each row of `items` with
     /// the vector z for which `z.input` is the input's contribution to `output.item`. The rest comes from the biases.
-    pub(super) fn linearize(&self, kernel: TrainingKernel, pass: &FeedForwardPass, items: &mut [f32]) {
+    pub(super) fn linearize(&self, kernel: TrainingKernel, pass: &FeedForwardActivations, items: &mut [f32]) {
         self.backpropagate_layers(kernel, pass, items);
         let inverse_norms = pass.inputs.inverse_norms.iter().zip(&pass.outputs.inverse_norms);
         for (item, (input_factor, output_factor)) in items.chunks_exact_mut(self.dim).zip(inverse_norms) {
@@ -105,7 +110,12 @@ impl FeedForward {
 
     /// Backpropagates `gradients` from before the last normalization to after the first. Returns the gradients of the
     /// hidden units before the ReLU.
-    fn backpropagate_layers(&self, kernel: TrainingKernel, pass: &FeedForwardPass, gradients: &mut [f32]) -> Vec<f32> {
+    fn backpropagate_layers(
+        &self,
+        kernel: TrainingKernel,
+        pass: &FeedForwardActivations,
+        gradients: &mut [f32],
+    ) -> Vec<f32> {
         let mut hidden_gradients = vec![0.0; pass.hidden.len()];
         self.second.backpropagate(kernel, gradients, &mut hidden_gradients);
         for (gradient, activation) in hidden_gradients.iter_mut().zip(&pass.hidden) {

@@ -4,7 +4,7 @@ use super::ItemTable;
 use crate::algorithm::{PartBytes, ServingModel, ShardItems};
 use crate::index::ModelIndex;
 use crate::popularity::PopularityIndex;
-use crate::products::{ProductRetriever, ShardProducts, VariantSource};
+use crate::products::{ProductRetriever, ShardProductAssignments, VariantSource};
 use docent_index::ItemNumbering;
 use docent_runtime::threads::block_in_place_if;
 use docent_steering::field::ItemField;
@@ -33,7 +33,7 @@ impl VariantSource for TableVariants {
 impl ItemTable {
     /// Returns the products of this shard's items under an attribute. The first call passes over all items. From then on
     /// the result follows the log, until [`ItemTable::retain_products`] drops it.
-    pub fn products(&self, attribute: &str) -> Arc<ShardProducts> {
+    pub fn products(&self, attribute: &str) -> Arc<ShardProductAssignments> {
         if let Some(products) = self.products.read().get(attribute) {
             return products.clone();
         }
@@ -58,8 +58,8 @@ impl ItemTable {
         self.popularity().variant_events(id)
     }
 
-    fn collect_products(&self, attribute: &str) -> ShardProducts {
-        let products = ShardProducts::default();
+    fn collect_products(&self, attribute: &str) -> ShardProductAssignments {
+        let products = ShardProductAssignments::default();
         let facets = self.filter_evaluator.facets();
         for (item_id, value) in facets.items_with_values(&ItemField::Attribute(attribute.to_owned())) {
             products.set_product(item_id, product_id_for_value(value));

@@ -1,7 +1,7 @@
 //! The product of every item in the cluster. Each node has such a directory, because the variants of a product lie on
 //! different shards, and a history or a list of blocks may name any of them.
 
-use super::ShardProducts;
+use super::ShardProductAssignments;
 use docent_placement::hash::fingerprint;
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, ItemId, Result};
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub struct ProductDirectory {
     /// One entry for each item shard: that of a local replica, which follows the log, or else a copy.
-    pub shards: Vec<Arc<ShardProducts>>,
+    pub shards: Vec<Arc<ShardProductAssignments>>,
     /// True if some shard has been unreachable for a while, so that recent changes of its items may be missing.
     pub is_stale: bool,
 }

@@ -15,7 +15,7 @@ const TARGET_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The variants of one shard by product. Items without a product are left out. Reads and updates may run concurrently.
 #[derive(Debug, Default)]
-pub struct ShardProducts(RwLock<Assignments>);
+pub struct ShardProductAssignments(RwLock<Assignments>);
 
 #[derive(Debug)]
 struct Assignments {
@@ -92,7 +92,7 @@ impl Assignments {
     }
 }
 
-impl ShardProducts {
+impl ShardProductAssignments {
     /// Records the product of an item, or with `None` that it has none.
     pub fn set_product(&self, item_id: &ItemId, product_id: Option<ItemId>) {
         let mut assignments = self.0.write();
@@ -103,7 +103,7 @@ impl ShardProducts {
     }
 
     /// Replaces all contents in one step.
-    pub(crate) fn replace_with(&self, other: ShardProducts) {
+    pub(crate) fn replace_with(&self, other: ShardProductAssignments) {
         *self.0.write() = other.0.into_inner();
     }
 
@@ -216,8 +216,8 @@ mod tests {
         fn a_copy_that_fetches_changed_buckets_equals_the_original(
             rounds in prop::collection::vec(prop::collection::vec((0u16..30, "[ab]?"), 0..20), 1..5),
         ) {
-            let original = ShardProducts::default();
-            let copy = ShardProducts::default();
+            let original = ShardProductAssignments::default();
+            let copy = ShardProductAssignments::default();
             let mut expected = BTreeMap::new();
             for writes in rounds {
                 for (number, value) in writes {

@@ -48,7 +48,7 @@ use crate::channels::ChannelScores;
 use crate::composite::{CompositeQuery, ItemEntry};
 use docent_model::arithmetic::ln;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker};
-use docent_model::trend::Trend;
+use docent_model::trend::ItemLikeTrend;
 use docent_types::schema::feature::MAX_FEATURES;
 use std::ops::RangeInclusive;
 use windows::FeatureWindows;
@@ -66,7 +66,7 @@ pub(crate) struct FeatureInput<'a> {
 impl FeatureInput<'_> {
     /// Returns the item's trend, unless the user has liked the item. Their own like would then be much of a short-term
     /// trend if it is stored, and none of it if it comes with the request.
-    fn trend_among_others(&self) -> Option<Trend> {
+    fn trend_among_others(&self) -> Option<ItemLikeTrend> {
         self.scores.trend.filter(|_| self.scores.past_likes.is_none())
     }
 }

@@ -3,11 +3,11 @@
 use super::convert::parse_item_id;
 use super::{GrpcResult, to_grpc_response};
 use crate::gateway::Gateway;
-use docent_api::audience::{Audience, AudienceMember, AudienceParams};
+use docent_api::audience::{AudienceMember, AudienceParams, AudienceResponse};
 use docent_proto::convert::absent_if_empty;
 use docent_proto::v1;
 
-pub(super) async fn get(gateway: &Gateway, request: v1::GetAudienceRequest) -> GrpcResult<v1::Audience> {
+pub(super) async fn get(gateway: &Gateway, request: v1::GetAudienceRequest) -> GrpcResult<v1::AudienceResponse> {
     let params = AudienceParams {
         n: (request.n != 0).then_some(request.n),
         scan_ms: (request.scan_ms != 0).then_some(request.scan_ms),
@@ -25,10 +25,10 @@ pub(super) async fn check(
     to_grpc_response(result, |user_ids| v1::CheckAudienceResponse { user_ids })
 }
 
-fn encode_audience(audience: Audience) -> v1::Audience {
+fn encode_audience(audience: AudienceResponse) -> v1::AudienceResponse {
     let users =
         audience.users.into_iter().map(|AudienceMember { user_id, score }| v1::AudienceMember { user_id, score });
-    v1::Audience {
+    v1::AudienceResponse {
         users: users.collect(),
         version: audience.version,
         progress: audience.progress,

@@ -193,6 +193,9 @@ fn prepare(
     if backend.kind() == BackendKind::Drill {
         let text = "no model is live and a drill never trains one, so no response is personalized".to_owned();
         history_writer.record_observation(Observation::Note { text });
+    } else if scenario.workload.user_list_percent > 0 {
+        // Only the hybrid learns from orders. The generated events need not let it beat popularity.
+        audit::cli_stdout(backend, &["train", "--algorithm", "hybrid", "--dim", "8", "--force", "--wait"])?;
     } else {
         audit::cli_stdout(backend, &["train", "--dim", "8", "--epochs", "3", "--holdout", "0", "--wait"])?;
     }

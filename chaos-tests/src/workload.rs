@@ -15,7 +15,9 @@ use crate::load;
 use crate::run::gateway_tracker::GatewayTracker;
 use crate::run::history_writer::HistoryWriter;
 use anyhow::{Context, Result, anyhow};
-use docent_trial::history::{CallOutcome, CallResponse, ClientCall, ClientOperation, RecordedEventOutcome};
+use docent_trial::history::{
+    CallOutcome, CallResponse, ClientCall, ClientOperation, RecordedEventOutcome, UserListKind,
+};
 use docent_trial::workload::CRAWLER_USER_ID;
 use docent_trial::{GroupName, MemberName, Workload};
 use pacer::RequestPacer;
@@ -139,7 +141,7 @@ impl<'a> WorkloadRunner<'a> {
             event_id: format!("sown-{number}"),
             user: format!("u{user}"),
             item: format!("i{}", item % self.workload.items),
-            event_type: "like".to_owned(),
+            event_type: self.workload.event_type().to_owned(),
         })
     }
 
@@ -261,8 +263,12 @@ impl<'a> WorkloadRunner<'a> {
     }
 
     fn read(&self, number: usize) -> Result<()> {
-        let call = self.with_prefix(self.workload.generate_read(self.seed, number as u64));
-        self.send_one(number, &call);
+        let mut calls = self.workload.generate_user_lists(self.seed, number as u64);
+        if calls.is_empty() {
+            calls.push(self.workload.generate_read(self.seed, number as u64));
+        }
+        let calls: Vec<ClientCall> = calls.into_iter().map(|call| self.with_prefix(call)).collect();
+        self.send(number, &calls, None);
         Ok(())
     }
 
@@ -277,7 +283,8 @@ impl<'a> WorkloadRunner<'a> {
 
     /// Sends calls in one request, records them and returns their outcomes, or an empty list if no gateway is usable.
     ///
-    /// `through` selects a specific node in place of round-robin. A batch of several calls must contain only events.
+    /// `through` selects a specific node in place of round-robin. Several calls must be all events, or the
+    /// rows of one page.
     pub fn send(&self, number: usize, calls: &[ClientCall], through: Option<MemberName>) -> Vec<CallOutcome> {
         let selected = match through {
             Some(member) => self.gateway_tracker.usable().into_iter().find(|(name, _)| *name == member),
@@ -293,6 +300,7 @@ impl<'a> WorkloadRunner<'a> {
         let called_us = self.history_writer.now_us();
         let outcomes = match calls.as_slice() {
             [call] => vec![call::execute(&gateway.client, call)],
+            rows @ [ClientCall::UserList(_), ..] => call::send_rows(&gateway.client, rows),
             batch => call::send_events(&gateway.client, batch),
         };
         for (call, outcome) in calls.into_iter().zip(&outcomes) {
@@ -346,6 +354,16 @@ impl<'a> WorkloadRunner<'a> {
                 add_prefix(user)
             }
             ClientCall::Recommend { user, .. } => add_prefix(user),
+            ClientCall::UserList(call) => {
+                add_prefix(&mut call.user);
+                match &mut call.list {
+                    UserListKind::BuyAgain {} => {}
+                    UserListKind::BoughtTogether { item } => add_prefix(item),
+                    UserListKind::WithReserve { items } => {
+                        *items = items.iter().map(|item| format!("{}{item}", self.prefix)).collect();
+                    }
+                }
+            }
             ClientCall::PutItem { item, .. } | ClientCall::ReadItem { item } | ClientCall::DeleteItem { item } => {
                 add_prefix(item)
             }

@@ -19,7 +19,7 @@ pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallO
         return CallOutcome::Ok(CallResponse::Absent {});
     }
     if response.status != 200 {
-        return decode_failure(&response.body);
+        return decode_call_failure(call, &response.body);
     }
     let read = match call {
         ClientCall::Event { .. } => return decode_event_outcomes(1, response).remove(0),
@@ -30,7 +30,8 @@ pub fn decode_outcome(call: &ClientCall, response: &http::HttpResponse) -> CallO
         ClientCall::Recommend { .. }
         | ClientCall::Similar { .. }
         | ClientCall::Popular { .. }
-        | ClientCall::Trending { .. } => decode_recommendation(&response.body).map(CallResponse::Recommendations),
+        | ClientCall::Trending { .. }
+        | ClientCall::UserList(_) => decode_recommendation(&response.body).map(CallResponse::Recommendations),
         ClientCall::SetSchema { weight } => {
             response.body["revision"].as_u64().map(|revision| CallResponse::Schema { revision, weight: *weight })
         }
@@ -51,6 +52,29 @@ pub fn decode_event_outcomes(events: usize, response: &http::HttpResponse) -> Ve
     let results = response.body["results"].as_array().filter(|results| results.len() == events);
     let Some(results) = results else { return vec![undecodable_outcome(&response.body); events] };
     results.iter().map(decode_event).collect()
+}
+
+/// Decodes the outcome of each row of a page.
+pub fn decode_row_outcomes(rows: &[ClientCall], response: &http::HttpResponse) -> Vec<CallOutcome> {
+    if response.status != 200 {
+        return vec![decode_failure(&response.body); rows.len()];
+    }
+    rows.iter().enumerate().map(|(index, call)| decode_row(call, &response.body["results"][index])).collect()
+}
+
+fn decode_row(call: &ClientCall, result: &Value) -> CallOutcome {
+    match decode_recommendation(&result["answer"]) {
+        Some(recommendation) => CallOutcome::Ok(CallResponse::Recommendations(recommendation)),
+        None => decode_call_failure(call, result),
+    }
+}
+
+fn decode_call_failure(call: &ClientCall, body: &Value) -> CallOutcome {
+    let kind = error_kind(body).unwrap_or_default();
+    if call.user_list().is_some_and(|call| call.is_absent_on_error(kind)) {
+        return CallOutcome::Ok(CallResponse::Absent {});
+    }
+    decode_failure(body)
 }
 
 fn decode_event(result: &Value) -> CallOutcome {

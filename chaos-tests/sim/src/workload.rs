@@ -7,7 +7,9 @@ use crate::recorder::HistoryRecorder;
 use crate::response_decoder;
 use crate::rng::SimRng;
 use docent_trial::MemberName;
-use docent_trial::history::{CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedEventOutcome};
+use docent_trial::history::{
+    CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedEventOutcome, UserListCall, UserListKind,
+};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
@@ -94,11 +96,12 @@ impl SimClient {
             match draw {
                 0..=1 => self.resend_acked_events(None).await,
                 2..=3 => self.delete_acked_event().await,
-                4..=54 => {
+                4..=48 => {
                     let batch = 1 + self.rng.below(3);
                     let calls = (0..batch).map(|_| self.random_event(&mut sent_count)).collect();
                     self.send_events(calls).await;
                 }
+                49..=54 => self.request_user_lists(&mut sent_count).await,
                 55..=67 => {
                     let session_token = if self.rng.with_probability_percent(50) { session.take() } else { None };
                     let user = user(self.rng.below(USER_COUNT));
@@ -117,6 +120,31 @@ impl SimClient {
                     }
                 }
             }
+        }
+    }
+
+    /// Requests items to buy again, items bought together or a list with reserved positions, or a page with all three.
+    async fn request_user_lists(&mut self, sent_count: &mut u64) {
+        *sent_count += 1;
+        let page_id = format!("c{}-{sent_count}", self.number);
+        let user = user(self.rng.below(USER_COUNT));
+        let all_lists = [
+            UserListKind::BuyAgain {},
+            UserListKind::BoughtTogether { item: item(self.rng.below(ITEM_COUNT)) },
+            UserListKind::WithReserve { items: (0..4).map(|_| item(self.rng.below(ITEM_COUNT))).collect() },
+        ];
+        let lists = match self.rng.below(4) as usize {
+            3 => &all_lists[..],
+            index => &all_lists[index..=index],
+        };
+        let rows = UserListCall::for_request(&user, lists, 4, &page_id);
+        let calls: Vec<ClientCall> = rows.iter().cloned().map(ClientCall::UserList).collect();
+        if let [call] = &calls[..] {
+            self.call(call.clone()).await;
+        } else {
+            let body = UserListCall::page_body(&Vec::from_iter(&rows));
+            let decode = |response: &_| response_decoder::decode_row_outcomes(&calls, response);
+            self.post_batch(&calls, "/v1/recommend:rows", &body, decode).await;
         }
     }
 
@@ -230,13 +258,25 @@ impl SimClient {
     }
 
     async fn post_events(&mut self, calls: &[ClientCall]) -> Vec<CallOutcome> {
-        let (gateway, addr) = self.random_gateway();
         let body = json!({ "events": calls.iter().filter_map(event_json).collect::<Vec<Value>>() });
+        let decode = |response: &_| response_decoder::decode_event_outcomes(calls.len(), response);
+        self.post_batch(calls, "/v1/events", &body, decode).await
+    }
+
+    /// Makes several calls in one request through a random gateway, and records each in the history.
+    async fn post_batch(
+        &mut self,
+        calls: &[ClientCall],
+        path: &str,
+        body: &Value,
+        decode: impl Fn(&http::HttpResponse) -> Vec<CallOutcome>,
+    ) -> Vec<CallOutcome> {
+        let (gateway, addr) = self.random_gateway();
         let ids: Vec<u64> =
             calls.iter().map(|call| self.recorder.record_call(self.number, gateway, call.clone())).collect();
         let is_up = self.is_up(&addr);
-        let outcomes = match self.send_request(&addr, "POST", "/v1/events", Some(&body)).await {
-            Ok(response) => response_decoder::decode_event_outcomes(calls.len(), &response),
+        let outcomes = match self.send_request(&addr, "POST", path, Some(body)).await {
+            Ok(response) => decode(&response),
             Err(failure) => vec![self.failure_outcome(&failure, is_up && self.is_up(&addr)); calls.len()],
         };
         for (id, outcome) in ids.into_iter().zip(&outcomes) {
@@ -289,7 +329,8 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
         ClientCall::SetSchema { weight } => {
             let like = json!({ "meaning": "positive", "weight": weight, "hides": "always" });
             // Fatigue stays off, because the checkers expect the items of a response to be sorted by score.
-            let store = json!({ "keep_days": 30, "fatigue": 0 });
+            // Likes count as purchases, so that there are items to buy again.
+            let store = json!({ "keep_days": 30, "fatigue": 0, "purchases": ["like"] });
             // No event has this type. It makes the leaders scan for expired events, which must not delete any others.
             let glance = json!({ "meaning": "neutral", "keep_days": 1 });
             let schema = json!({ "types": { "like": like, "glance": glance }, "recommendations": store });
@@ -321,6 +362,7 @@ fn encode_request(call: &ClientCall) -> (&'static str, String, Option<Value>) {
         ClientCall::Similar { item, n } => ("GET", format!("/v1/items/{item}/similar?n={n}"), None),
         ClientCall::Popular { n } => ("GET", format!("/v1/popular?n={n}"), None),
         ClientCall::Trending { n } => ("GET", format!("/v1/trending?n={n}"), None),
+        ClientCall::UserList(call) => ("POST", "/v1/recommend".to_owned(), Some(call.request_body())),
         ClientCall::ReadMetadata {} => ("GET", "/v1/cluster".to_owned(), None),
         ClientCall::Activate { version } => ("POST", format!("/v1/models/{version}:activate"), Some(json!({}))),
         ClientCall::RollBack {} => ("POST", "/v1/models:rollback".to_owned(), Some(json!({}))),

@@ -3,7 +3,7 @@
 use crate::client::{HttpResponse, NodeClient};
 use docent_trial::history::{
     CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedCoverage, RecordedDegradation,
-    RecordedDegradationKind, RecordedEventOutcome, RecordedItem, RecordedRecommendation,
+    RecordedDegradationKind, RecordedEventOutcome, RecordedItem, RecordedRecommendation, UserListCall,
 };
 use docent_trial::{GroupName, RecordedLogPosition};
 use serde::Deserialize;
@@ -19,14 +19,45 @@ pub fn execute(client: &NodeClient, call: &ClientCall) -> CallOutcome {
             .unwrap_or_else(|| unreadable_outcome("no result"));
     }
     match send_request(client, call) {
-        Ok((200, body)) => match parse_response(call, &body) {
-            Ok(response) => CallOutcome::Ok(response),
-            Err(reason) => unreadable_outcome(&format!("{reason}: {body}")),
-        },
+        Ok((200, body)) => success_outcome(call, &body),
         Ok((404, _)) if can_be_absent(call) => CallOutcome::Ok(CallResponse::Absent {}),
-        Ok((status, body)) => error_status_outcome(status, &body["error"]),
+        Ok((status, body)) => failure_outcome(call, status, &body["error"]),
         Err(error) => transport_error_outcome(&error),
     }
+}
+
+/// Requests the rows of one page and returns their outcomes in the same order.
+pub fn send_rows(client: &NodeClient, calls: &[ClientCall]) -> Vec<CallOutcome> {
+    let rows: Vec<&UserListCall> = calls.iter().filter_map(ClientCall::user_list).collect();
+    match client.post("/v1/recommend:rows", &UserListCall::page_body(&rows)) {
+        Ok((200, body)) => {
+            calls.iter().enumerate().map(|(index, call)| row_outcome(call, &body["results"][index])).collect()
+        }
+        Ok((status, body)) => vec![error_status_outcome(status, &body["error"]); calls.len()],
+        Err(error) => vec![transport_error_outcome(&error); calls.len()],
+    }
+}
+
+fn row_outcome(call: &ClientCall, result: &Value) -> CallOutcome {
+    match result.get("error") {
+        Some(error) => failure_outcome(call, 200, error),
+        None => success_outcome(call, &result["answer"]),
+    }
+}
+
+fn success_outcome(call: &ClientCall, body: &Value) -> CallOutcome {
+    match parse_response(call, body) {
+        Ok(response) => CallOutcome::Ok(response),
+        Err(reason) => unreadable_outcome(&format!("{reason}: {body}")),
+    }
+}
+
+fn failure_outcome(call: &ClientCall, status: u16, error: &Value) -> CallOutcome {
+    let error_kind = error["kind"].as_str().unwrap_or_default();
+    if call.user_list().is_some_and(|call| call.is_absent_on_error(error_kind)) {
+        return CallOutcome::Ok(CallResponse::Absent {});
+    }
+    error_status_outcome(status, error)
 }
 
 /// Sends events in one request and returns their outcomes in the same order.
@@ -93,6 +124,7 @@ fn send_request(client: &NodeClient, call: &ClientCall) -> anyhow::Result<HttpRe
         ClientCall::Similar { item, n } => client.get(&format!("/v1/items/{item}/similar?n={n}")),
         ClientCall::Popular { n } => client.get(&format!("/v1/popular?n={n}")),
         ClientCall::Trending { n } => client.get(&format!("/v1/trending?n={n}")),
+        ClientCall::UserList(call) => client.post("/v1/recommend", &call.request_body()),
         ClientCall::ReadMetadata {} => client.get("/v1/cluster"),
         ClientCall::Activate { version } => client.post(&format!("/v1/models/{version}:activate"), &empty_body),
         ClientCall::RollBack {} => client.post("/v1/models:rollback", &empty_body),
@@ -138,7 +170,8 @@ fn parse_response(call: &ClientCall, body: &Value) -> Result<CallResponse, serde
         ClientCall::Recommend { .. }
         | ClientCall::Similar { .. }
         | ClientCall::Popular { .. }
-        | ClientCall::Trending { .. } => CallResponse::Recommendations(to_recorded_recommendation(deserialize(body)?)),
+        | ClientCall::Trending { .. }
+        | ClientCall::UserList(_) => CallResponse::Recommendations(to_recorded_recommendation(deserialize(body)?)),
         ClientCall::SetSchema { weight } => {
             CallResponse::Schema { revision: deserialize::<RevisionBody>(body)?.revision, weight: *weight }
         }

@@ -7,6 +7,7 @@ mod identity;
 mod json_lines;
 mod observation;
 mod operation;
+mod user_list;
 
 pub use identity::{
     ConsentFlag, IdentityCall, IdentityOperation, IdentityOutcome, RecordedUserSnapshot, RecordedUserState,
@@ -19,6 +20,7 @@ pub use operation::{
     RecordedDegradation, RecordedDegradationKind, RecordedEventOutcome, RecordedItem, RecordedItemSource,
     RecordedRecommendation,
 };
+pub use user_list::{UserListCall, UserListKind};
 
 use crate::backend::{BackendKind, InjectionResult, RunPhase};
 use crate::fault::Fault;

@@ -1,6 +1,6 @@
 //! The client workload of a run: request rates, the mix of calls, and their generation from a seed.
 
-use crate::history::{ClientCall, RecordedConsent};
+use crate::history::{ClientCall, RecordedConsent, UserListCall, UserListKind};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,10 @@ pub struct Workload {
     pub delete_event_percent: u8,
     /// The percentage of reads that fetch consent, block lists, users, items or cluster metadata. The rest are queries.
     pub lookup_percent: u8,
+    /// The percentage of reads that request items to buy again, items bought together, a list with reserved positions,
+    /// or a page with all three. It is taken before `lookup_percent`. If it is above 0, all events are purchases.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub user_list_percent: u8,
     /// The percentage of acknowledged events that are resent under the same id.
     pub resend_percent: u8,
     /// Periods of increased open-loop load.
@@ -102,6 +106,7 @@ impl Default for Workload {
             schema_percent: 0,
             delete_event_percent: 3,
             lookup_percent: 30,
+            user_list_percent: 0,
             resend_percent: 5,
             surges: Vec::new(),
             crawler: None,
@@ -131,6 +136,12 @@ impl Workload {
             ((1..=1_000).contains(&self.n), "n", "must be 1 to 1000"),
             (sum <= 100, "consent_percent", "and the other write percentages must add up to at most 100"),
             (self.lookup_percent <= 100, "lookup_percent", "must be at most 100"),
+            (self.user_list_percent <= 100, "user_list_percent", "must be at most 100"),
+            (
+                self.user_list_percent == 0 || self.schema_percent == 0,
+                "user_list_percent",
+                "must be 0 if schema_percent is set, because those schemas declare no purchases",
+            ),
             (self.resend_percent <= 100, "resend_percent", "must be at most 100"),
             (self.delete_event_percent <= 100, "delete_event_percent", "must be at most 100"),
             (
@@ -160,6 +171,11 @@ impl Workload {
             self.delete_item_percent,
             self.schema_percent,
         ]
+    }
+
+    /// Returns the type of the events of ordinary users.
+    pub fn event_type(&self) -> &'static str {
+        if self.user_list_percent > 0 { "purchase" } else { "like" }
     }
 
     /// Returns the rate multiplier at a given time in the chaos phase. Of overlapping surges, the largest applies.
@@ -198,7 +214,12 @@ impl Workload {
             Some(5) if rng.below(2) == 0 => ClientCall::DeleteItem { item },
             Some(5) => ClientCall::PutItem { item, title: format!("{name}-{number}") },
             Some(6) => ClientCall::SetSchema { weight: 1 + rng.below(9) },
-            _ => ClientCall::Event { event_id: format!("{name}-{number}"), user, item, event_type: "like".to_owned() },
+            _ => ClientCall::Event {
+                event_id: format!("{name}-{number}"),
+                user,
+                item,
+                event_type: self.event_type().to_owned(),
+            },
         }
     }
 
@@ -223,6 +244,27 @@ impl Workload {
             1 => ClientCall::Similar { item, n: self.n },
             _ => ClientCall::Recommend { user, n: self.n, exclude: BTreeSet::new(), session: None },
         }
+    }
+
+    /// Generates the lists that are requested together instead of the read with this sequence number. Returns none if
+    /// that read is to be made.
+    pub fn generate_user_lists(&self, seed: u64, number: u64) -> Vec<ClientCall> {
+        let mut rng = CallRng::new(seed, number, 5);
+        if rng.pick_bucket(&[self.user_list_percent]).is_none() {
+            return Vec::new();
+        }
+        let user = format!("u{}", rng.below(self.users));
+        let all_lists = [
+            UserListKind::BuyAgain {},
+            UserListKind::BoughtTogether { item: format!("i{}", rng.below(self.items)) },
+            UserListKind::WithReserve { items: (0..self.n).map(|_| format!("i{}", rng.below(self.items))).collect() },
+        ];
+        let lists = match rng.below(4) as usize {
+            3 => &all_lists[..],
+            index => &all_lists[index..=index],
+        };
+        let calls = UserListCall::for_request(&user, lists, self.n, &format!("page-{number}"));
+        calls.into_iter().map(ClientCall::UserList).collect()
     }
 
     /// Returns true if the event with this sequence number is to be resent after it is acknowledged.

@@ -165,9 +165,6 @@ impl ConsentChecker<'_> {
         violations: &mut ViolationCollector,
     ) {
         let Some(register) = self.blocks.get(user) else { return };
-        if !matches!(operation.call, ClientCall::Recommend { .. }) {
-            return;
-        }
         let returned_us = operation.returned_us.unwrap_or(u64::MAX);
         let (candidates, may_be_unwritten) = register.visible_writes(operation.called_us, returned_us);
         if may_be_unwritten || candidates.iter().all(|write| write.value.is_empty()) {
@@ -216,7 +213,7 @@ mod tests {
         HistoryBuilder, blocks, consent, degraded, discard, event, recorded_recommendation, violation_kinds,
     };
     use super::*;
-    use crate::history::{RecordedEventOutcome, RecordedItemSource};
+    use crate::history::{RecordedEventOutcome, RecordedItemSource, UserListKind};
 
     fn check_history(build: impl FnOnce(&mut HistoryBuilder)) -> CheckVerdict {
         let mut builder = HistoryBuilder::new();
@@ -379,6 +376,19 @@ mod tests {
             builder.recommendation((8, 9), "u2", recorded_recommendation(RecordedItemSource::Popular, &["i1"]));
         });
         assert!(!put.is_fail(), "{put}");
+    }
+
+    #[test]
+    fn items_to_buy_again_must_obey_opt_outs_blocks_and_take_downs() {
+        let verdict = check_history(|builder| {
+            builder.done((0, 5), consent(false)).done((0, 5), blocks(&["i2"]));
+            builder.done((0, 5), item(|item| ClientCall::TakeDown { item }));
+            let purchases = recorded_recommendation(RecordedItemSource::History, &["i1", "i2"]);
+            builder.row((6, 9), UserListKind::BuyAgain {}, purchases);
+        });
+        let mut kinds = violation_kinds(&verdict);
+        kinds.sort();
+        assert_eq!(kinds, ["blocked item shown", "personalized after opt-out", "taken-down item shown"]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::expectations::Expectations;
 use crate::fault::FaultKind;
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, IdentityCall, IdentityOperation, IdentityOutcome,
-    Observation, ObservationKind, RecordedEventOutcome,
+    Observation, ObservationKind, RecordedEventOutcome, RecordedRecommendation, UserListCall, UserListKind,
 };
 use crate::names::GroupName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,10 +71,36 @@ fn classify_operation(operation: &ClientOperation, healed_us: u64) -> Vec<Observ
             let personalized = recommendation.is_personalized().then_some(ObservationKind::PersonalizedResponses);
             let degraded = (!recommendation.has_full_coverage()).then_some(ObservationKind::DegradedResponses);
             let oracle = recommendation.oracle.is_some().then_some(ObservationKind::OracleResponses);
-            [Some(ObservationKind::Queries), personalized, degraded, oracle].into_iter().flatten().collect()
+            let mut kinds: Vec<ObservationKind> =
+                [Some(ObservationKind::Queries), personalized, degraded, oracle].into_iter().flatten().collect();
+            if let Some(call) = operation.call.user_list() {
+                kinds.extend(classify_user_list(call, recommendation));
+            }
+            kinds
         }
         _ => Vec::new(),
     }
+}
+
+/// An empty list does not count, because it cannot violate a block or a take-down.
+fn classify_user_list(call: &UserListCall, recommendation: &RecordedRecommendation) -> Vec<ObservationKind> {
+    if recommendation.items.is_empty() {
+        return Vec::new();
+    }
+    let mut kinds = Vec::new();
+    match &call.list {
+        UserListKind::BuyAgain {} => kinds.push(ObservationKind::BuyAgainResponses),
+        UserListKind::BoughtTogether { .. } => kinds.push(ObservationKind::BoughtTogetherResponses),
+        UserListKind::WithReserve { items } => {
+            if recommendation.items.iter().any(|item| items.contains(&item.id)) {
+                kinds.push(ObservationKind::ReserveResponses);
+            }
+        }
+    }
+    if call.page.is_some() {
+        kinds.push(ObservationKind::Rows);
+    }
+    kinds
 }
 
 fn classify_identity_operation(operation: &IdentityOperation) -> Option<(ObservationKind, u64)> {

@@ -5,7 +5,7 @@ use crate::backend::{BackendKind, InjectionResult, RunPhase};
 use crate::history::{
     CallError, CallOutcome, CallResponse, ClientCall, ClientOperation, FaultRecord, History, HistoryHeader,
     Observation, PhaseRecord, RecordedConsent, RecordedCoverage, RecordedDegradation, RecordedDegradationKind,
-    RecordedEventOutcome, RecordedItem, RecordedItemSource, RecordedRecommendation,
+    RecordedEventOutcome, RecordedItem, RecordedItemSource, RecordedRecommendation, UserListCall, UserListKind,
 };
 use crate::names::{GroupName, MemberName};
 use std::collections::BTreeSet;
@@ -85,6 +85,17 @@ impl HistoryBuilder {
         recommendation: RecordedRecommendation,
     ) -> &mut HistoryBuilder {
         self.call(times, recommend(user), CallOutcome::Ok(CallResponse::Recommendations(recommendation)))
+    }
+
+    /// Adds a row of the one page of user `u1`.
+    pub(crate) fn row(
+        &mut self,
+        times: (u64, u64),
+        list: UserListKind,
+        recommendation: RecordedRecommendation,
+    ) -> &mut HistoryBuilder {
+        let call = UserListCall { user: "u1".to_owned(), list, n: 3, page: Some("p1".to_owned()) };
+        self.call(times, ClientCall::UserList(call), CallOutcome::Ok(CallResponse::Recommendations(recommendation)))
     }
 
     pub(crate) fn observe(&mut self, at_us: u64, observation: Observation) -> &mut HistoryBuilder {

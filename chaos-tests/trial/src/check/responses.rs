@@ -2,6 +2,7 @@
 //! it names and reports its coverage accurately.
 
 mod latency_stats;
+mod pages;
 mod slowdown;
 mod validity;
 
@@ -11,6 +12,7 @@ use super::{CheckVerdict, FaultSpan, ViolationCollector, fault_spans, format_sec
 use crate::expectations::Expectations;
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, Observation, RecordedDegradationKind,
+    RecordedItemSource,
 };
 use crate::names::GroupName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,7 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
             None => {}
         }
     }
+    pages::check(history, &mut violations);
     if failed.len() as u64 > expect.failed_queries_max {
         for operation in failed {
             let reason = match &operation.outcome {
@@ -65,6 +68,13 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
 
 /// Returns true if a failed query counts against availability, which it does if its gateway was healthy throughout.
 fn is_unexcused_failure(operation: &ClientOperation, spans: &[FaultSpan]) -> bool {
+    // Where recommendations fall back to popular items, a list without backfill is documented to fail.
+    if let CallOutcome::Rejected(error) = &operation.outcome
+        && error.kind == "unavailable"
+        && operation.call.user_list().is_some_and(|call| !call.list.is_backfilled())
+    {
+        return false;
+    }
     let is_gateway_down = match &operation.outcome {
         CallOutcome::Rejected(error) | CallOutcome::Unknown(error) => error.is_gateway_down,
         CallOutcome::Ok(response) => return !matches!(response, CallResponse::Absent {}),
@@ -155,10 +165,13 @@ fn check_coverage(
     // If the user's blocks cannot be read, the response is empty and no item shard is queried.
     let is_withheld =
         recommendation.items.is_empty() && recommendation.has_degradation(RecordedDegradationKind::UserState);
-    let queries_all_shards = matches!(
-        operation.call,
-        ClientCall::Recommend { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. }
-    ) && !is_withheld;
+    let queries_all_shards = match &operation.call {
+        ClientCall::Recommend { .. } | ClientCall::Popular { .. } | ClientCall::Trending { .. } => !is_withheld,
+        ClientCall::UserList(call) if call.list.is_backfilled() => !is_withheld,
+        // Without purchases or orders there is nothing to search for.
+        ClientCall::UserList(_) => !recommendation.items.is_empty(),
+        _ => false,
+    };
     if queries_all_shards && asked < u64::from(history.header.item_shards) {
         report("shard not queried", format!("{asked} of {} item shards were queried", history.header.item_shards));
     }
@@ -172,11 +185,7 @@ fn check_coverage(
             }
             GroupName::Users(_) => {
                 let is_user_shard = operation.call.user().and_then(|user| user_shards.get(user)) == Some(&group);
-                let needs_user_state = matches!(operation.call, ClientCall::Recommend { .. });
-                if is_user_shard
-                    && needs_user_state
-                    && !recommendation.has_degradation(RecordedDegradationKind::UserState)
-                {
+                if is_user_shard && !recommendation.has_degradation(RecordedDegradationKind::UserState) {
                     report(
                         "incorrect coverage",
                         format!("the user's shard {group} was unavailable, but the response does not report it"),
@@ -186,7 +195,10 @@ fn check_coverage(
             _ => {}
         }
     }
-    if recommendation.is_personalized() && recommendation.has_degradation(RecordedDegradationKind::UserState) {
+    // Purchases can be listed even if the user's model query could not be built.
+    if recommendation.has_source(RecordedItemSource::Model)
+        && recommendation.has_degradation(RecordedDegradationKind::UserState)
+    {
         report(
             "incorrect coverage",
             "a personalized response reports that the user's state was unavailable".to_owned(),
@@ -201,7 +213,8 @@ mod tests {
     };
     use super::*;
     use crate::history::{
-        CallError, RecordedCoverage, RecordedEventOutcome, RecordedItem, RecordedItemSource, RecordedRecommendation,
+        CallError, RecordedCoverage, RecordedEventOutcome, RecordedItem, RecordedRecommendation, UserListCall,
+        UserListKind,
     };
     use crate::names::MemberName;
 
@@ -209,6 +222,31 @@ mod tests {
         let mut builder = HistoryBuilder::new();
         build(&mut builder);
         check(&builder.history, &Expectations::default())
+    }
+
+    #[test]
+    fn the_rows_of_a_page_must_share_a_version_and_no_item() {
+        let violations_with = |second_row| {
+            violation_kinds(&check_history(|builder| {
+                let purchases = recorded_recommendation(RecordedItemSource::History, &["i1", "i2"]);
+                builder.row((5, 9), UserListKind::BuyAgain {}, purchases);
+                builder.row((5, 9), UserListKind::BoughtTogether { item: "i9".to_owned() }, second_row);
+            }))
+        };
+        let row = |item| recorded_recommendation(RecordedItemSource::BoughtTogether, &[item]);
+        assert!(violations_with(row("i3")).is_empty());
+        assert_eq!(violations_with(row("i2")), ["repeated item"]);
+        assert_eq!(violations_with(RecordedRecommendation { version: Some(77), ..row("i3") }), ["mixed versions"]);
+    }
+
+    #[test]
+    fn only_a_list_without_backfill_may_be_unavailable() {
+        let violations_for = |list| {
+            let call = UserListCall { user: "u1".to_owned(), list, n: 3, page: None };
+            violation_kinds(&check_history(|builder| discard(builder.rejected((5, 9), ClientCall::UserList(call)))))
+        };
+        assert!(violations_for(UserListKind::BuyAgain {}).is_empty());
+        assert_eq!(violations_for(UserListKind::WithReserve { items: BTreeSet::new() }), ["query failed"]);
     }
 
     fn violations_in(recommendation: RecordedRecommendation) -> Vec<String> {

@@ -73,8 +73,16 @@ named! {
         Rejections = "rejections",
         /// Queries that succeeded.
         Queries = "queries",
-        /// Responses that were based on the user's own vector.
+        /// Responses that were based on the user's own vector or purchases.
         PersonalizedResponses = "personalized-responses",
+        /// Lists of items to buy again that were not empty.
+        BuyAgainResponses = "buy-again-responses",
+        /// Lists of items bought together that were not empty.
+        BoughtTogetherResponses = "bought-together-responses",
+        /// Lists with reserved positions that had a reserved item.
+        ReserveResponses = "reserve-responses",
+        /// Rows of pages that were not empty.
+        Rows = "rows",
         /// Responses that reported a degradation.
         DegradedResponses = "degraded-responses",
         /// Opt-outs that were acknowledged.

@@ -1,5 +1,6 @@
 //! Client calls and their outcomes.
 
+use super::UserListCall;
 use crate::names::{GroupName, MemberName, RecordedLogPosition};
 use crate::text::named;
 use serde::{Deserialize, Serialize};
@@ -141,6 +142,8 @@ pub enum ClientCall {
         /// Number of items requested.
         n: u32,
     },
+    /// Requests another list for a user, alone or as a row of a page.
+    UserList(UserListCall),
     /// Sets a schema that declares only the weight of a like. Returns [`CallResponse::Schema`].
     SetSchema {
         /// The weight of a like, which must be positive.
@@ -180,6 +183,7 @@ impl ClientCall {
             ClientCall::Similar { .. } => "similar",
             ClientCall::Popular { .. } => "popular",
             ClientCall::Trending { .. } => "trending",
+            ClientCall::UserList(_) => "user_list",
             ClientCall::SetSchema { .. } => "set_schema",
             ClientCall::ReadSchema {} => "read_schema",
             ClientCall::ReadMetadata {} => "read_metadata",
@@ -197,7 +201,16 @@ impl ClientCall {
                 | ClientCall::Similar { .. }
                 | ClientCall::Popular { .. }
                 | ClientCall::Trending { .. }
+                | ClientCall::UserList(_)
         )
+    }
+
+    /// Returns the request if the call is a [`ClientCall::UserList`].
+    pub fn user_list(&self) -> Option<&UserListCall> {
+        match self {
+            ClientCall::UserList(call) => Some(call),
+            _ => None,
+        }
     }
 
     /// Returns true if the call changes no state.
@@ -226,7 +239,8 @@ impl ClientCall {
             | ClientCall::PutUser { user, .. }
             | ClientCall::ReadUser { user }
             | ClientCall::EraseUser { user }
-            | ClientCall::Recommend { user, .. } => Some(user),
+            | ClientCall::Recommend { user, .. }
+            | ClientCall::UserList(UserListCall { user, .. }) => Some(user),
             _ => None,
         }
     }
@@ -300,7 +314,7 @@ pub enum CallResponse {
         #[serde(default)]
         position: Option<RecordedLogPosition>,
     },
-    /// The user, item or version does not exist. This counts as a successful call.
+    /// The user, item or version does not exist, or the version has no orders. This counts as a successful call.
     Absent {},
     /// The response to [`ClientCall::ReadConsent`].
     Consent(RecordedConsent),
@@ -354,12 +368,16 @@ pub enum CallResponse {
 named! {
     /// The retrieval source of a recommended item.
     "source" RecordedItemSource {
-        /// Retrieved with the user's own vector. This is the only personalized source.
+        /// Retrieved with the user's own vector.
         Model = "model",
         /// Retrieved by popularity.
         Popular = "popular",
         /// Retrieved by similarity to the query's item.
         Similar = "similar",
+        /// Retrieved by the orders that contain the query's item.
+        BoughtTogether = "bought_together",
+        /// One of the user's purchases, ranked without a model.
+        History = "history",
     }
 }
 
@@ -427,9 +445,14 @@ pub struct RecordedRecommendation {
 }
 
 impl RecordedRecommendation {
-    /// Returns true if any item was retrieved with the user's own vector.
+    /// Returns true if any item was retrieved with the user's own vector or from the user's purchases.
     pub fn is_personalized(&self) -> bool {
-        self.items.iter().any(|item| item.source == RecordedItemSource::Model)
+        self.has_source(RecordedItemSource::Model) || self.has_source(RecordedItemSource::History)
+    }
+
+    /// Returns true if any item has the given source.
+    pub fn has_source(&self, source: RecordedItemSource) -> bool {
+        self.items.iter().any(|item| item.source == source)
     }
 
     /// Returns true if the response reports the given kind of degradation.

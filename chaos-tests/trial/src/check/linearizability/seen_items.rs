@@ -2,11 +2,13 @@
 
 use super::super::ViolationCollector;
 use super::super::register_writes::{RegisterWrite, RegisterWrites};
-use crate::history::{CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedDegradationKind};
+use crate::history::{
+    CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedDegradationKind, UserListKind,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports recommendations of items for which the user has an acknowledged event. Users who were erased or may have
-/// opted out are left to the consent checker.
+/// opted out are left to the consent checker. A list of items to buy again consists of seen items.
 pub(in super::super) fn check(history: &History, violations: &mut ViolationCollector) {
     let mut seen: BTreeMap<(&str, &str), (u64, u64)> = BTreeMap::new();
     let mut consents: BTreeMap<&str, Vec<RegisterWrite<bool>>> = BTreeMap::new();
@@ -41,23 +43,23 @@ pub(in super::super) fn check(history: &History, violations: &mut ViolationColle
     let consents: BTreeMap<&str, RegisterWrites<bool>> =
         consents.into_iter().map(|(user, writes)| (user, RegisterWrites::new(writes))).collect();
     for operation in &history.operations {
-        let (ClientCall::Recommend { user, .. }, Some(recommendation)) = (&operation.call, operation.recommendation())
-        else {
+        let (Some(user), Some(recommendation)) = (operation.call.user(), operation.recommendation()) else { continue };
+        if operation.call.user_list().is_some_and(|call| call.list == UserListKind::BuyAgain {}) {
             continue;
-        };
+        }
         let returned_us = operation.returned_us.unwrap_or(u64::MAX);
-        let may_have_opted_out = consents.get(user.as_str()).is_some_and(|register| {
+        let may_have_opted_out = consents.get(user).is_some_and(|register| {
             register.visible_writes(operation.called_us, returned_us).0.iter().any(|write| !write.value)
         });
         if may_have_opted_out
-            || erased.contains(user.as_str())
+            || erased.contains(user)
             || recommendation.has_degradation(RecordedDegradationKind::UserState)
         {
             continue;
         }
         violations.checked_count += 1;
         for item in &recommendation.items {
-            let Some((acked, event)) = seen.get(&(user.as_str(), item.id.as_str())) else { continue };
+            let Some((acked, event)) = seen.get(&(user, item.id.as_str())) else { continue };
             if *acked < operation.called_us {
                 let message =
                     format!("{} is recommended to {user} by {} after an acked event of it", item.id, operation.gateway);

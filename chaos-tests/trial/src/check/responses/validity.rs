@@ -3,6 +3,7 @@
 use super::super::ViolationCollector;
 use crate::history::{
     ClientCall, ClientOperation, History, Observation, RecordedItem, RecordedItemSource, RecordedRecommendation,
+    UserListKind,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +58,7 @@ impl<'a> ResponseValidator<'a> {
         if ids.len() < recommendation.items.len() {
             report("repeated item", format!("a response from {gateway} contains an item twice"));
         }
-        if let Some((before, after)) = find_out_of_order(&recommendation.items) {
+        if let Some((before, after)) = find_out_of_order(&ranked_items(&operation.call, recommendation)) {
             let message = format!("{} ({}) comes before {} ({})", before.id, before.score, after.id, after.score);
             report("out of order", message);
         }
@@ -97,7 +98,8 @@ impl<'a> ResponseValidator<'a> {
     /// Returns an item whose score is outside the range of the response's version, which indicates mixed versions.
     fn find_out_of_range_score<'l>(&self, recommendation: &'l RecordedRecommendation) -> Option<&'l RecordedItem> {
         let (min, max) = self.score_ranges.get(&recommendation.version?)?;
-        let is_of_model = |item: &&RecordedItem| item.source != RecordedItemSource::Popular;
+        let is_of_model =
+            |item: &&RecordedItem| !matches!(item.source, RecordedItemSource::Popular | RecordedItemSource::History);
         recommendation.items.iter().filter(is_of_model).find(|item| !(*min..=*max).contains(&item.score))
     }
 
@@ -126,19 +128,29 @@ fn requested_size_and_exclusions(call: &ClientCall) -> (usize, Option<&BTreeSet<
     match call {
         ClientCall::Recommend { n, exclude, .. } => (*n as usize, Some(exclude)),
         ClientCall::Similar { n, .. } | ClientCall::Popular { n } | ClientCall::Trending { n } => (*n as usize, None),
+        ClientCall::UserList(call) => (call.n as usize, None),
         _ => (usize::MAX, None),
     }
 }
 
+/// Returns the items that must be in order of their scores. Reserved items have fixed positions instead.
+fn ranked_items<'a>(call: &ClientCall, recommendation: &'a RecordedRecommendation) -> Vec<&'a RecordedItem> {
+    let mut ranked: Vec<&RecordedItem> = recommendation.items.iter().collect();
+    if let Some(UserListKind::WithReserve { items }) = call.user_list().map(|call| &call.list) {
+        ranked.retain(|item| !items.contains(&item.id));
+    }
+    ranked
+}
+
 /// Returns the first adjacent items of the same source that are not sorted by descending score and then ascending id.
-fn find_out_of_order(items: &[RecordedItem]) -> Option<(&RecordedItem, &RecordedItem)> {
+fn find_out_of_order<'a>(items: &[&'a RecordedItem]) -> Option<(&'a RecordedItem, &'a RecordedItem)> {
     let is_wrong = |before: &RecordedItem, after: &RecordedItem| {
         before.source == after.source
             && (after.score > before.score
                 || (after.score == before.score && after.id < before.id)
                 || before.score.is_nan())
     };
-    items.windows(2).find_map(|pair| is_wrong(&pair[0], &pair[1]).then_some((&pair[0], &pair[1])))
+    items.windows(2).find_map(|pair| is_wrong(pair[0], pair[1]).then_some((pair[0], pair[1])))
 }
 
 /// Describes the first difference from the brute-force result, comparing ids and the bits of scores.

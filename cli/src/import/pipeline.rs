@@ -123,7 +123,10 @@ where
     let mut waiting: Option<RecordBatch<S::Record>> = None;
     let mut keys_in_flight = HashSet::new();
     loop {
-        progress.update(position, format_rate(&counts, started.elapsed()));
+        // There is no rate to report until the first batch is complete.
+        if counts.total() > 0 {
+            progress.update(position, format_rate(&counts, started.elapsed()));
+        }
         if let Some(batch) = waiting.take_if(|batch| batch.ordering_keys.is_disjoint(&keys_in_flight)) {
             next_node += 1;
             keys_in_flight.extend(batch.ordering_keys.iter().copied());

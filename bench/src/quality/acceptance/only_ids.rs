@@ -9,7 +9,6 @@ use anyhow::Result;
 use docent_chaos::corpus::{CorpusEvent, seeded_random};
 
 const K: usize = 20;
-const SAMPLE_SIZE: usize = 10_000;
 
 pub(crate) fn gowalla(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let train = datasets::read_pairs(GOWALLA, "train.txt")?;
@@ -53,7 +52,8 @@ fn measure(
 ) -> Result<()> {
     let cases = TestCase::for_known_users(&items_by_user(&train), &items_by_user(&test));
     let mut protocol = EvaluationProtocol::ending_with_last_event(datasets::without_repeats(train), cases, K);
-    protocol.sample(args, SAMPLE_SIZE);
+    // The recorded figures are means over all users, and a sample has a different mean.
+    protocol.sample(args, usize::MAX);
     let scores = ProtocolCluster::start(args, &protocol)?.train_and_score(report)?;
     let popularity = score_popularity(&protocol);
     report.print_title(title, scores.len());

@@ -32,6 +32,10 @@ const MOSTLY_POPULARITY: [ChannelWeights; SCORE_COUNT] =
     [ChannelWeights { base: 1e-3, slope: 0.0 }, ChannelWeights { base: 1e-3, slope: 0.0 }, FULL_WEIGHT];
 /// With fewer users than this, a blend is kept even if popularity did better on them.
 const MIN_USERS_FOR_POPULARITY: f64 = 100.0;
+/// The cross-validated gain, in standard errors, that fitted weights need to replace the initial ones. Every retraining
+/// repeats this test. With two standard errors, weights that are no better would pass in one job of 44, and with three
+/// they pass in one of 740.
+const MIN_GAIN_STANDARD_ERRORS: f64 = 3.0;
 
 /// Returns a candidate's raw scores. The blend itself converts them to a common scale.
 pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
@@ -120,7 +124,7 @@ pub(crate) fn fit_blend(
     for (examples, fitted) in halves.iter().zip(&cross_fitted) {
         gain.add(ndcg_gains(&initial, &[weights(fitted)], examples, threads)[0]);
     }
-    let mut blend = if gain.is_significant() {
+    let mut blend = if is_clear_gain(&gain) {
         search_weights(&initial, &halves.concat(), threads)?
     } else {
         cross_fitted = [initial.clone(), initial.clone()];
@@ -147,6 +151,10 @@ pub(crate) fn fit_blend(
         ranker: ModelRanker::Blend(blend),
         cross_fitted: cross_fitted.map(ModelRanker::Blend),
     })
+}
+
+fn is_clear_gain(gain: &NdcgGain) -> bool {
+    gain.mean() > MIN_GAIN_STANDARD_ERRORS * gain.standard_error()
 }
 
 /// Returns true if popularity alone beats the fitted blends. The search cannot get there, because it keeps the weight
@@ -215,4 +223,20 @@ fn weight_metrics(blend: &Blend) -> BTreeMap<String, f64> {
         }
     }
     metrics
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gain_that_chance_produces_every_few_weeks_does_not_replace_the_initial_weights() {
+        // The differences have a variance of 1, so the standard error is 0.1.
+        let gain =
+            |mean: f64| NdcgGain { user_count: 100.0, sum: 100.0 * mean, sum_of_squares: 100.0 * (1.0 + mean * mean) };
+        assert!(gain(0.25).is_significant());
+        assert!(!is_clear_gain(&gain(0.25)));
+        assert!(is_clear_gain(&gain(0.35)));
+        assert!(!is_clear_gain(&NdcgGain::default()));
+    }
 }

@@ -4,17 +4,13 @@
 use crate::error::{CliError, Result};
 use crate::schema;
 use docent_client::ClusterClient;
+use docent_ingest::attributes::{PREVIEW_RECORDS, describe_attribute_types};
 use docent_ingest::convert::AttributeConverter;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::row::{EntityUpdate, ImportEntity, ImportSource};
 use docent_ingest::time::TimestampParser;
-use docent_types::schema::attribute::AttributeType;
+use docent_types::schema::AttributeTypes;
 use docent_types::schema::spec::SchemaSpec;
-use docent_types::schema::{AttributeTypes, check_attributes};
-use std::collections::BTreeMap;
-
-/// The number of records that are sampled to infer attribute types.
-const PREVIEW_RECORDS: usize = 1_000;
 
 /// Samples a source's attributes, notes their types in the plan, and wraps the source so that it converts every value
 /// and rejects those that do not match the schema.
@@ -37,15 +33,10 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
         }
         Err(error) => return Err(CliError::from(error)),
     };
-    let samples = values_by_name(source.preview_records().map(|update| &update.record));
+    let records = source.preview_records().map(|update| &update.record);
     let mut converter =
-        AttributeConverter::new(declared.clone(), &samples, timestamp_parser.clone(), source.warnings());
-    let schema_types = declared.clone();
-    source.set_transform(Box::new(move |mut update| {
-        converter.convert(&mut update);
-        check_attributes(&schema_types, update.record.attributes())?;
-        Ok(update)
-    }));
+        AttributeConverter::for_records(declared.clone(), records, timestamp_parser.clone(), source.warnings());
+    source.set_transform(Box::new(move |update| converter.convert_and_check(update)));
 
     let first_id = source.preview_records().next().map(|update| update.record.id().to_owned());
     if let Some(id) = first_id {
@@ -56,47 +47,4 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
         source.add_plan_note(&format!("attributes: {}", descriptions.join(", ")));
     }
     Ok(source)
-}
-
-fn values_by_name<'a, T: ImportEntity>(records: impl Iterator<Item = &'a T>) -> BTreeMap<&'a str, Vec<&'a str>> {
-    let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, value) in records.flat_map(ImportEntity::attributes) {
-        values.entry(name).or_default().push(value);
-    }
-    values
-}
-
-/// Describes each attribute's type: the one that the schema declares, or else the one inferred from its values.
-fn describe_attribute_types<'a, T: ImportEntity>(
-    records: impl Iterator<Item = &'a T>,
-    declared: &AttributeTypes,
-) -> Vec<String> {
-    let mut descriptions = Vec::new();
-    for (name, values) in values_by_name(records) {
-        if let Some(declared_type) = declared.get(name) {
-            descriptions.push(format!("{name} ({declared_type}, as declared)"));
-        } else if let Some(inferred_type) = AttributeType::infer_from_values(values.into_iter()) {
-            descriptions.push(format!("{name} ({inferred_type})"));
-        }
-    }
-    descriptions
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_proto::v1::Item;
-
-    fn item(price: &str, colour: &str) -> Item {
-        let attributes = [("price".to_owned(), price.to_owned()), ("colour".to_owned(), colour.to_owned())].into();
-        Item { attributes, ..Item::default() }
-    }
-
-    #[test]
-    fn attributes_are_described_by_their_declared_or_inferred_type() {
-        let items = [item("9.5", "red"), item("3", "7")];
-        let declared = AttributeTypes::from([("price".to_owned(), AttributeType::Text)]);
-        assert_eq!(describe_attribute_types(items.iter(), &AttributeTypes::new()), ["colour (text)", "price (number)"]);
-        assert_eq!(describe_attribute_types(items.iter(), &declared), ["colour (text)", "price (text, as declared)"]);
-    }
 }

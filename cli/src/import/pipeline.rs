@@ -2,10 +2,11 @@
 //! retried. Retries are safe because records keep their ids.
 
 use crate::error::{CliError, Result, is_transient};
-use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
+use crate::import::report::{ImportReport, SourceSummary};
 use crate::import::sender::{BatchResult, BatchSender, RecordOutcome};
 use crate::output::{self, ProgressReporter};
-use docent_ingest::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
+use docent_api::imports::ImportCounts;
+use docent_ingest::row::{ImportRecord, ImportSource, MAX_BATCH_BYTES, RejectReason, SourceRow};
 use docent_types::limits::MAX_BATCH_SIZE;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::HashSet;
@@ -14,8 +15,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// A batch is closed once it reaches this size, which leaves room in the request for the record that exceeded it.
-const MAX_BATCH_BYTES: usize = docent_types::limits::MAX_REQUEST_BYTES / 2;
 /// If this many lines are rejected before any is accepted, the format is probably wrong and the import stops.
 const MAX_INITIAL_REJECTIONS: u64 = 1_000;
 /// The bounds of the exponential backoff between attempts, which applies unless the cluster specifies a delay.

@@ -1,9 +1,10 @@
 //! The client side of the cluster's import registry, and a source that reads back the events of one import.
 
 use crate::error::Result;
-use crate::import::report::{ImportCounts, ImportReport};
+use crate::import::report::ImportReport;
 use crate::output;
 use crate::page_stream::next_page;
+use docent_api::imports::ImportCounts;
 use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
 use docent_ingest::IngestError;
 use docent_ingest::row::{ImportSource, SourceRow};

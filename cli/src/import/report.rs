@@ -2,6 +2,7 @@
 
 use crate::error::{CliError, Result};
 use crate::output;
+use docent_api::imports::ImportCounts;
 use docent_ingest::row::RejectReason;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -12,40 +13,6 @@ use std::time::Duration;
 
 /// The maximum number of rejected lines that are printed. The `--rejects` file gets all of them.
 const MAX_PRINTED_REJECTIONS: u64 = 20;
-
-/// Record counts of one source, by outcome.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ImportCounts {
-    /// Stored durably.
-    pub accepted: u64,
-    /// Already stored.
-    pub duplicate: u64,
-    /// Dropped because the user has opted out of collection.
-    pub not_collected: u64,
-    /// Skipped because the item was deleted or the user erased.
-    pub deleted: u64,
-    /// Skipped because the event is older than its type's retention period.
-    pub expired: u64,
-    /// Rejected as invalid, by the reader or by the cluster.
-    pub rejected: u64,
-}
-
-impl ImportCounts {
-    /// Adds other counts to these.
-    pub fn add(&mut self, other: ImportCounts) {
-        self.accepted += other.accepted;
-        self.duplicate += other.duplicate;
-        self.not_collected += other.not_collected;
-        self.deleted += other.deleted;
-        self.expired += other.expired;
-        self.rejected += other.rejected;
-    }
-
-    /// Returns the total over all outcomes.
-    pub fn total(&self) -> u64 {
-        self.accepted + self.duplicate + self.not_collected + self.deleted + self.expired + self.rejected
-    }
-}
 
 /// One source's part of the summary.
 #[derive(Clone, Debug)]

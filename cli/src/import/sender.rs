@@ -326,11 +326,7 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
             if self.is_dry_run || self.is_export {
                 return self.send_batch(node, &complete_records(batch)).await;
             }
-            let updates = batch.iter().map(|update| v1::ItemUpdate {
-                item: Some(update.record.clone()),
-                removed_fields: update.removed_fields.iter().map(|field| (*field).to_owned()).collect(),
-                removed_attributes: update.removed_attributes.clone(),
-            });
+            let updates = batch.iter().cloned().map(v1::ItemUpdate::from);
             let import = self.import_number().await;
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportItemUpdatesRequest { updates: updates.collect(), replace, restore_deleted, import };
@@ -355,10 +351,7 @@ impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
             if self.is_dry_run || self.is_export {
                 return self.send_batch(node, &complete_records(batch)).await;
             }
-            let updates = batch.iter().map(|update| v1::UserUpdate {
-                user: Some(update.record.clone()),
-                removed_attributes: update.removed_attributes.clone(),
-            });
+            let updates = batch.iter().cloned().map(v1::UserUpdate::from);
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportUserUpdatesRequest { updates: updates.collect(), replace, restore_deleted };
             let send = |mut client: GrpcClient| {

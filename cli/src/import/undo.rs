@@ -3,9 +3,10 @@
 use crate::error::{CliError, Result};
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::registry::{self, ImportedEventSource};
-use crate::import::report::{ImportCounts, ImportReport, SourceSummary};
+use crate::import::report::{ImportReport, SourceSummary};
 use crate::import::sender::ImportTarget;
 use crate::output;
+use docent_api::imports::ImportCounts;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};

@@ -1,4 +1,4 @@
-//! The list of past imports.
+//! The list of past imports, and the outcomes of an import's rows.
 
 use docent_types::import;
 use serde::{Deserialize, Serialize};
@@ -40,4 +40,38 @@ impl From<import::ImportEntry> for Import {
 pub struct ListImportsResponse {
     /// Imports by number, at most 100.
     pub imports: Vec<Import>,
+}
+
+/// Numbers of the rows of one file, by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ImportCounts {
+    /// Stored durably.
+    pub accepted: u64,
+    /// Already stored.
+    pub duplicate: u64,
+    /// Dropped because the user has opted out of collection.
+    pub not_collected: u64,
+    /// Skipped because the item was deleted or the user erased.
+    pub deleted: u64,
+    /// Skipped because the event is older than its type's retention period.
+    pub expired: u64,
+    /// Rejected as invalid, by the reader or by the cluster.
+    pub rejected: u64,
+}
+
+impl ImportCounts {
+    /// Adds other counts to these.
+    pub fn add(&mut self, other: ImportCounts) {
+        self.accepted += other.accepted;
+        self.duplicate += other.duplicate;
+        self.not_collected += other.not_collected;
+        self.deleted += other.deleted;
+        self.expired += other.expired;
+        self.rejected += other.rejected;
+    }
+
+    /// Returns the total over all outcomes.
+    pub fn total(&self) -> u64 {
+        self.accepted + self.duplicate + self.not_collected + self.deleted + self.expired + self.rejected
+    }
 }

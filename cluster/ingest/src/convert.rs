@@ -4,13 +4,14 @@
 //! The schema's declaration decides how a column is read. Without one, the column's first values decide together, so
 //! that one album called `Yes` or one country `NO` is not taken for a flag.
 
+use crate::attributes::values_by_name;
 use crate::cells;
-use crate::row::{EntityUpdate, ImportEntity};
+use crate::row::{EntityUpdate, ImportEntity, RejectReason};
 use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_NAME_BYTES};
-use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
+use docent_types::schema::{AttributeTypes, check_attributes};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -155,6 +156,26 @@ impl AttributeConverter {
         }
         currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
         AttributeConverter { attribute_types: declared, formats, currencies, timestamp_parser, warnings }
+    }
+
+    /// Creates a converter whose samples are the attributes of a source's first `records`.
+    pub fn for_records<'a, T: ImportEntity>(
+        declared: AttributeTypes,
+        records: impl Iterator<Item = &'a T>,
+        timestamp_parser: TimestampParser,
+        warnings: ImportWarnings,
+    ) -> Self {
+        AttributeConverter::new(declared, &values_by_name(records), timestamp_parser, warnings)
+    }
+
+    /// Converts an update's values, and rejects it if one of them does not have its declared type.
+    pub fn convert_and_check<T: ImportEntity>(
+        &mut self,
+        mut update: EntityUpdate<T>,
+    ) -> Result<EntityUpdate<T>, RejectReason> {
+        self.convert(&mut update);
+        check_attributes(&self.attribute_types, update.record.attributes())?;
+        Ok(update)
     }
 
     /// Converts the values that it can read, and leaves the others as they are.

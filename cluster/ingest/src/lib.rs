@@ -12,6 +12,8 @@
 //! | [`row`] | the source trait, rows, rejection reasons and record validation |
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
+//! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
+//! | [`attributes`] | describing the types of the sampled attributes |
 //! | [`folders`] | finding the files of an import: folders, partitions and table formats |
 //! | `listing` | listing a folder, up to a limit |
 //! | `delta` | listing the current files of a Delta table |
@@ -33,8 +35,9 @@
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
-//! | `error`, `messages` | errors that end the reading of a source, and the formatting of counts and times |
+//! | `error`, [`messages`] | errors that end the reading of a source, and the formatting of counts and times |
 
+pub mod attributes;
 pub mod cells;
 pub mod columns;
 pub mod convert;
@@ -50,13 +53,14 @@ mod item_fields;
 pub mod json;
 pub mod lines;
 mod listing;
-mod messages;
+pub mod messages;
 pub mod multi_item;
 pub mod object_mapper;
 pub mod object_reader;
 mod parquet;
 pub mod preview;
 pub mod properties;
+pub mod rating_scale;
 pub mod records;
 pub mod row;
 #[cfg(test)]

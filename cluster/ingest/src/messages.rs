@@ -21,20 +21,25 @@ pub(crate) fn shorten_quote(text: &str) -> String {
     }
 }
 
-/// Formats a count with grouped thousands and a regular noun: `1 file`, `1,200 files`.
-pub(crate) fn pluralize(count: u64, noun: &str) -> String {
+/// Formats a count with grouped thousands: `1,200`.
+pub fn format_count(count: u64) -> String {
     let mut digits = count.to_string();
     let mut group_start = digits.len();
     while group_start > 3 {
         group_start -= 3;
         digits.insert(group_start, ',');
     }
+    digits
+}
+
+/// Formats a count with grouped thousands and a regular noun: `1 file`, `1,200 files`.
+pub fn pluralize(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
-    format!("{digits} {noun}{plural}")
+    format!("{} {noun}{plural}", format_count(count))
 }
 
 /// Formats milliseconds since 1970 as RFC 3339, or as the plain number if it is outside the calendar's range.
-pub(crate) fn format_time(timestamp_ms: i64) -> String {
+pub fn format_time(timestamp_ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(timestamp_ms) {
         Ok(time) => format!("{time:.0}"),
         Err(_) => timestamp_ms.to_string(),

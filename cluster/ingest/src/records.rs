@@ -13,6 +13,8 @@ const MAX_RECORD_LINES: usize = 200;
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// The maximum number of fields of one record. Each takes memory even if it is empty.
 const MAX_FIELDS: usize = 10_000;
+/// The maximum length of a delimiter. A longer one is almost certainly a mistake.
+const MAX_DELIMITER_BYTES: usize = 16;
 
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -139,6 +141,17 @@ impl DelimitedReader {
 
 fn unclosed_quote() -> RejectReason {
     RejectReason::for_line("a quote (\") is opened and never closed")
+}
+
+/// Parses a delimiter that a user has given, who may write a tab as `\t` or `tab`.
+///
+/// # Errors
+/// The text is too long, or has a character that cannot separate fields.
+pub fn parse_delimiter(text: &str) -> Result<&str, String> {
+    if text.contains(['"', '\n', '\r']) || text.len() > MAX_DELIMITER_BYTES {
+        return Err(format!("must have at most {MAX_DELIMITER_BYTES} bytes and contain no quotes or line breaks"));
+    }
+    Ok(if matches!(text, "\\t" | "tab") { "\t" } else { text })
 }
 
 /// Detects the delimiter that splits the first line into the most fields; defaults to a comma.

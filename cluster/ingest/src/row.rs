@@ -11,6 +11,8 @@ use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::{EventId, ItemId, UserId, event, item, user};
 use std::collections::BTreeMap;
 
+/// A batch is closed once it reaches this size, which leaves room in the request for the record that exceeded it.
+pub const MAX_BATCH_BYTES: usize = docent_types::limits::MAX_REQUEST_BYTES / 2;
 /// The approximate memory of one entry of a list or map, without its texts.
 const ENTRY_BYTES: usize = 64;
 
@@ -211,6 +213,22 @@ impl EntityUpdate<v1::Item> {
         ];
         let removed = fields.into_iter().filter(|(field, is_empty)| *is_empty && is_mentioned(field));
         self.removed_fields = removed.map(|(field, _)| field).collect();
+    }
+}
+
+impl From<EntityUpdate<v1::Item>> for v1::ItemUpdate {
+    fn from(update: EntityUpdate<v1::Item>) -> v1::ItemUpdate {
+        v1::ItemUpdate {
+            item: Some(update.record),
+            removed_fields: update.removed_fields.into_iter().map(str::to_owned).collect(),
+            removed_attributes: update.removed_attributes,
+        }
+    }
+}
+
+impl From<EntityUpdate<v1::User>> for v1::UserUpdate {
+    fn from(update: EntityUpdate<v1::User>) -> v1::UserUpdate {
+        v1::UserUpdate { user: Some(update.record), removed_attributes: update.removed_attributes }
     }
 }
 

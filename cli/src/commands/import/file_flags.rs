@@ -7,14 +7,11 @@ use docent_ingest::entities::EntityReadOptions;
 use docent_ingest::events::EventDefaults;
 use docent_ingest::file::{self, InputFile};
 use docent_ingest::multi_item::MultiItemFormat;
-use docent_ingest::records::QuoteStyle;
+use docent_ingest::records::{self, QuoteStyle};
 use docent_ingest::time::{self, TimestampParser, TimestampUnit};
 use docent_ingest::{columns, folders};
 use docent_runtime::{Clock, SystemClock};
 use std::path::PathBuf;
-
-/// The maximum length of a delimiter. A longer one is almost certainly a mistake.
-const MAX_DELIMITER_BYTES: usize = 16;
 
 /// Flags for parsing a delimited file.
 #[derive(Debug, clap::Args)]
@@ -156,15 +153,8 @@ pub(super) fn event_defaults(event_type: &str) -> EventDefaults {
 
 impl DelimitedFileFlags {
     pub(super) fn dialect(&self, context: &[String]) -> Result<CsvDialect> {
-        let delimiter = match self.delimiter.as_str() {
-            "\\t" | "tab" => "\t",
-            text if text.contains(['"', '\n', '\r']) || text.len() > MAX_DELIMITER_BYTES => {
-                return Err(CliError::usage(format!(
-                    "--delimiter {text:?}: must have at most {MAX_DELIMITER_BYTES} bytes and contain no quotes or line breaks"
-                )));
-            }
-            text => text,
-        };
+        let delimiter = records::parse_delimiter(&self.delimiter)
+            .map_err(|reason| CliError::usage(format!("--delimiter {:?}: {reason}", self.delimiter)))?;
         Ok(CsvDialect {
             delimiter: delimiter.to_owned(),
             quotes: self.quotes.into(),

@@ -2,9 +2,9 @@
 
 use crate::local_replica::{LocalReplica, LocalReplicas};
 use crate::recommendation_store::read_blocking_at_leader;
-use docent_proto::internal::shard::{ListRequest, ShardResponse};
+use docent_proto::internal::shard::{FindItemsRequest, ListRequest, ShardResponse};
 use docent_runtime::{BlockingExecutor, Deadline};
-use docent_shard::listing::{self, ListScope};
+use docent_shard::listing::{self, ListScope, PrefixScope};
 use docent_types::{Error, ErrorKind, Result};
 
 /// Reads a page of items with their current event counts.
@@ -40,6 +40,42 @@ pub(crate) async fn list_users(
     read_blocking_at_leader(&replica, threads, deadline, move |view| {
         let page = listing::list_users(&users.machine, view, list_scope(&request, end_slot))?;
         Ok(ShardResponse::UserPage(page))
+    })
+    .await
+}
+
+/// Reads the first items whose ids have a prefix, with their current event counts.
+pub(crate) async fn find_items(
+    replicas: &LocalReplicas,
+    request: FindItemsRequest,
+    threads: BlockingExecutor,
+    deadline: Deadline,
+) -> Result<ShardResponse> {
+    let (replica, items) = replicas.item_replica(request.shard)?;
+    let slots = replica.slots;
+    read_blocking_at_leader(&replica, threads, deadline, move |view| {
+        let FindItemsRequest { tenant, prefix, first_id, budget, .. } = &request;
+        let mut page = listing::find_items(view, PrefixScope { tenant, slots, prefix, first_id, budget: *budget })?;
+        for state in &mut page.items {
+            state.events = items.serving.event_count(&state.item.item_id);
+        }
+        Ok(ShardResponse::FoundItems(page))
+    })
+    .await
+}
+
+/// Reads some events of each user of a page.
+pub(crate) async fn sample_events(
+    replicas: &LocalReplicas,
+    request: ListRequest,
+    threads: BlockingExecutor,
+    deadline: Deadline,
+) -> Result<ShardResponse> {
+    let (replica, _) = replicas.user_replica(request.shard)?;
+    check_owns_position(&replica, &request)?;
+    let end_slot = replica.slots.end;
+    read_blocking_at_leader(&replica, threads, deadline, move |view| {
+        Ok(ShardResponse::EventSamples(listing::sample_events(view, list_scope(&request, end_slot))?))
     })
     .await
 }

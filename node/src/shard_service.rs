@@ -238,6 +238,10 @@ impl ShardService {
             // Listings.
             ShardRequest::ListItems(list) => listing::list_items(&self.replicas, list, self.threads, deadline).await,
             ShardRequest::ListUsers(list) => listing::list_users(&self.replicas, list, self.threads, deadline).await,
+            ShardRequest::FindItems(find) => listing::find_items(&self.replicas, find, self.threads, deadline).await,
+            ShardRequest::SampleEvents(list) => {
+                listing::sample_events(&self.replicas, list, self.threads, deadline).await
+            }
 
             // Audiences.
             ShardRequest::ScanAudience(scan) => {

@@ -1,6 +1,8 @@
-//! Fuzzes the readers of `docent import` for CSV and JSON lines. The first line of an input names the reader.
+//! Fuzzes the readers of `docent import` for CSV and JSON lines, and those of uploads. The first line of an input
+//! names the reader, or holds the options of an upload.
 
 use crate::choose_parser;
+use docent_api::uploads::{UploadOptions, UploadedFile};
 use docent_ingest::Result;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::entities::{self, EntityReadOptions};
@@ -9,14 +11,21 @@ use docent_ingest::file::InputFile;
 use docent_ingest::records::QuoteStyle;
 use docent_ingest::row::ImportSource;
 use docent_ingest::time::TimestampParser;
+use docent_ingest::upload::inspect_upload;
+use docent_ingest::warnings::ImportWarnings;
+use docent_types::schema::Schema;
 use std::io::Write;
 
+const NOW_MS: i64 = 1_800_000_000_000;
 /// The magic bytes of gzip, zstd and Parquet. Libraries decompress such input, at a cost that depends on the
 /// decompressed size and not on the input's length.
 const COMPRESSED_MAGICS: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PAR1"];
 
 pub(crate) fn run(input: &[u8]) {
     let Some((name, contents)) = choose_parser(input) else { return };
+    if let Ok(options) = docent_gateway::parse_json_body(name.as_bytes()) {
+        return upload(contents, options);
+    }
     if COMPRESSED_MAGICS.iter().any(|magic| contents.starts_with(magic)) {
         return;
     }
@@ -28,7 +37,7 @@ pub(crate) fn run(input: &[u8]) {
         event_type: String::new(),
         timestamp_ms: Some(1),
         timestamp_parser: TimestampParser::default(),
-        now_ms: 1_800_000_000_000,
+        now_ms: NOW_MS,
         unrated: None,
     };
     let backslashes = CsvDialect { quotes: QuoteStyle::Backslash, ..CsvDialect::default() };
@@ -43,6 +52,23 @@ pub(crate) fn run(input: &[u8]) {
         "users.jsonl" => read_all(entities::open_users_jsonl(input, &EntityReadOptions::default())),
         "adjacency" => read_all(AdjacencyEventSource::open(input, defaults)),
         _ => {}
+    }
+}
+
+/// Previews a file, and reads it in a chunk that ends in its middle and in as many further ones as it needs.
+fn upload(contents: &[u8], options: UploadOptions) {
+    let schema = Schema::default();
+    let file = UploadedFile { name: "upload".to_owned(), size_bytes: contents.len() as u64, modified_ms: 1 };
+    let Ok(inspected) = inspect_upload(file, options, contents.to_vec().into(), &schema, NOW_MS) else { return };
+    let Some(mut reader) = inspected.reader else { return };
+    let mut is_first_chunk = true;
+    while let Some(wanted) = reader.next_chunk() {
+        let rest = &contents[wanted.start as usize..];
+        let data = if is_first_chunk { &rest[..rest.len().div_ceil(2)] } else { rest };
+        reader.read_chunk(data, &schema, NOW_MS, &ImportWarnings::default()).expect("a previewed file can be read");
+        let has_advanced = reader.next_chunk().is_none_or(|next| next.start > wanted.start);
+        assert!(is_first_chunk || has_advanced, "the rest of the file was not read");
+        is_first_chunk = false;
     }
 }
 

@@ -4,7 +4,9 @@
 //! Decoding must stay within a small multiple of the memory that the gateway reserves for it.
 
 use crate::{choose_parser, peak_bytes};
-use docent_api::{cluster, events, experiments, items, recommendations, rules, schedules, schema, studies, users};
+use docent_api::{
+    cluster, events, experiments, items, recommendations, rules, schedules, schema, studies, uploads, users,
+};
 use docent_gateway::parse_json_body;
 use docent_gateway::transport::decoded_size;
 use docent_proto::decoded_size::RequestLayout;
@@ -41,6 +43,7 @@ pub(crate) fn run(input: &[u8]) {
         "users" => check_json(body, drop::<users::PutUsersRequest>),
         "user-change" => check_json(body, drop::<users::UserChange>),
         "blocks" => check_json(body, drop::<users::BlockList>),
+        "upload" => check_json(body, drop::<uploads::UploadRequest>),
         "consent" => check_json(body, drop::<users::Consent>),
         "merge" => check_json(body, drop::<users::MergeUserRequest>),
         "queries" => check_json(body, drop::<recommendations::RecommendBatchRequest>),

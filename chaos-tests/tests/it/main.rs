@@ -73,4 +73,5 @@ mod training;
 mod transitions;
 mod up;
 mod upgrade;
+mod uploads;
 mod variants;

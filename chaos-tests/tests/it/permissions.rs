@@ -156,6 +156,11 @@ const MATRIX: &str = "
     GetRecommendationHistory                       | personal-data
 
     GET /v1/imports                                | ingest catalog operate
+    POST /v1/imports:preview                       | ingest catalog
+    POST /v1/imports:start                         | ingest catalog
+    POST /v1/imports:upload                        | ingest catalog
+    GET /v1/data-quality                           | train operate
+    GetDataQuality                                 | train operate
     ListImports                                    | ingest catalog operate
     RecordImport                                   | ingest catalog operate
     ImportEvents                                   |

@@ -20,7 +20,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-raft", &["types", "runtime", "journal"]),
     ("docent-rpc", &["types", "runtime", "security", "proto", "raft"]),
     ("docent-client", &["types", "proto"]),
-    ("docent-ingest", &["types", "runtime", "proto"]),
+    ("docent-ingest", &["types", "api", "runtime", "proto"]),
     ("docent-shard", &["types", "placement"]),
     ("docent-store", &["types", "runtime", "shard"]),
     ("docent-console", &[]),
@@ -31,7 +31,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-steering", &["types", "placement"]),
     ("docent-families", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
     ("docent-pipeline", &["types", "placement", "runtime", "proto", "steering"]),
-    ("docent-gateway", &["types", "api", "placement", "runtime", "security", "proto", "rpc", "steering", "pipeline"]),
+    (
+        "docent-gateway",
+        &["types", "api", "placement", "runtime", "security", "proto", "rpc", "ingest", "steering", "pipeline"],
+    ),
     (
         "docent-node",
         &[

@@ -19,7 +19,13 @@ const MAX_CATEGORIES_CHARS: usize = 24;
 #[derive(Debug, clap::Subcommand)]
 pub enum ItemsCommand {
     /// List the items in a fixed but arbitrary order, including those that are taken down
-    List(PageFlags),
+    List {
+        /// List only the items whose ids start with this text, sorted by id
+        #[arg(long, allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        prefix: Option<String>,
+        #[command(flatten)]
+        page_flags: PageFlags,
+    },
     /// Show an item
     Get {
         /// The item's id
@@ -51,7 +57,9 @@ pub enum ItemsCommand {
 pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
     match command {
-        ItemsCommand::List(page_flags) => list_items(flags, &cluster, page_flags).await?,
+        ItemsCommand::List { prefix, page_flags } => {
+            list_items(flags, &cluster, prefix.as_deref().unwrap_or_default(), page_flags).await?;
+        }
         ItemsCommand::Get { item } => {
             let request = v1::GetItemRequest { item_id: item.clone() };
             let item = cluster.call_idempotent(GrpcClient::get_item, request).await?;
@@ -74,11 +82,11 @@ pub async fn run(flags: &GlobalFlags, command: &ItemsCommand) -> Result<()> {
     Ok(())
 }
 
-async fn list_items(flags: &GlobalFlags, cluster: &ClusterClient, page_flags: &PageFlags) -> Result<()> {
+async fn list_items(flags: &GlobalFlags, cluster: &ClusterClient, prefix: &str, page_flags: &PageFlags) -> Result<()> {
     let page = page_flags
         .fetch(async |limit, cursor| {
-            let response =
-                cluster.call_idempotent(GrpcClient::list_items, v1::ListItemsRequest { limit, cursor }).await?;
+            let request = v1::ListItemsRequest { limit, cursor, prefix: prefix.to_owned() };
+            let response = cluster.call_idempotent(GrpcClient::list_items, request).await?;
             Ok((response.items, response.next_cursor))
         })
         .await?;

@@ -5,6 +5,7 @@ pub mod backup;
 pub mod completions;
 pub mod data_dir;
 pub mod data_key;
+pub mod data_quality;
 pub mod demo;
 mod diversity_metrics;
 pub mod erasure;

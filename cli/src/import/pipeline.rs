@@ -146,9 +146,7 @@ where
                     }
                 }
                 counts.add(completed.counts);
-                for (warning, line_count) in &completed.warnings {
-                    warnings.record_many(warning, *line_count);
-                }
+                warnings.record_all(completed.warnings);
                 position = position.max(completed.position);
                 check_not_all_rejected(&name, &counts)?;
             }

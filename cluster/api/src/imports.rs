@@ -4,7 +4,7 @@ use docent_types::import;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// One run of `docent import`.
+/// One run of `docent import`, or one upload of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Import {
     /// Number of the import, counted from 1. `docent imports undo NUMBER` reverts it.

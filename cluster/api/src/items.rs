@@ -116,7 +116,7 @@ impl Item {
 /// A page of items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ListItemsResponse {
-    /// Items, in a fixed but arbitrary order.
+    /// Items, in a fixed but arbitrary order, or sorted by id if the request has a `prefix`.
     pub items: Vec<Item>,
     /// Value of `cursor` for the next page. It is absent on the last page, and only there.
     #[serde(skip_serializing_if = "Option::is_none")]

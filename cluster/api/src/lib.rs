@@ -8,6 +8,8 @@
 //! |---|---|
 //! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
 //! | [`events`], [`users`], [`items`], [`imports`] | stored data |
+//! | [`uploads`] | importing a file through a node |
+//! | [`data_quality`] | warnings about the stored data |
 //! | [`user_export`] | everything about one person |
 //! | [`attributes`] | the JSON form of attribute values |
 //! | [`recommendations`] | recommendation requests and responses |
@@ -33,6 +35,7 @@
 pub mod attributes;
 pub mod audience;
 pub mod cluster;
+pub mod data_quality;
 mod document;
 mod empty;
 pub mod errors;
@@ -65,6 +68,7 @@ pub mod schema;
 mod serde_names;
 pub mod studies;
 mod time;
+pub mod uploads;
 pub mod user_export;
 pub mod users;
 

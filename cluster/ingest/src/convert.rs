@@ -6,12 +6,13 @@
 
 use crate::attributes::values_by_name;
 use crate::cells;
-use crate::row::{EntityUpdate, ImportEntity, RejectReason};
+use crate::row::{EntityUpdate, ImportEntity, RejectReason, SourceRow};
 use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_NAME_BYTES};
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use docent_types::schema::{AttributeTypes, check_attributes};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ const FLAG_PREFIXES: [&str; 10] =
     ["is_", "has_", "can_", "in_", "on_", "instock", "available", "active", "enabled", "visible"];
 
 /// How the values of a column are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ColumnFormat {
     /// Values are kept as they are.
     Text,
@@ -124,12 +125,19 @@ pub(crate) fn join_numbers(text: &str) -> Option<String> {
     Some(cells::element_names(&elements)?.join(","))
 }
 
+/// What an [`AttributeConverter`] has learned about the columns of its source.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct AttributeFormats {
+    formats: BTreeMap<String, ColumnFormat>,
+    currencies: BTreeMap<String, String>,
+}
+
 /// Normalizes the attribute values of one source, and records a warning for each kind of conversion.
 pub struct AttributeConverter {
     attribute_types: AttributeTypes,
     formats: BTreeMap<String, ColumnFormat>,
     /// The first currency seen in each column of prices.
-    currencies: BTreeMap<String, &'static str>,
+    currencies: BTreeMap<String, String>,
     timestamp_parser: TimestampParser,
     warnings: ImportWarnings,
 }
@@ -148,9 +156,20 @@ impl AttributeConverter {
         for (name, values) in samples.iter().take(MAX_COLUMNS) {
             formats.insert((*name).to_owned(), ColumnFormat::infer(name, values));
             if let Some(price) = values.iter().find_map(|value| cells::parse_price(value)) {
-                currencies.insert((*name).to_owned(), price.currency);
+                currencies.insert((*name).to_owned(), price.currency.to_owned());
             }
         }
+        AttributeConverter::with_formats(declared, AttributeFormats { formats, currencies }, timestamp_parser, warnings)
+    }
+
+    /// Creates a converter that continues where the one that returned `known` has stopped.
+    pub(crate) fn with_formats(
+        declared: AttributeTypes,
+        known: AttributeFormats,
+        timestamp_parser: TimestampParser,
+        warnings: ImportWarnings,
+    ) -> Self {
+        let AttributeFormats { mut formats, mut currencies } = known;
         for (name, attribute_type) in declared.iter() {
             formats.insert(name.clone(), ColumnFormat::from_attribute_type(*attribute_type));
         }
@@ -166,6 +185,22 @@ impl AttributeConverter {
         warnings: ImportWarnings,
     ) -> Self {
         AttributeConverter::new(declared, &values_by_name(records), timestamp_parser, warnings)
+    }
+
+    pub(crate) fn formats(&self) -> AttributeFormats {
+        AttributeFormats { formats: self.formats.clone(), currencies: self.currencies.clone() }
+    }
+
+    /// Applies [`AttributeConverter::convert_and_check`] to the rows that are not rejected yet.
+    pub(crate) fn convert_rows<T: ImportEntity>(
+        &mut self,
+        rows: Vec<SourceRow<EntityUpdate<T>>>,
+    ) -> Vec<SourceRow<EntityUpdate<T>>> {
+        let mut converted = Vec::with_capacity(rows.len());
+        for SourceRow { line, record } in rows {
+            converted.push(SourceRow { line, record: record.and_then(|update| self.convert_and_check(update)) });
+        }
+        converted
     }
 
     /// Converts an update's values, and rejects it if one of them does not have its declared type.
@@ -267,7 +302,7 @@ impl AttributeConverter {
                     .record(format!("{name} is not in {first}; filters compare amounts without converting them"));
             }
             None if self.currencies.len() < MAX_COLUMNS => {
-                self.currencies.insert(name.to_owned(), currency);
+                self.currencies.insert(name.to_owned(), currency.to_owned());
             }
             _ => {}
         }

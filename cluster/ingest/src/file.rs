@@ -2,6 +2,7 @@
 
 use crate::error::{IngestError, Result};
 use crate::lines::LineReader;
+use bytes::{Buf, Bytes};
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::fs::File;
@@ -13,6 +14,8 @@ use std::time::UNIX_EPOCH;
 
 /// The size of the read buffers.
 const BUFFER_BYTES: usize = 1 << 18;
+/// The number of bytes at the start of a file that tell its format.
+const MAGIC_BYTES: usize = 4;
 
 /// A column whose value is the same for a whole file, and is stored in the name of a folder or in a table's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +24,7 @@ pub struct PartitionColumn {
     pub value: Option<String>,
 }
 
-/// A regular file that holds text, compressed text or Parquet.
+/// A regular file that holds text, compressed text or Parquet, or a chunk of an uploaded text file.
 #[derive(Clone, Debug)]
 pub struct InputFile {
     path: PathBuf,
@@ -33,6 +36,26 @@ pub struct InputFile {
     partition: Vec<PartitionColumn>,
     /// Bytes of the file that were read so far.
     bytes_read: Arc<AtomicU64>,
+    lines_read: Arc<AtomicU64>,
+    /// If set, this is read instead of the file at `path`.
+    chunk: Option<UploadedChunk>,
+}
+
+/// The bytes of a chunk that are still to be read.
+#[derive(Clone, Debug)]
+struct UploadedChunk {
+    bytes: Bytes,
+    /// Whether the file ends with this chunk. If not, reading past its end fails.
+    is_last: bool,
+}
+
+impl Read for UploadedChunk {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        if self.bytes.is_empty() && !self.is_last {
+            return Err(std::io::Error::other("a row is longer than the uploaded part; use `docent import`"));
+        }
+        (&mut self.bytes).reader().read(buffer)
+    }
 }
 
 /// The compression or container format, detected from the first bytes and not from the file name.
@@ -92,9 +115,7 @@ impl InputFile {
                 .with_hint("write the data to a file first; .gz and .zst files need no unpacking"));
         }
         let magic = read_magic_bytes(path).map_err(|error| IngestError::io(path, &error))?;
-        if let Some((_, description, hint)) = UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| magic.starts_with(bytes)) {
-            return Err(IngestError::unreadable(format!("{} is {description}", path.display())).with_hint(*hint));
-        }
+        reject_unsupported_format(&path.display().to_string(), &magic)?;
         let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(InputFile {
             path: path.to_owned(),
@@ -105,6 +126,42 @@ impl InputFile {
             encoding: None,
             partition: Vec::new(),
             bytes_read: Arc::default(),
+            lines_read: Arc::default(),
+            chunk: None,
+        })
+    }
+
+    /// Creates an input of bytes in memory. Unless `is_last` is set, more of the file follows them.
+    ///
+    /// # Errors
+    /// The bytes are not plain text. Other formats cannot be read from the middle of a file.
+    pub(crate) fn from_chunk(name: &str, modified_ms: i64, bytes: Bytes, is_last: bool) -> Result<InputFile> {
+        let magic = &bytes[..bytes.len().min(MAGIC_BYTES)];
+        reject_unsupported_format(name, magic)?;
+        match FileFormat::from_magic_bytes(magic) {
+            FileFormat::Plain => {}
+            FileFormat::Gzip | FileFormat::Zstd => {
+                return Err(IngestError::unreadable(format!("{name} is compressed, so it cannot be uploaded"))
+                    .with_hint(
+                        "unpack it, or import it as it is with `docent import csv`, `jsonl`, `items` or `users`",
+                    ));
+            }
+            FileFormat::Parquet => {
+                return Err(IngestError::unreadable(format!("{name} is a Parquet file, so it cannot be uploaded"))
+                    .with_hint("import it with `docent import jsonl`, `items` or `users`"));
+            }
+        }
+        Ok(InputFile {
+            path: name.into(),
+            name: name.to_owned(),
+            size_bytes: bytes.len() as u64,
+            modified_ms,
+            format: FileFormat::Plain,
+            encoding: None,
+            partition: Vec::new(),
+            bytes_read: Arc::default(),
+            lines_read: Arc::default(),
+            chunk: Some(UploadedChunk { bytes, is_last }),
         })
     }
 
@@ -147,10 +204,14 @@ impl InputFile {
         // UTF-8 is passed through undecoded, so that an invalid byte rejects its line instead of being replaced.
         let encoding = self.encoding.filter(|encoding| *encoding != encoding_rs::UTF_8);
         let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).build(decompressed);
-        Ok(LineReader::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text))))
+        let lines = LineReader::new(Box::new(BufReader::with_capacity(BUFFER_BYTES, text)));
+        Ok(lines.with_counter(self.lines_read.clone()))
     }
 
     fn open_decompressed(&self) -> std::io::Result<Box<dyn Read + Send>> {
+        if let Some(chunk) = &self.chunk {
+            return Ok(Box::new(chunk.clone()));
+        }
         let file = CountingReader { file: File::open(&self.path)?, bytes_read: self.bytes_read.clone() };
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
         let decompressed: Box<dyn Read + Send> = match self.format {
@@ -181,16 +242,30 @@ impl InputFile {
         self.bytes_read.load(Relaxed)
     }
 
+    /// Returns the number of lines that the latest reader of [`InputFile::lines`] has returned.
+    pub(crate) fn lines_read(&self) -> u64 {
+        self.lines_read.load(Relaxed)
+    }
+
     /// Returns the file's modification time, which is the default for events without a timestamp.
     pub fn modified_ms(&self) -> i64 {
         self.modified_ms
     }
 }
 
+fn reject_unsupported_format(name: &str, magic: &[u8]) -> Result<()> {
+    match UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| magic.starts_with(bytes)) {
+        Some((_, description, hint)) => {
+            Err(IngestError::unreadable(format!("{name} is {description}")).with_hint(*hint))
+        }
+        None => Ok(()),
+    }
+}
+
 /// Reads the first four bytes of a file, or all of a shorter one.
 fn read_magic_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut magic = Vec::new();
-    File::open(path)?.take(4).read_to_end(&mut magic)?;
+    File::open(path)?.take(MAGIC_BYTES as u64).read_to_end(&mut magic)?;
     Ok(magic)
 }
 

@@ -35,6 +35,7 @@
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
+//! | [`upload`] | reading a file that arrives in chunks |
 //! | `error`, [`messages`] | errors that end the reading of a source, and the formatting of counts and times |
 
 pub mod attributes;
@@ -66,6 +67,7 @@ pub mod row;
 #[cfg(test)]
 mod test_support;
 pub mod time;
+pub mod upload;
 pub mod warnings;
 
 pub use error::{IngestError, Result};

@@ -3,6 +3,8 @@
 use crate::row::RejectReason;
 use std::collections::VecDeque;
 use std::io::{BufRead, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The longest line that is read, so that a binary file cannot exhaust memory. The longest possible line of an export,
 /// a user at every limit with all characters escaped, has 18 MB.
@@ -47,27 +49,40 @@ pub struct LineReader {
     input: Box<dyn BufRead + Send>,
     line_number: u64,
     lookahead: VecDeque<InputLine>,
+    /// The number of lines that were returned and not pushed back.
+    lines_read: Arc<AtomicU64>,
 }
 
 impl LineReader {
     /// Creates a reader of the lines of `input`.
     pub fn new(input: Box<dyn BufRead + Send>) -> LineReader {
-        LineReader { input, line_number: 0, lookahead: VecDeque::new() }
+        LineReader { input, line_number: 0, lookahead: VecDeque::new(), lines_read: Arc::default() }
+    }
+
+    /// Makes the reader keep the number of lines that it has returned in `lines_read`.
+    pub(crate) fn with_counter(self, lines_read: Arc<AtomicU64>) -> LineReader {
+        lines_read.store(0, Relaxed);
+        LineReader { lines_read, ..self }
     }
 
     /// Puts lines back, to be read again in their order.
     pub fn push_back_lines(&mut self, lines: impl DoubleEndedIterator<Item = InputLine>) {
         for line in lines.rev() {
+            self.lines_read.store(line.number - 1, Relaxed);
             self.lookahead.push_front(line);
         }
     }
 
     /// Returns the next line, or `None` at the end of the input.
     pub fn next_line(&mut self) -> std::io::Result<Option<InputLine>> {
-        if let Some(line) = self.lookahead.pop_front() {
-            return Ok(Some(line));
+        let line = match self.lookahead.pop_front() {
+            Some(line) => Some(line),
+            None => self.read_line()?,
+        };
+        if let Some(line) = &line {
+            self.lines_read.store(line.number, Relaxed);
         }
-        self.read_line()
+        Ok(line)
     }
 
     /// Returns the line that is `skipped` lines after the next one, without consuming any.

@@ -11,6 +11,12 @@ use crate::{cells, item_fields, messages};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
+/// The keys of exported items and users that are taken as fields under their own names.
+pub(crate) const ITEM_EXPORT_KEYS: [&str; 6] =
+    ["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "events", "attributes"];
+pub(crate) const USER_EXPORT_KEYS: [&str; 7] =
+    ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"];
+
 /// Converts the JSON objects of one file to events, items or users.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectMapper {
@@ -39,11 +45,7 @@ impl ObjectMapper {
 
     /// Converts an object to an item update. Unmapped keys become attributes.
     pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
-        let mut mapped = self.map_fields(
-            object,
-            &columns::ITEM_FIELDS,
-            &["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "events", "attributes"],
-        )?;
+        let mut mapped = self.map_fields(object, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
         mapped.convert_field("published", |value| self.parse_year_or_time(value))?;
         for field in ["available_from", "expires_at"] {
             mapped.convert_field(field, |value| self.parse_time(value))?;
@@ -68,11 +70,7 @@ impl ObjectMapper {
 
     /// Converts an object to a user update. Unmapped keys become attributes.
     pub fn read_user(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
-        let mut mapped = self.map_fields(
-            object,
-            &columns::USER_FIELDS,
-            &["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"],
-        )?;
+        let mut mapped = self.map_fields(object, &columns::USER_FIELDS, &USER_EXPORT_KEYS)?;
         // In a file from another system these keys may be ordinary attributes. They are taken as fields only if their
         // values have the types that an export writes.
         for key in ["merged_into", "merged"] {
@@ -83,6 +81,11 @@ impl ObjectMapper {
             }
         }
         mapped.into_update(json::user_from_object, &self.warnings)
+    }
+
+    /// Returns the `(field, key)` pairs by which an object would be read.
+    pub(crate) fn source_keys(&self, object: JsonObject, synonyms_by_field: &[FieldSynonyms]) -> Vec<(String, String)> {
+        self.map_fields(object, synonyms_by_field, &[]).map(|mapped| mapped.source_keys).unwrap_or_default()
     }
 
     fn is_mapped(&self, field: &str) -> bool {

@@ -6,7 +6,7 @@ use crate::warnings::ImportWarnings;
 use std::collections::VecDeque;
 
 /// The preview stops early once its records reach this size.
-const MAX_PREVIEW_BYTES: usize = 16 << 20;
+pub(crate) const MAX_PREVIEW_BYTES: usize = 16 << 20;
 
 /// Changes or rejects a record.
 type RecordTransform<T> = Box<dyn FnMut(T) -> Result<T, RejectReason> + Send>;

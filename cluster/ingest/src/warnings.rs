@@ -31,6 +31,13 @@ impl ImportWarnings {
         *counts.entry(key.to_owned()).or_default() += line_count;
     }
 
+    /// Adds numbers of lines by warning, such as the [`ImportWarnings::counts`] of another source.
+    pub fn record_all(&self, counts: impl IntoIterator<Item = (String, u64)>) {
+        for (warning, line_count) in counts {
+            self.record_many(warning, line_count);
+        }
+    }
+
     /// Returns the number of lines for each warning.
     pub fn counts(&self) -> BTreeMap<String, u64> {
         self.0.lock().clone()

@@ -5,6 +5,7 @@
 
 use crate::codec;
 use crate::error::{Error, Result};
+use crate::item::ItemState;
 use crate::shard::Slot;
 use serde::{Deserialize, Serialize};
 
@@ -94,4 +95,80 @@ pub struct ShardPage<T> {
     pub next: ListPosition,
     /// True if the page ends here. False if the shard has no more records, so that the next shard continues the page.
     pub is_full: bool,
+}
+
+/// The first items whose ids have some prefix.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PrefixPage {
+    /// Sorted by id.
+    pub items: Vec<ItemState>,
+    /// The id of the first item that the page does not have, or `None` if it has all.
+    pub next_id: Option<String>,
+}
+
+impl PrefixPage {
+    /// Joins the pages of two shards, and keeps as many of their first items as `budget` allows.
+    ///
+    /// The result ends before either page's next item, because it must not skip an item that a shard has left out.
+    #[must_use]
+    pub fn merge(self, other: PrefixPage, mut budget: PageBudget) -> PrefixPage {
+        let mut merged = PrefixPage { items: Vec::new(), next_id: self.next_id.into_iter().chain(other.next_id).min() };
+        let mut candidates = self.items;
+        candidates.extend(other.items);
+        candidates.sort_by(|left, right| left.item.item_id.cmp(&right.item.item_id));
+        for state in candidates {
+            let id = state.item.item_id.as_str();
+            if merged.next_id.as_deref().is_some_and(|next_id| next_id <= id) {
+                break;
+            }
+            if budget.is_exhausted() {
+                merged.next_id = Some(id.to_owned());
+                break;
+            }
+            budget.charge(&state);
+            merged.items.push(state);
+        }
+        merged
+    }
+}
+
+/// The most events that a [`UserEventSample`] has, so that a few very active users cannot fill a sample.
+pub const MAX_SAMPLED_EVENTS_PER_USER: usize = 100;
+
+/// Some events of a user, without the user's id.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UserEventSample {
+    /// The number of the user's events. For the last user of a page, it may be a lower bound.
+    pub event_count: u64,
+    /// The first events in the order of their pseudonymized ids, which is unrelated to their time and content.
+    pub events: Vec<SampledEvent>,
+}
+
+/// The fields of an event that tell whether it is useful for training.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SampledEvent {
+    pub item_id: String,
+    pub event_type: String,
+    pub value: Option<f32>,
+    pub timestamp_ms: i64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::ItemId;
+    use crate::item::Item;
+
+    fn page(ids: &[&str], next_id: Option<&str>) -> PrefixPage {
+        let items = ids.iter().map(|id| Item::stub(ItemId::new(*id).unwrap()));
+        let items = items.map(|item| ItemState { item, is_taken_down: false, events: 0 }).collect();
+        PrefixPage { items, next_id: next_id.map(str::to_owned) }
+    }
+
+    #[test]
+    fn a_merged_page_ends_at_its_limit_or_before_the_first_item_that_a_shard_left_out() {
+        let budget = PageBudget { entries: 3, bytes: PAGE_BYTES };
+        assert_eq!(page(&["a", "d"], None).merge(page(&["b", "c"], None), budget), page(&["a", "b", "c"], Some("d")));
+        assert_eq!(page(&["a"], Some("c")).merge(page(&["b", "d"], None), budget), page(&["a", "b"], Some("c")));
+    }
 }

@@ -9,6 +9,8 @@
 //! | [`merge`] | merges of visitors into accounts, and writes under aliases |
 //! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
 //! | [`recommendation_store`], [`outcomes`] | stored recommendations, and their click and purchase rates |
+//! | `uploads` | the import of a file that a client sends in chunks |
+//! | `quality` | warnings about a sample of the stored data |
 //! | `user_export` | everything that is stored about one person |
 //! | `retention` | confirms the time and the schema before expired events are deleted |
 //! | `attribute_check` | checks replaced attributes against their declared types |
@@ -27,10 +29,12 @@ pub(crate) mod known_items;
 pub mod listing;
 pub mod merge;
 pub mod outcomes;
+mod quality;
 pub mod recommendation_store;
 pub(crate) mod repeated_ids;
 mod retention;
 pub mod snapshot;
+mod uploads;
 mod user_export;
 pub mod users;
 pub mod warnings;

@@ -20,6 +20,7 @@ const MAX_CURSOR_BYTES: usize = 640;
 /// Encodes and decodes the cursors of one listing for one tenant.
 pub(crate) struct ListCursorCodec {
     key: [u8; 32],
+    max_cursor_bytes: usize,
 }
 
 impl ListCursorCodec {
@@ -28,7 +29,21 @@ impl ListCursorCodec {
         let placement_key =
             gateway.inner.router.cluster_metadata.borrow().cluster.as_ref().map(|cluster| cluster.placement_key);
         let key_material = codec::encode(&(placement_key, operation.name(), gateway.tenant()));
-        ListCursorCodec { key: blake3::derive_key("docent list cursor", &key_material) }
+        ListCursorCodec {
+            key: blake3::derive_key("docent list cursor", &key_material),
+            max_cursor_bytes: MAX_CURSOR_BYTES,
+        }
+    }
+
+    /// Returns a codec whose cursors are valid only for the same `scope`, such as a filter of the listing.
+    pub(crate) fn with_scope(self, scope: &str) -> ListCursorCodec {
+        let key = blake3::derive_key("docent list cursor scope", &[&self.key, scope.as_bytes()].concat());
+        ListCursorCodec { key, ..self }
+    }
+
+    /// Raises the limit on the length of a cursor, for one that holds more than a position.
+    pub(crate) fn with_max_cursor_bytes(self, max_cursor_bytes: usize) -> ListCursorCodec {
+        ListCursorCodec { max_cursor_bytes, ..self }
     }
 
     pub(crate) fn encode(&self, position: &impl Serialize) -> String {
@@ -49,8 +64,9 @@ impl ListCursorCodec {
         })
     }
 
-    fn try_decode<P: DeserializeOwned>(&self, cursor: &str) -> Option<P> {
-        if cursor.len() > MAX_CURSOR_BYTES {
+    /// Like [`ListCursorCodec::decode`], for a caller that has an error message of its own.
+    pub(crate) fn try_decode<P: DeserializeOwned>(&self, cursor: &str) -> Option<P> {
+        if cursor.len() > self.max_cursor_bytes {
             return None;
         }
         let bytes = URL_SAFE_NO_PAD.decode(cursor).ok()?;

@@ -2,13 +2,16 @@
 
 use crate::item::to_item_state;
 use crate::key::{self, RecordKind};
-use crate::record::{UserRecord, check_stored_id, decode};
+use crate::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::user::UserShard;
 use crate::view::StateView;
 use docent_types::item::ItemState;
-use docent_types::listing::{ListPosition, PageBudget, ShardPage};
+use docent_types::listing::{
+    ListPosition, MAX_SAMPLED_EVENTS_PER_USER, PageBudget, PrefixPage, SampledEvent, ShardPage, UserEventSample,
+};
 use docent_types::user::User;
-use docent_types::{Result, Slot, TenantId, UserId};
+use docent_types::{Result, Slot, SlotRange, TenantId, UserId};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// After this many consecutive records of other kinds, a scan seeks past the rest of them. A seek costs about as much
@@ -68,6 +71,90 @@ pub fn list_users(shard: &UserShard, view: &dyn StateView, scope: ListScope<'_>)
             users.push(user);
         }
         Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(shard_page(users, stopped_at, scope.end_slot))
+}
+
+/// The part of a listing by prefix that one shard is asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct PrefixScope<'a> {
+    pub tenant: &'a TenantId,
+    /// The shard's slots.
+    pub slots: SlotRange,
+    pub prefix: &'a str,
+    /// The smallest id to return, which starts with `prefix`.
+    pub first_id: &'a str,
+    pub budget: PageBudget,
+}
+
+/// Returns the first items whose ids have a prefix. Their `events` counts are zero.
+///
+/// Keys are sorted by id only within a slot, so this seeks once in every slot. It reads on in a slot only while the ids
+/// are among the smallest so far, so the cost depends on the size of the page and not on that of the catalog.
+pub fn find_items(view: &dyn StateView, scope: PrefixScope<'_>) -> Result<PrefixPage> {
+    // The id after those of the page tells where the next page starts.
+    let max_ids = scope.budget.entries + 1;
+    let mut keys_by_id: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+    for slot in scope.slots.first..scope.slots.end {
+        let slot_prefix = key::prefix(Slot(slot), scope.tenant, RecordKind::Item);
+        let start_key = key::append_id(slot_prefix.clone(), scope.first_id);
+        let end_key = key::successor(&key::append_id_prefix(slot_prefix.clone(), scope.prefix));
+        view.scan(&start_key, end_key.as_deref(), &mut |record_key, _| {
+            let (id, _) = key::split_id(&record_key[slot_prefix.len()..])?;
+            if keys_by_id.len() == max_ids {
+                if keys_by_id.last_key_value().is_some_and(|(largest_id, _)| **largest_id < *id) {
+                    return Ok(ControlFlow::Break(()));
+                }
+                keys_by_id.pop_last();
+            }
+            keys_by_id.insert(id.into_owned(), record_key.to_vec());
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+
+    let mut budget = scope.budget;
+    let mut page = PrefixPage::default();
+    for (id, record_key) in keys_by_id {
+        if budget.is_exhausted() {
+            page.next_id = Some(id);
+            break;
+        }
+        if let Some(value) = view.get(&record_key)? {
+            let item = to_item_state(decode("item", &value)?);
+            budget.charge(&item);
+            page.items.push(item);
+        }
+    }
+    Ok(page)
+}
+
+/// Returns a page of the users who have events, each with some of them. A page may end in the middle of a user's
+/// events, so unlike other listings this one cannot be continued.
+pub fn sample_events(view: &dyn StateView, scope: ListScope<'_>) -> Result<ShardPage<UserEventSample>> {
+    let mut budget = scope.budget;
+    let mut users: Vec<UserEventSample> = Vec::new();
+    let mut current_user_id = String::new();
+    let mut records_read = 0;
+    let stopped_at = scan_records(view, scope, RecordKind::Event, &mut |user_id, value| {
+        if user_id != current_user_id {
+            if let Some(previous) = users.last() {
+                budget.charge(previous);
+            }
+            if budget.is_exhausted() {
+                return Ok(ControlFlow::Break(()));
+            }
+            user_id.clone_into(&mut current_user_id);
+            users.push(UserEventSample::default());
+        }
+        let Some(user) = users.last_mut() else { return Ok(ControlFlow::Continue(())) };
+        user.event_count += 1;
+        if user.events.len() < MAX_SAMPLED_EVENTS_PER_USER {
+            let EventRecord { item_id, event_type, value, timestamp_ms, .. } = decode("event", value)?;
+            let event_type = event_type.to_owned();
+            user.events.push(SampledEvent { item_id: item_id.to_owned(), event_type, value, timestamp_ms });
+        }
+        records_read += 1;
+        Ok(if records_read < MAX_USER_RECORDS_READ { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(shard_page(users, stopped_at, scope.end_slot))
 }

@@ -13,7 +13,7 @@ use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::item::ItemState;
-use docent_types::listing::{ListPosition, PageBudget, ShardPage};
+use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::outcomes::OutcomesByGroup;
@@ -149,6 +149,10 @@ pub enum ShardRequest {
     ListItems(ListRequest),
     /// Reads a user shard's part of a page of users; leader only, linearizable.
     ListUsers(ListRequest),
+    /// Reads an item shard's first items whose ids have a prefix; leader only, linearizable.
+    FindItems(FindItemsRequest),
+    /// Reads some events of each user of a page; leader only, linearizable.
+    SampleEvents(ListRequest),
     /// Builds the queries of a page of users for an item's audience; leader only, linearizable.
     ScanAudience(AudienceScanRequest),
     /// Finds those of a shard's users who are eligible for an item's audience; leader only, linearizable.
@@ -203,6 +207,17 @@ pub struct ListRequest {
     pub from: ListPosition,
     /// The number of entries and bytes that the page can still take. If it is full, the shard only reports the position
     /// of its next entry.
+    pub budget: PageBudget,
+}
+
+/// A request for those of one shard's items that could be on a page of the items whose ids have a prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindItemsRequest {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+    pub prefix: String,
+    /// The smallest id to return, which starts with `prefix`. It need not exist.
+    pub first_id: String,
     pub budget: PageBudget,
 }
 
@@ -398,6 +413,10 @@ pub enum ShardResponse {
     ItemPage(ShardPage<ItemState>),
     /// Reply to `ListUsers`.
     UserPage(ShardPage<User>),
+    /// Reply to `FindItems`.
+    FoundItems(PrefixPage),
+    /// Reply to `SampleEvents`.
+    EventSamples(ShardPage<UserEventSample>),
     /// Reply to `ScanAudience`.
     AudiencePage(AudienceScanPage),
     /// Reply to `CheckAudience`.

@@ -12,6 +12,7 @@
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
 use crate::audience::{AudienceResponse, EligibilityCheckUsers};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
+use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
 use crate::empty::Empty;
 use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
@@ -34,6 +35,7 @@ use crate::rules::{ListScenariosResponse, Scenario};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 use crate::schema::{Schema, SchemaChange};
 use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
+use crate::uploads::{ImportPreview, UploadChunkRequest, UploadProgress, UploadRequest};
 use crate::user_export::UserExport;
 use crate::users::{
     BlockList, Consent, ListUsersResponse, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange,
@@ -345,6 +347,7 @@ operations! {
                      only from events. Deleted items are not listed. A page may be short without being the last.",
                 )
                 .with_page_parameters::<DEFAULT_PAGE_LIMIT>()
+                .query::<String>("prefix", "List only the items whose ids start with this text, sorted by id")
                 .returns::<ListItemsResponse>("A page of items"),
         }
         /// Deletes an item.
@@ -887,6 +890,59 @@ operations! {
             GetImports: get("/v1/imports", "get_imports")
                 .summary("List the most recent imports")
                 .returns::<ListImportsResponse>("The imports"),
+        }
+        /// Shows how a file would be imported.
+        PreviewImport {
+            name: "preview_import",
+            permission: read(&[Ingest, Catalog]),
+            rpcs: [],
+            PreviewImport: post("/v1/imports:preview", "preview_import")
+                .summary("Preview the import of a CSV or JSON Lines file")
+                .description(
+                    "Reads the first rows as `docent import` does, and stores nothing. Compressed files and Parquet \
+                     are rejected; `docent import` reads them.",
+                )
+                .body::<UploadRequest>()
+                .returns::<ImportPreview>("How the file is read, and whether it can be imported"),
+        }
+        /// Starts the import of a file. Events and users need the role `ingest`, and items need `catalog`.
+        StartUpload {
+            name: "start_upload",
+            permission: write(&[Ingest, Catalog]),
+            rpcs: [],
+            StartUpload: post("/v1/imports:start", "start_upload")
+                .summary("Start to import a CSV or JSON Lines file")
+                .description(
+                    "Adds the import to the list, and declares an inferred rating scale if the caller may change the \
+                     schema. It stores no rows: pass the chunks that `next` asks for to `POST /v1/imports:upload`.",
+                )
+                .body::<UploadRequest>()
+                .returns::<UploadProgress>("The first chunk to send"),
+        }
+        /// Imports the rows of one chunk of a file. It needs the same role as starting the upload.
+        UploadChunk {
+            name: "upload_chunk",
+            permission: write(&[Ingest, Catalog]),
+            rpcs: [],
+            UploadChunk: post("/v1/imports:upload", "upload_chunk")
+                .summary("Import the next chunk of a file")
+                .description(
+                    "After a network error or the status 429, 503 or 504, send the same request again, to any node. \
+                     Events that the failed request has stored then count as duplicates.",
+                )
+                .body::<UploadChunkRequest>()
+                .returns::<UploadProgress>("The rows are stored or rejected")
+                .error(Conflict, "The cursor is not that of an upload to this cluster; start again"),
+        }
+        /// Looks for problems in a sample of the stored events and items.
+        GetDataQuality {
+            name: "get_data_quality",
+            permission: read(&[Train, Operate]),
+            rpcs: ["GetDataQuality"],
+            GetDataQuality: get("/v1/data-quality", "get_data_quality")
+                .summary("List warnings about the stored data")
+                .description("Each call reads up to 1,000 items, and up to 100 events of each of up to 1,000 users.")
+                .returns::<DataQualityReport>("The warnings, each with what to do"),
         }
         /// Records the start, the end or the undoing of an import.
         RecordImport { name: "record_import", permission: write(&[Ingest, Catalog, Operate]), rpcs: ["RecordImport"], }

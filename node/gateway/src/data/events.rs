@@ -16,7 +16,9 @@ use crate::routing::batch;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
 use docent_api::operations::Operation;
+use docent_proto::convert::absent_if_empty;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_proto::v1;
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
@@ -56,6 +58,24 @@ pub struct EventInput {
     pub context: BTreeMap<String, String>,
     /// The number of the import that the event belongs to.
     pub import: Option<u32>,
+}
+
+impl From<v1::Event> for EventInput {
+    fn from(event: v1::Event) -> EventInput {
+        EventInput {
+            event_id: absent_if_empty(event.event_id),
+            user_id: event.user_id,
+            item_id: event.item_id,
+            event_type: absent_if_empty(event.r#type),
+            value: event.value,
+            timestamp_ms: event.timestamp_ms,
+            session_id: absent_if_empty(event.session_id),
+            recommendation_id: absent_if_empty(event.recommendation_id),
+            position: event.position,
+            context: event.context,
+            import: (event.import != 0).then_some(event.import),
+        }
+    }
 }
 
 /// The result of ingesting one event, as reported to the client.

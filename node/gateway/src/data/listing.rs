@@ -3,30 +3,36 @@
 //! A page is read from the leader of the shard that owns the cursor's slot, and continues on the following shards until
 //! it is full. No node keeps any state between pages. An item or user that exists throughout a listing appears exactly
 //! once, because its place in the order never changes.
+//!
+//! A listing by prefix is sorted by id instead, so each of its pages is merged from all shards.
 
 use crate::gateway::Gateway;
 use crate::list_cursor::ListCursorCodec;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::splits::retry_after_splits;
 use docent_api::operations::Operation;
-use docent_proto::internal::shard::{ListRequest, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{FindItemsRequest, ListRequest, ShardRequest, ShardResponse};
 use docent_types::item::ItemState;
-use docent_types::listing::{DEFAULT_PAGE_LIMIT, ListPosition, PAGE_BYTES, Page, PageRequest, ShardPage};
+use docent_types::limits::MAX_ID_BYTES;
+use docent_types::listing::{
+    DEFAULT_PAGE_LIMIT, ListPosition, PAGE_BYTES, Page, PageRequest, PrefixPage, ShardPage, UserEventSample,
+};
 use docent_types::user::User;
-use docent_types::{Keyspace, Result, SLOTS};
+use docent_types::{Error, Keyspace, Result, SLOTS};
 use serde::Serialize;
 
 /// The memory that is reserved for a page, which is held once decoded and once encoded for the client.
 const PAGE_MEMORY_BYTES: usize = 2 * PAGE_BYTES;
 
-/// The operations that differ between listing items and listing users.
-struct ShardListing<T> {
+/// What differs between the kinds of listings.
+pub(super) struct ShardListing<T> {
     operation: Operation,
     keyspace: Keyspace,
     build_request: fn(ListRequest) -> ShardRequest,
     extract_page: fn(ShardResponse) -> Option<ShardPage<T>>,
 }
 
-const ITEM_LISTING: ShardListing<ItemState> = ShardListing {
+pub(super) const ITEM_LISTING: ShardListing<ItemState> = ShardListing {
     operation: Operation::ListItems,
     keyspace: Keyspace::Items,
     build_request: ShardRequest::ListItems,
@@ -46,16 +52,74 @@ const USER_LISTING: ShardListing<User> = ShardListing {
     },
 };
 
+pub(super) const EVENT_SAMPLE_LISTING: ShardListing<UserEventSample> = ShardListing {
+    operation: Operation::GetDataQuality,
+    keyspace: Keyspace::Users,
+    build_request: ShardRequest::SampleEvents,
+    extract_page: |response| match response {
+        ShardResponse::EventSamples(page) => Some(page),
+        _ => None,
+    },
+};
+
 impl Gateway {
     /// Returns a page of items. Stubs and items that are taken down are included, and deleted items are not.
     ///
     /// # Errors
     /// `Invalid` for a bad limit or cursor; the error of any shard that the page needs.
     pub async fn list_items(&self, request: PageRequest) -> Result<Page<ItemState>> {
-        let mut page = self.admit(Operation::ListItems, self.read_page(ITEM_LISTING, request)).await?;
+        let page = self.admit(Operation::ListItems, self.read_page(ITEM_LISTING, request)).await?;
+        Ok(self.present_items(page))
+    }
+
+    /// Like [`Gateway::list_items`], but returns only the items whose ids start with `prefix`, sorted by id.
+    ///
+    /// # Errors
+    /// `Invalid` for a bad prefix, limit or cursor; the error of any item shard.
+    pub async fn list_items_with_prefix(&self, prefix: &str, request: PageRequest) -> Result<Page<ItemState>> {
+        let work = retry_after_splits(|| self.read_prefix_page(prefix, &request));
+        let page = self.admit(Operation::ListItems, work).await?;
+        Ok(self.present_items(page))
+    }
+
+    fn present_items(&self, mut page: Page<ItemState>) -> Page<ItemState> {
         let mut ids = self.id_translator();
         page.entries.iter_mut().for_each(|state| ids.present_item(&mut state.item));
-        Ok(page)
+        page
+    }
+
+    async fn read_prefix_page(&self, prefix: &str, request: &PageRequest) -> Result<Page<ItemState>> {
+        if !(1..=MAX_ID_BYTES).contains(&prefix.len()) {
+            let message = format!("prefix must have 1 to {MAX_ID_BYTES} bytes; leave it out to list all items");
+            return Err(Error::invalid("prefix", message));
+        }
+        let budget = request.budget(DEFAULT_PAGE_LIMIT)?;
+        let view = self.metadata_view()?;
+        let cursors = ListCursorCodec::new(self, Operation::ListItems).with_scope(prefix);
+        let first_id: String = match &request.cursor {
+            Some(cursor) => cursors.decode(cursor)?,
+            None => prefix.to_owned(),
+        };
+        let deadline = self.write_deadline();
+        let reservation = self.inner.memory_budget.reserve(PAGE_MEMORY_BYTES, deadline).await?;
+
+        // Asking one shard at a time keeps two pages in memory, however many shards there are.
+        let mut page = PrefixPage::default();
+        for shard in view.shards(Keyspace::Items) {
+            let request = ShardRequest::FindItems(FindItemsRequest {
+                shard,
+                tenant: self.tenant(),
+                prefix: prefix.to_owned(),
+                first_id: first_id.clone(),
+                budget,
+            });
+            match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+                ShardResponse::FoundItems(shard_page) => page = page.merge(shard_page, budget),
+                _ => return Err(unexpected_shard_response(shard)),
+            }
+        }
+        reservation.hold_until_response_is_sent();
+        Ok(Page { entries: page.items, next_cursor: page.next_id.map(|id| cursors.encode(&id)) })
     }
 
     /// Returns a page of users. Erased users and aliases are not included.
@@ -67,7 +131,11 @@ impl Gateway {
         Ok(Page { entries: self.id_translator().present_users(page.entries)?, ..page })
     }
 
-    async fn read_page<T: Serialize>(&self, listing: ShardListing<T>, request: PageRequest) -> Result<Page<T>> {
+    pub(super) async fn read_page<T: Serialize>(
+        &self,
+        listing: ShardListing<T>,
+        request: PageRequest,
+    ) -> Result<Page<T>> {
         let mut budget = request.budget(DEFAULT_PAGE_LIMIT)?;
         let view = self.metadata_view()?;
         let cursors = ListCursorCodec::new(self, listing.operation);

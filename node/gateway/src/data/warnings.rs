@@ -17,11 +17,11 @@ pub struct EventWarning {
 }
 
 /// Maximum number of warnings in one response. Without it, each event of a batch could cause its own warning.
-const MAX_WARNINGS: usize = 50;
+pub(super) const MAX_WARNINGS: usize = 50;
 
 /// A reason why an event carries less signal than its client may expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum EventWarningKind {
+pub(super) enum EventWarningKind {
     UndeclaredType,
     MissingValue,
     OutsideScale,
@@ -45,7 +45,7 @@ impl FlaggedEvents {
     pub(crate) fn from_events(schema: &Schema, events: &[(usize, Event)]) -> FlaggedEvents {
         let mut flagged = Vec::new();
         for (batch_index, event) in events {
-            if let Some(kind) = check_event(schema, event) {
+            if let Some(kind) = check_event(schema, &event.event_type, event.value, event.timestamp_ms) {
                 flagged.push(FlaggedEvent { batch_index: *batch_index, event_type: event.event_type.clone(), kind });
             }
         }
@@ -77,18 +77,21 @@ impl FlaggedEvents {
 }
 
 /// Returns the first problem of an event, if it has any.
-fn check_event(schema: &Schema, event: &Event) -> Option<EventWarningKind> {
-    let Some(event_type) = schema.types.get(&*event.event_type) else {
+pub(super) fn check_event(
+    schema: &Schema,
+    type_name: &str,
+    value: Option<f32>,
+    timestamp_ms: i64,
+) -> Option<EventWarningKind> {
+    let Some(event_type) = schema.types.get(type_name) else {
         return Some(EventWarningKind::UndeclaredType);
     };
-    match event.value {
+    match value {
         None if event_type.is_conditional() => Some(EventWarningKind::MissingValue),
         Some(value) if event_type.scale.is_some_and(|scale| !scale.contains(value)) => {
             Some(EventWarningKind::OutsideScale)
         }
-        _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&event.timestamp_ms) => {
-            Some(EventWarningKind::TimestampInSeconds)
-        }
+        _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&timestamp_ms) => Some(EventWarningKind::TimestampInSeconds),
         _ => None,
     }
 }

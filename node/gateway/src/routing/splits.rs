@@ -109,6 +109,7 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         }
         ShardRequest::ListItems(list)
         | ShardRequest::ListUsers(list)
+        | ShardRequest::SampleEvents(list)
         | ShardRequest::ScanAudience(AudienceScanRequest { page: list, .. }) => {
             let owner = view.shard_for_slot(list.shard.keyspace, list.from.slot).ok()?;
             (&mut list.shard, owner)

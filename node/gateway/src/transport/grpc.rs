@@ -11,7 +11,7 @@ pub(crate) use error_kind_header::add_error_kind;
 
 use crate::data::export::PageStream;
 use crate::gateway::Gateway;
-use convert::{decode_event, decode_list, encode_list, parse_item_id, parse_user_id};
+use convert::{decode_list, encode_list, parse_item_id, parse_user_id};
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::query::with_list;
 use docent_proto::convert::{absent_if_empty, metadata, parse_item_ids, parse_keyspace, study};
@@ -73,13 +73,13 @@ fn join_token(status: docent_types::admission::JoinTokenStatus) -> v1::JoinToken
 impl Docent for GrpcService {
     async fn ingest_events(&self, request: Request<v1::IngestEventsRequest>) -> GrpcResult<v1::IngestEventsResponse> {
         let request = request.into_inner();
-        let events = request.events.into_iter().map(decode_event).collect();
+        let events = request.events.into_iter().map(Into::into).collect();
         let result = self.gateway.ingest_events(events, request.replace).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
     async fn import_events(&self, request: Request<v1::IngestEventsRequest>) -> GrpcResult<v1::IngestEventsResponse> {
-        let events = request.into_inner().events.into_iter().map(decode_event).collect();
+        let events = request.into_inner().events.into_iter().map(Into::into).collect();
         let result = self.gateway.import_events(events).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
@@ -264,8 +264,13 @@ impl Docent for GrpcService {
     }
 
     async fn list_items(&self, request: Request<v1::ListItemsRequest>) -> GrpcResult<v1::ListItemsResponse> {
-        let v1::ListItemsRequest { limit, cursor } = request.into_inner();
-        let result = self.gateway.list_items(convert::decode_page_request(limit, cursor)).await;
+        let v1::ListItemsRequest { limit, cursor, prefix } = request.into_inner();
+        let page_request = convert::decode_page_request(limit, cursor);
+        let result = if prefix.is_empty() {
+            self.gateway.list_items(page_request).await
+        } else {
+            self.gateway.list_items_with_prefix(&prefix, page_request).await
+        };
         to_grpc_response(result, |page| v1::ListItemsResponse {
             items: encode_list(page.entries),
             next_cursor: page.next_cursor.unwrap_or_default(),
@@ -525,6 +530,10 @@ impl Docent for GrpcService {
     async fn list_imports(&self, _: Request<v1::ListImportsRequest>) -> GrpcResult<v1::ListImportsResponse> {
         let result = self.gateway.list_imports().await;
         to_grpc_response(result, |imports| v1::ListImportsResponse { imports: encode_list(imports) })
+    }
+
+    async fn get_data_quality(&self, _: Request<v1::GetDataQualityRequest>) -> GrpcResult<v1::DataQualityReport> {
+        to_grpc_response(self.gateway.data_quality().await, convert::encode_data_quality_report)
     }
 
     type ExportEventsStream = GrpcStream<v1::EventPage>;

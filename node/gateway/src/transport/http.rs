@@ -9,8 +9,9 @@
 //! | `error`, `json` | conversion of errors and results into responses |
 //! | `data` | handlers for events, users and items |
 //! | `listing` | handlers for pages of items, users and jobs |
+//! | `imports` | handlers for imports, uploads and data quality |
 //! | `recommend` | handlers for recommendations |
-//! | `admin` | handlers for the cluster, models, jobs, imports and health |
+//! | `admin` | handlers for the cluster, models, jobs and health |
 //! | `audience`, `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
 
 mod admin;
@@ -19,6 +20,7 @@ pub(crate) mod body;
 mod data;
 pub(crate) mod error;
 mod experiments;
+mod imports;
 mod join_tokens;
 mod json;
 mod keys;
@@ -200,7 +202,12 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetRecommendationHistory => on(method, experiments::history),
         Route::GetOutcomes => on(method, experiments::outcomes),
 
-        Route::GetImports => on(method, admin::imports),
+        Route::GetImports => on(method, imports::list),
+        Route::PreviewImport => on(method, imports::preview),
+        Route::StartUpload => on(method, imports::start_upload),
+        Route::UploadChunk => on(method, imports::upload_chunk),
+        Route::GetDataQuality => on(method, imports::data_quality),
+
         Route::GetCluster => on_metadata_read(method, admin::cluster),
         Route::GetOverview => on(method, admin::overview),
         Route::ChangePlacement => on(method, admin::change_placement),

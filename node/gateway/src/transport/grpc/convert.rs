@@ -6,8 +6,9 @@ use crate::admin::cluster::{ClusterStatus, ModelListing};
 use crate::admin::recovery::ReplicaLogStatus;
 use crate::admin::schema::SchemaChangeResult;
 use crate::admin::training::JobStatus;
-use crate::data::events::{EventInput, EventResult, IngestResponse};
+use crate::data::events::{EventResult, IngestResponse};
 use crate::data::export::{RecommendationPage, VectorPage};
+use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
 use docent_api::purges::PurgeStatus;
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
@@ -41,22 +42,6 @@ pub(super) fn decode_list<T, U: TryFrom<T, Error = Error>>(field: &str, values: 
 /// Converts every element of a list whose conversion cannot fail.
 pub(super) fn encode_list<T: Into<U>, U>(values: Vec<T>) -> Vec<U> {
     values.into_iter().map(Into::into).collect()
-}
-
-pub(super) fn decode_event(event: v1::Event) -> EventInput {
-    EventInput {
-        event_id: absent_if_empty(event.event_id),
-        user_id: event.user_id,
-        item_id: event.item_id,
-        event_type: absent_if_empty(event.r#type),
-        value: event.value,
-        timestamp_ms: event.timestamp_ms,
-        session_id: absent_if_empty(event.session_id),
-        recommendation_id: absent_if_empty(event.recommendation_id),
-        position: event.position,
-        context: event.context,
-        import: (event.import != 0).then_some(event.import),
-    }
 }
 
 fn encode_event_results(results: Vec<EventResult>) -> Vec<v1::EventResult> {
@@ -188,4 +173,17 @@ pub(super) fn encode_recommendation_page(page: RecommendationPage) -> v1::Recomm
         item_ids: encode_list(item_ids),
     });
     v1::RecommendationPage { version: page.version, users: users.collect(), warnings: page.warnings }
+}
+
+pub(super) fn encode_data_quality_report(report: DataQualityReport) -> v1::DataQualityReport {
+    let DataSampleSize { users, events, items, has_all_events, has_all_items } = report.sample;
+    let warnings = report
+        .warnings
+        .into_iter()
+        .map(|DataQualityWarning { kind, message, fix }| v1::DataQualityWarning { kind, message, fix });
+    v1::DataQualityReport {
+        measured_at_ms: report.measured_at_ms,
+        sample: Some(v1::DataSampleSize { users, events, items, has_all_events, has_all_items }),
+        warnings: warnings.collect(),
+    }
 }

@@ -1,4 +1,4 @@
-//! Handlers for the cluster, models, jobs, imports, health, metrics and the OpenAPI document.
+//! Handlers for the cluster, models, jobs, health, metrics and the OpenAPI document.
 
 use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
@@ -9,7 +9,6 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
-use docent_api::imports::ListImportsResponse;
 use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
 use docent_api::operations::Operation;
@@ -49,11 +48,6 @@ pub(super) async fn models(State(app): State<HttpState>) -> JsonResult<ListModel
 pub(super) async fn job(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Job> {
     let job_id = decode_segment(path)?.parse().map_err(|_| Error::invalid("job", "the id of a job is a number"))?;
     Ok(axum::Json(app.gateway.get_job(job_id).await?.into()))
-}
-
-pub(super) async fn imports(State(app): State<HttpState>) -> JsonResult<ListImportsResponse> {
-    let imports = app.gateway.list_imports().await?;
-    Ok(axum::Json(ListImportsResponse { imports: imports.into_iter().map(Into::into).collect() }))
 }
 
 /// Parses the number in a path segment such as `7:activate`. `field` names the number in errors.

@@ -7,12 +7,26 @@ use docent_api::items::{Item, ListItemsResponse};
 use docent_api::jobs::ListJobsResponse;
 use docent_api::users::{ListUsersResponse, User};
 use docent_types::listing::PageRequest;
+use serde::Deserialize;
+
+/// The query parameters of a listing of items.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListItemsParams {
+    limit: Option<u32>,
+    cursor: Option<String>,
+    prefix: Option<String>,
+}
 
 pub(super) async fn items(
     State(app): State<HttpState>,
-    StrictQuery(request): StrictQuery<PageRequest>,
+    StrictQuery(params): StrictQuery<ListItemsParams>,
 ) -> JsonResult<ListItemsResponse> {
-    let page = app.gateway.list_items(request).await?;
+    let request = PageRequest { limit: params.limit, cursor: params.cursor };
+    let page = match &params.prefix {
+        Some(prefix) => app.gateway.list_items_with_prefix(prefix, request).await?,
+        None => app.gateway.list_items(request).await?,
+    };
     let schema = app.gateway.current_schema();
     let items = page.entries.into_iter().map(|item| Item::from_state(item, &schema.attributes.items)).collect();
     Ok(axum::Json(ListItemsResponse { items, next_cursor: page.next_cursor }))

@@ -1,0 +1,137 @@
+//! Tests the import of files through a node, the search for items by prefix, and the warnings about data quality.
+
+use crate::importing::run;
+use crate::support::{must, start_single_node};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use docent_chaos::client::NodeClient;
+use serde_json::{Value, json};
+
+const MOVIE_COUNT: usize = 300;
+const USER_COUNT: usize = 100;
+/// With these, the ratings need two batches.
+const RATINGS_PER_USER: usize = 120;
+
+fn upload_request(name: &str, content: &str) -> Value {
+    let file = json!({ "name": name, "size_bytes": content.len(), "modified_ms": 1_700_000_000_000_i64 });
+    json!({ "file": file, "data": STANDARD.encode(content) })
+}
+
+fn chunk_request(content: &str, progress: &Value) -> Value {
+    let next = &progress["next"];
+    let rest = &content.as_bytes()[next["offset"].as_u64().unwrap() as usize..];
+    json!({ "cursor": next["cursor"], "data": STANDARD.encode(&rest[..next["length"].as_u64().unwrap() as usize]) })
+}
+
+/// Uploads a file, and returns the response to every request.
+fn upload(client: &NodeClient, name: &str, content: &str) -> Vec<Value> {
+    let mut responses = vec![must(client.post("/v1/imports:start", &upload_request(name, content)))];
+    while let Some(progress) = responses.last().filter(|progress| progress.get("next").is_some()) {
+        let request = chunk_request(content, progress);
+        responses.push(must(client.post("/v1/imports:upload", &request)));
+    }
+    responses
+}
+
+fn texts(list: &Value, field: &str) -> Vec<String> {
+    list.as_array().unwrap().iter().map(|entry| entry[field].as_str().unwrap().to_owned()).collect()
+}
+
+fn movies_csv() -> String {
+    let lines: String =
+        (0..MOVIE_COUNT).map(|movie| format!("{movie},\"Film, The ({})\",Drama\n", 1700 + movie)).collect();
+    format!("movieId,title,genres\n{lines}")
+}
+
+/// Returns ratings from the year 2001, whose last line is invalid.
+fn ratings_csv() -> String {
+    let mut text = "userId,movieId,rating,timestamp\n".to_owned();
+    for user in 0..USER_COUNT {
+        for movie in user..user + RATINGS_PER_USER {
+            text += &format!("person-{user},{movie},{},{}\n", 1 + movie % 10, 1_000_000_000 + movie);
+        }
+    }
+    text + "person-0,1,good,1000000000\n"
+}
+
+#[test]
+fn uploaded_files_are_imported_as_by_the_command_and_can_be_inspected() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let dir = tempfile::tempdir().unwrap();
+    let docent = |commands: &str| run(&cluster, dir.path(), commands, commands);
+    let movies = movies_csv();
+    let ratings = ratings_csv();
+    assert_eq!(texts(&must(client.get("/v1/data-quality"))["warnings"], "kind"), ["no_events"]);
+
+    // A preview changes nothing.
+    let preview = must(client.post("/v1/imports:preview", &upload_request("ratings.csv", &ratings)));
+    assert_eq!((&preview["kind"], &preview["dataset"]), (&json!("events"), &json!("movielens")));
+    assert_eq!(texts(&preview["columns"], "field"), ["user_id", "item_id", "value", "timestamp"]);
+    assert_eq!(preview["events"][0]["timestamp"], 1_000_000_000_000_i64);
+    assert!(preview["event_types"][0]["meaning"].as_str().unwrap().contains("scale 1 to 10"), "{preview}");
+    assert!(must(client.get("/v1/schema"))["types"]["rating"].get("scale").is_none());
+    let tags = upload_request("tags.csv", "userId,movieId,tag,timestamp\n1,2,funny,1000000000\n");
+    assert!(must(client.post("/v1/imports:preview", &tags))["skip_reason"].is_string());
+
+    // Each kind of rows needs its own role, even with a cursor that another key has obtained.
+    let ingest_key = must(client.post("/v1/keys", &json!({ "roles": ["ingest"] })));
+    let ingest_client = client.with_key(ingest_key["secret"].as_str());
+    assert_eq!(ingest_client.post("/v1/imports:start", &upload_request("movies.csv", &movies)).unwrap().0, 403);
+    let responses = upload(&client, "movies.csv", &movies);
+    assert_eq!(ingest_client.post("/v1/imports:upload", &chunk_request(&movies, &responses[0])).unwrap().0, 403);
+    assert_eq!(must(client.get("/v1/items/295"))["published"], "1995-01-01T00:00:00Z");
+
+    // Consent applies, and a repeated chunk adds nothing.
+    upload(&ingest_client, "users.jsonl", "{\"uid\":\"person-1\",\"city\":\"Ulm\"}\n");
+    assert_eq!(must(client.get("/v1/users/person-1"))["attributes"]["city"], "Ulm");
+    must(client.put("/v1/users/person-1/consent", &json!({ "collect": false, "recommend": true, "train": true })));
+    let responses = upload(&client, "ratings.csv", &ratings);
+    let stored_count = (USER_COUNT - 1) * RATINGS_PER_USER;
+    let [started, _, finished] = &responses[..] else { panic!("{responses:?} are not three responses") };
+    assert_eq!(finished["counts"]["accepted"], stored_count);
+    assert_eq!(finished["counts"]["not_collected"], RATINGS_PER_USER);
+    assert_eq!(finished["rejected"][0]["line"], ratings.lines().count());
+    assert_eq!(must(client.post("/v1/imports:upload", &chunk_request(&ratings, started)))["counts"]["accepted"], 0);
+    assert_eq!(must(client.get("/v1/schema"))["types"]["rating"]["scale"], json!([1.0, 10.0]));
+
+    // The command finds the same events.
+    std::fs::write(dir.path().join("ratings.csv"), &ratings).unwrap();
+    docent("docent import csv ratings.csv --max-errors 1");
+    let imports = &must(client.get("/v1/imports"))["imports"];
+    assert_eq!(texts(imports, "source"), ["upload movies.csv", "upload ratings.csv", "csv ratings.csv"]);
+    assert_eq!((&imports[1]["accepted"], &imports[1]["rejected"]), (&json!(stored_count), &json!(1)));
+    assert_eq!((&imports[2]["accepted"], &imports[2]["duplicate"]), (&json!(0), &json!(stored_count)));
+
+    check_listing_by_prefix(&client);
+    assert!(docent("docent items list --prefix 299").contains("(1999)"));
+
+    let report = must(client.get("/v1/data-quality"));
+    let sample = json!({ "users": 99, "events": 9_900, "items": 300, "has_all_events": false, "has_all_items": true });
+    assert_eq!((&report["sample"], texts(&report["warnings"], "kind")), (&sample, vec!["no_recent_events".into()]));
+    client.ingest(&[json!({ "user_id": "ann", "item_id": "1", "type": "wish" })]).unwrap();
+    let printed = docent("docent data-quality");
+    assert!(printed.contains("1 of 9,901 checked events have the type \"wish\""), "{printed}");
+
+    docent("docent imports undo 2");
+    assert_eq!(must(client.get("/v1/users/person-0"))["events"], 0);
+}
+
+/// Checks that the pages of a listing by prefix are sorted, complete, and bound to their prefix.
+fn check_listing_by_prefix(client: &NodeClient) {
+    let first_page = must(client.get("/v1/items?prefix=1&limit=40"));
+    let mut listed = texts(&first_page["items"], "item_id");
+    let mut page = first_page.clone();
+    while let Some(cursor) = page["next_cursor"].as_str() {
+        page = must(client.get(&format!("/v1/items?prefix=1&limit=40&cursor={cursor}")));
+        listed.extend(texts(&page["items"], "item_id"));
+    }
+    let mut expected: Vec<String> =
+        (0..MOVIE_COUNT).map(|id| id.to_string()).filter(|id| id.starts_with('1')).collect();
+    expected.sort();
+    assert_eq!(listed, expected);
+
+    let cursor = first_page["next_cursor"].as_str().unwrap();
+    assert_eq!(client.get(&format!("/v1/items?prefix=2&cursor={cursor}")).unwrap().0, 400);
+    assert_eq!(must(client.get("/v1/items?prefix=x")), json!({ "items": [] }));
+}

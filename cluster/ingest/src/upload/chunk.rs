@@ -1,0 +1,69 @@
+//! Reads the whole rows of a chunk, and finds the byte at which the next row starts.
+//!
+//! A chunk may end anywhere, even inside a character or a quoted field. Reading past its end is an error instead of the
+//! end of the file, so a source yields no row that later bytes could change.
+
+use crate::file::InputFile;
+use crate::row::{ImportRecord, ImportSource, SourceRow};
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
+
+/// Reading stops after this many rejected rows, which bounds the size of a response.
+const MAX_REJECTED_ROWS: usize = 1_000;
+
+/// When to stop reading a chunk that has more rows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowLimits {
+    pub(super) max_rows: usize,
+    /// Reading stops with the record that brings their memory to this size.
+    pub(super) max_bytes: usize,
+}
+
+/// The rows that were read from a chunk.
+pub(super) struct ChunkRows<T> {
+    pub(super) rows: Vec<SourceRow<T>>,
+    /// The number of the input's lines that have been dealt with.
+    pub(super) lines_read: u64,
+}
+
+/// Reads rows from a source of `input` until a limit is reached or no whole row is left.
+pub(super) fn read_rows<S: ImportSource>(source: &mut S, input: &InputFile, limits: RowLimits) -> ChunkRows<S::Record> {
+    let mut rows = Vec::new();
+    let mut lines_read = input.lines_read();
+    let mut bytes = 0;
+    let mut rejected_count = 0;
+    while rows.len() < limits.max_rows && bytes < limits.max_bytes && rejected_count < MAX_REJECTED_ROWS {
+        // Text in memory can fail to be read only because the chunk has ended.
+        let Ok(row) = source.next_row() else { break };
+        lines_read = input.lines_read();
+        let Some(row) = row else { break };
+        match &row.record {
+            Ok(record) => bytes += record.size_bytes(),
+            Err(_) => rejected_count += 1,
+        }
+        rows.push(row);
+    }
+    ChunkRows { rows, lines_read }
+}
+
+/// Returns a line feed in `encoding`. No supported encoding has these bytes inside another character.
+pub(super) fn line_feed(encoding: &'static Encoding) -> &'static [u8] {
+    if encoding == UTF_16LE {
+        b"\n\0"
+    } else if encoding == UTF_16BE {
+        b"\0\n"
+    } else {
+        b"\n"
+    }
+}
+
+/// Returns the length of the first `line_count` lines of `text`, including their line breaks.
+pub(super) fn length_of_lines(text: &[u8], line_count: u64, encoding: &'static Encoding) -> usize {
+    let Some(last_line) = (line_count as usize).checked_sub(1) else { return 0 };
+    let line_feed = line_feed(encoding);
+    let mut line_feeds = text.chunks_exact(line_feed.len()).enumerate().filter(|(_, unit)| *unit == line_feed);
+    match line_feeds.nth(last_line) {
+        Some((index, _)) => (index + 1) * line_feed.len(),
+        // The last line of a file needs no line break.
+        None => text.len(),
+    }
+}

@@ -1,0 +1,351 @@
+//! Warnings about the stored data, from a sample whose size does not depend on the amount of data.
+//!
+//! The sample is the first page of the users who have events, and the first page of the items. Listings are ordered by a
+//! hash of the id, so a first page is a uniform sample, and the same one on every call. It shows what is common, and can
+//! miss what is rare, such as one crawler among a million users.
+
+use crate::data::listing::{EVENT_SAMPLE_LISTING, ITEM_LISTING};
+use crate::data::warnings::{self, EventWarningKind, MAX_WARNINGS};
+use crate::gateway::Gateway;
+use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
+use docent_api::operations::Operation;
+use docent_ingest::messages::{format_count, format_time, pluralize};
+use docent_types::Result;
+use docent_types::item::Item;
+use docent_types::listing::{MAX_PAGE_LIMIT, PAGE_BYTES, PageRequest, SampledEvent, UserEventSample};
+use docent_types::schema::Schema;
+use std::collections::BTreeMap;
+
+/// The memory that the decoded events of a page take in addition to what is reserved for any page.
+const SAMPLE_MEMORY_BYTES: usize = 8 * PAGE_BYTES;
+/// Shares of fewer users or items than this say little, and neither do shares of fewer events than the next.
+const MIN_USERS_OR_ITEMS: usize = 20;
+const MIN_EVENTS: usize = 100;
+/// One user with this many events is suspicious however few other users there are.
+const MIN_EVENTS_OF_CRAWLER: u64 = 10_000;
+/// The percentage from which one user or item dominates the events, and from which items lack something too often.
+const LARGE_PERCENT: usize = 20;
+/// The percentage from which a property is the rule.
+const MAJORITY_PERCENT: usize = 50;
+/// The percentage of events that should at least be likes.
+const MIN_LIKE_PERCENT: usize = 1;
+/// A timestamp that is further ahead than this is not explained by the drift of a clock.
+const MAX_CLOCK_DRIFT_MS: i64 = 10 * 60_000;
+/// The data is stale if its newest event is older than this.
+const STALE_AFTER_DAYS: i64 = 30;
+const DAY_MS: i64 = 86_400_000;
+
+impl Gateway {
+    /// Reads a sample of the events and items, and returns warnings about it. They name no user.
+    ///
+    /// # Errors
+    /// The error of any shard that the sample needs.
+    pub async fn data_quality(&self) -> Result<DataQualityReport> {
+        let work = async {
+            let reservation = self.inner.memory_budget.reserve(SAMPLE_MEMORY_BYTES, self.write_deadline()).await?;
+            reservation.hold_until_response_is_sent();
+            let first_page = PageRequest { limit: Some(MAX_PAGE_LIMIT), cursor: None };
+            let users = self.read_page(EVENT_SAMPLE_LISTING, first_page.clone()).await?;
+            let items = self.read_page(ITEM_LISTING, first_page).await?;
+
+            let schema = self.current_schema();
+            let sample = DataSample {
+                users: &users.entries,
+                events: users.entries.iter().flat_map(|user| &user.events).collect(),
+                items: items.entries.iter().map(|state| &state.item).collect(),
+                schema: &schema,
+                now_ms: self.inner.clock.now_ms(),
+            };
+            let size = DataSampleSize {
+                users: sample.users.len() as u64,
+                events: sample.events.len() as u64,
+                items: sample.items.len() as u64,
+                has_all_events: users.next_cursor.is_none() && sample.counted_events() == sample.events.len() as u64,
+                has_all_items: items.next_cursor.is_none(),
+            };
+            Ok(DataQualityReport { measured_at_ms: sample.now_ms, sample: size, warnings: sample.warnings() })
+        };
+        self.admit(Operation::GetDataQuality, work).await
+    }
+}
+
+/// The data that the checks look at. Each check is a method that returns its warning.
+struct DataSample<'a> {
+    users: &'a [UserEventSample],
+    /// The sampled events of all `users`.
+    events: Vec<&'a SampledEvent>,
+    items: Vec<&'a Item>,
+    schema: &'a Schema,
+    now_ms: i64,
+}
+
+impl DataSample<'_> {
+    fn warnings(&self) -> Vec<DataQualityWarning> {
+        let mut found = self.ingestion_warnings();
+        let checks = [
+            self.no_events(),
+            self.few_likes(),
+            self.future_timestamps(),
+            self.same_timestamp(),
+            self.no_recent_events(),
+            self.single_event_users(),
+            self.dominant_user(),
+            self.dominant_item(),
+            self.items_without_metadata(),
+            self.items_without_title(),
+        ];
+        found.extend(checks.into_iter().flatten());
+        found
+    }
+
+    /// Returns the number of events that the sampled users have, including those that were not sampled.
+    fn counted_events(&self) -> u64 {
+        self.users.iter().map(|user| user.event_count).sum()
+    }
+
+    /// Formats a number of events, as in `12 of 5,000 checked events`.
+    fn describe_events(&self, count: usize) -> String {
+        describe_share(count, self.events.len(), "event")
+    }
+
+    /// Repeats the warnings that the events would get if they were sent now, once for each type and problem.
+    fn ingestion_warnings(&self) -> Vec<DataQualityWarning> {
+        let mut counts: BTreeMap<(EventWarningKind, &str), usize> = BTreeMap::new();
+        for event in &self.events {
+            if let Some(kind) = warnings::check_event(self.schema, &event.event_type, event.value, event.timestamp_ms) {
+                *counts.entry((kind, &event.event_type)).or_default() += 1;
+            }
+        }
+        let mut counts: Vec<_> = counts.into_iter().collect();
+        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+
+        let mut found = Vec::new();
+        for ((kind, type_name), count) in counts.into_iter().take(MAX_WARNINGS) {
+            let events = format!("{} have the type {type_name:?}", self.describe_events(count));
+            found.push(match kind {
+                EventWarningKind::UndeclaredType => warning(
+                    "undeclared_type",
+                    format!("{events}, which the schema does not declare, so they have no effect"),
+                    "declare the type with `docent schema apply`; the stored events then count without a new import",
+                ),
+                EventWarningKind::MissingValue => warning(
+                    "missing_value",
+                    format!("{events} and no value, so they are neither likes nor dislikes"),
+                    "send the rating as the value, or give events without a rating another type",
+                ),
+                EventWarningKind::OutsideScale => warning(
+                    "outside_scale",
+                    format!("{events} and a value outside its scale"),
+                    "declare the right `scale = [MIN, MAX]` with `docent schema apply`, or use one type for each scale",
+                ),
+                EventWarningKind::TimestampInSeconds => warning(
+                    "timestamp_in_seconds",
+                    format!("{events} and are from before 1973, so their timestamps are probably in seconds"),
+                    "send numeric timestamps in milliseconds since 1970",
+                ),
+            });
+        }
+        found
+    }
+
+    fn no_events(&self) -> Option<DataQualityWarning> {
+        let message = "there are no events, so no model can be trained".to_owned();
+        let fix = "import a file with `docent import csv`, or send events to `POST /v1/events`";
+        self.events.is_empty().then(|| warning("no_events", message, fix))
+    }
+
+    fn few_likes(&self) -> Option<DataQualityWarning> {
+        let likes = self.events.iter().filter(|event| self.schema.signal(&event.event_type, event.value) > 0.0);
+        let count = likes.count();
+        if reaches_percent(count, self.events.len(), MIN_LIKE_PERCENT) {
+            return None;
+        }
+        let message = format!("{} count as likes, and models learn from likes", self.describe_events(count));
+        let fix =
+            "check the meanings and thresholds in `docent schema show`, and correct them with `docent schema apply`";
+        Some(warning("few_likes", message, fix))
+    }
+
+    fn future_timestamps(&self) -> Option<DataQualityWarning> {
+        let count = self.events.iter().filter(|event| event.timestamp_ms > self.now_ms + MAX_CLOCK_DRIFT_MS).count();
+        let message = format!("{} have a time in the future", self.describe_events(count));
+        let fix = "check the sender's clock, and give times with their offset from UTC";
+        (count > 0).then(|| warning("future_timestamps", message, fix))
+    }
+
+    fn same_timestamp(&self) -> Option<DataQualityWarning> {
+        let counts = count_values(self.events.iter().map(|event| event.timestamp_ms));
+        let (timestamp_ms, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        if self.events.len() < MIN_EVENTS || !reaches_percent(count, self.events.len(), MAJORITY_PERCENT) {
+            return None;
+        }
+        let message = format!(
+            "{} have the same time, {}, as when a file has no timestamps, so their order and trends are unknown",
+            self.describe_events(count),
+            format_time(timestamp_ms)
+        );
+        let fix = "if the file has times, undo its import with `docent imports undo`, and import it again with its \
+                   column mapped to `timestamp`";
+        Some(warning("same_timestamp", message, fix))
+    }
+
+    fn no_recent_events(&self) -> Option<DataQualityWarning> {
+        let newest_ms = self.events.iter().map(|event| event.timestamp_ms).max()?;
+        if newest_ms >= self.now_ms - STALE_AFTER_DAYS * DAY_MS {
+            return None;
+        }
+        let message = format!(
+            "no checked event is from the last {STALE_AFTER_DAYS} days; the newest is from {}",
+            format_time(newest_ms)
+        );
+        let fix = "send current events to `POST /v1/events`; for a historical dataset, this is expected";
+        Some(warning("no_recent_events", message, fix))
+    }
+
+    fn single_event_users(&self) -> Option<DataQualityWarning> {
+        let count = self.users.iter().filter(|user| user.event_count == 1).count();
+        if self.users.len() < MIN_USERS_OR_ITEMS || !reaches_percent(count, self.users.len(), MAJORITY_PERCENT) {
+            return None;
+        }
+        let message = format!(
+            "{} have only one event, which does not show what items go together",
+            describe_share(count, self.users.len(), "user")
+        );
+        let fix = "check that a person keeps one user id across visits, and send views and clicks as well as purchases";
+        Some(warning("single_event_users", message, fix))
+    }
+
+    fn dominant_user(&self) -> Option<DataQualityWarning> {
+        let count = self.users.iter().map(|user| user.event_count).max()?;
+        let total = self.counted_events();
+        let is_comparable = self.users.len() >= MIN_USERS_OR_ITEMS && total >= MIN_EVENTS as u64;
+        let is_dominant = reaches_percent(count as usize, total as usize, LARGE_PERCENT);
+        if !is_dominant || (!is_comparable && count < MIN_EVENTS_OF_CRAWLER) {
+            return None;
+        }
+        let message = format!(
+            "one user has {} of the {} of {}, as a crawler, a test account or an id for all guests would",
+            format_count(count),
+            pluralize(total, "event"),
+            pluralize(self.users.len() as u64, "checked user")
+        );
+        let fix = "find the user by the number of events in `docent users list --limit 1000`, and if it is not a \
+                   person, remove it with `docent users erase`";
+        Some(warning("dominant_user", message, fix))
+    }
+
+    fn dominant_item(&self) -> Option<DataQualityWarning> {
+        let counts = count_values(self.events.iter().map(|event| event.item_id.as_str()));
+        if counts.len() < MIN_USERS_OR_ITEMS || self.events.len() < MIN_EVENTS {
+            return None;
+        }
+        let (item_id, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        let message = format!("{} are on the item {item_id:?}", self.describe_events(count));
+        let fix = "if it is a placeholder, a fee or a start page, take it down with `docent items take-down`";
+        reaches_percent(count, self.events.len(), LARGE_PERCENT).then(|| warning("dominant_item", message, fix))
+    }
+
+    fn items_without_metadata(&self) -> Option<DataQualityWarning> {
+        let count = self.items.iter().filter(|item| has_only_id(item)).count();
+        if count == 0 || !reaches_percent(count, self.items.len(), LARGE_PERCENT) {
+            return None;
+        }
+        let message = format!(
+            "{} have only an id, so filters and similarity by content do not apply to them",
+            describe_share(count, self.items.len(), "item")
+        );
+        let fix = "import the catalog with `docent import items`, and check that it has the same ids as the events";
+        Some(warning("items_without_metadata", message, fix))
+    }
+
+    fn items_without_title(&self) -> Option<DataQualityWarning> {
+        let count = self.items.iter().filter(|item| item.title.is_none() && !has_only_id(item)).count();
+        if count == 0 || !reaches_percent(count, self.items.len(), LARGE_PERCENT) {
+            return None;
+        }
+        let message = format!("{} have metadata but no title", describe_share(count, self.items.len(), "item"));
+        let fix = "import the items again with the column of their names mapped to `title`";
+        Some(warning("items_without_title", message, fix))
+    }
+}
+
+fn warning(kind: &str, message: String, fix: &str) -> DataQualityWarning {
+    DataQualityWarning { kind: kind.to_owned(), message, fix: fix.to_owned() }
+}
+
+fn describe_share(count: usize, total: usize, noun: &str) -> String {
+    format!("{} of {}", format_count(count as u64), pluralize(total as u64, &format!("checked {noun}")))
+}
+
+fn reaches_percent(count: usize, total: usize, percent: usize) -> bool {
+    100 * count >= percent * total
+}
+
+fn count_values<T: Ord>(values: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
+    let mut counts = BTreeMap::new();
+    for value in values {
+        *counts.entry(value).or_default() += 1;
+    }
+    counts
+}
+
+fn has_only_id(item: &Item) -> bool {
+    *item == Item::stub(item.item_id.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::ItemId;
+
+    const NOW_MS: i64 = 1_800_000_000_000;
+
+    /// Returns the kinds of the warnings about 40 users with 5 purchases each and 10 items, after `spoil` changed them.
+    fn warning_kinds(spoil: impl FnOnce(&mut Vec<UserEventSample>, &mut Vec<Item>)) -> Vec<String> {
+        let mut users = Vec::new();
+        for user in 0..40 {
+            let events = (user..user + 5).map(|number| SampledEvent {
+                item_id: number.to_string(),
+                event_type: "purchase".to_owned(),
+                value: None,
+                timestamp_ms: NOW_MS - number,
+            });
+            users.push(UserEventSample { event_count: 5, events: events.collect() });
+        }
+        let mut items = vec![Item { title: Some("Lamp".to_owned()), ..Item::stub(ItemId::new("i").unwrap()) }; 10];
+        spoil(&mut users, &mut items);
+        let events = users.iter().flat_map(|user| &user.events).collect();
+        let schema = &Schema::default();
+        let sample = DataSample { users: &users, events, items: items.iter().collect(), schema, now_ms: NOW_MS };
+        sample.warnings().into_iter().map(|warning| warning.kind).collect()
+    }
+
+    fn kinds_after_changing_events(change: impl Fn(&mut SampledEvent)) -> Vec<String> {
+        warning_kinds(|users, _| users.iter_mut().flat_map(|user| &mut user.events).for_each(change))
+    }
+
+    #[test]
+    fn sound_data_has_no_warning_and_each_defect_has_its_own() {
+        assert_eq!(warning_kinds(|_, _| {}), [""; 0]);
+        assert_eq!(warning_kinds(|users, _| users.clear()), ["no_events"]);
+        assert_eq!(warning_kinds(|users, _| users[0].event_count = 100), ["dominant_user"]);
+        assert_eq!(warning_kinds(|users, _| users[0].events[0].event_type = "rating".into()), ["missing_value"]);
+        assert_eq!(warning_kinds(|users, _| users[0].events[0].timestamp_ms /= 1_000), ["timestamp_in_seconds"]);
+        assert_eq!(warning_kinds(|users, _| users[0].events[0].timestamp_ms += DAY_MS), ["future_timestamps"]);
+        let kinds = warning_kinds(|users, _| users.iter_mut().for_each(|user| user.event_count = 1));
+        assert_eq!(kinds, ["single_event_users"]);
+        let kinds = warning_kinds(|users, _| users.iter_mut().for_each(|user| user.events[0].item_id = "fee".into()));
+        assert_eq!(kinds, ["dominant_item"]);
+
+        let kinds = kinds_after_changing_events(|event| event.event_type = "wish".into());
+        assert_eq!(kinds, ["undeclared_type", "few_likes"]);
+        assert_eq!(kinds_after_changing_events(|event| event.timestamp_ms = NOW_MS), ["same_timestamp"]);
+        assert_eq!(kinds_after_changing_events(|event| event.timestamp_ms -= 31 * DAY_MS), ["no_recent_events"]);
+
+        let kinds = warning_kinds(|_, items| {
+            items[..4].iter_mut().for_each(|item| item.title = None);
+            items[..2].iter_mut().for_each(|item| item.categories.push("light".to_owned()));
+        });
+        assert_eq!(kinds, ["items_without_metadata", "items_without_title"]);
+    }
+}

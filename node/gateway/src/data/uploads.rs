@@ -1,0 +1,342 @@
+//! Imports a file that a client sends in chunks.
+//!
+//! [`docent_ingest::upload`] turns each chunk into one batch, which is stored by the operation that `docent import`
+//! calls, with its permission, pseudonyms and consent checks. The state between two chunks is in the client's cursor, so
+//! a node keeps nothing, and the file's bytes exist only in the memory of one request.
+
+use crate::data::events::{EventInput, IngestOutcome};
+use crate::gateway::Gateway;
+use crate::list_cursor::ListCursorCodec;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use docent_api::imports::ImportCounts;
+use docent_api::operations::Operation;
+use docent_api::uploads::{
+    ImportKind, ImportPreview, ImportWarning, NextChunk, RejectedLine, UploadChunkRequest, UploadProgress,
+    UploadRequest,
+};
+use docent_ingest::rating_scale::ScaleDeclaration;
+use docent_ingest::row::{EntityUpdate, RejectReason, SourceRow};
+use docent_ingest::upload::{InspectedUpload, UploadReader, UploadRows, inspect_upload};
+use docent_ingest::warnings::ImportWarnings;
+use docent_proto::v1;
+use docent_runtime::threads::block_in_place_if;
+use docent_types::import::{ImportEntry, ItemUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
+use docent_types::schema::EventType;
+use docent_types::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The limit on a cursor. The limits on the header, the options, the columns and the warnings keep it below this.
+const MAX_CURSOR_BYTES: usize = 2 << 20;
+/// The most memory that rows take for each byte of their text, as in a file with many empty cells.
+const ROW_BYTES_PER_TEXT_BYTE: usize = 128;
+/// The most memory that the rows of a sample or a batch take, with the line that is being parsed.
+const MAX_ROW_BYTES: usize = 32 << 20;
+
+/// The state of an upload between two requests.
+#[derive(Serialize, Deserialize)]
+struct UploadCursor {
+    reader: UploadReader,
+    /// The import's entry in the list, if it has one.
+    import: Option<ImportEntry>,
+    counts: ImportCounts,
+    /// The number of rows for each warning.
+    warnings: BTreeMap<String, u64>,
+}
+
+/// The outcomes of the rows of one chunk.
+#[derive(Default)]
+struct ChunkOutcome {
+    counts: ImportCounts,
+    rejected: Vec<RejectedLine>,
+    warnings: ImportWarnings,
+}
+
+/// The records of a chunk that are ready to be stored.
+struct RecordBatch<T> {
+    records: Vec<T>,
+    /// The line number of each record.
+    lines: Vec<u64>,
+}
+
+impl ChunkOutcome {
+    fn reject(&mut self, line: u64, reason: impl Into<RejectReason>) {
+        self.counts.rejected += 1;
+        self.rejected.push(reason.into().at_line(line));
+    }
+
+    /// Converts the rows' records, and rejects the rows that could not be read or converted.
+    fn collect_batch<T, U>(
+        &mut self,
+        rows: Vec<SourceRow<T>>,
+        mut convert: impl FnMut(T) -> Result<U>,
+    ) -> RecordBatch<U> {
+        let mut batch = RecordBatch { records: Vec::new(), lines: Vec::new() };
+        for SourceRow { line, record } in rows {
+            match record.and_then(|record| Ok(convert(record)?)) {
+                Ok(record) => {
+                    batch.records.push(record);
+                    batch.lines.push(line);
+                }
+                Err(reason) => self.reject(line, reason),
+            }
+        }
+        batch
+    }
+
+    /// Counts the outcome of a batch of updates, which came from `lines`.
+    fn add_updates(&mut self, lines: &[u64], outcome: UpdateOutcome) {
+        self.counts.deleted += outcome.skipped.len() as u64;
+        self.counts.accepted += lines.len().saturating_sub(outcome.skipped.len() + outcome.rejected.len()) as u64;
+        for rejected in outcome.rejected {
+            self.reject(lines.get(rejected.index as usize).copied().unwrap_or_default(), rejected.error);
+        }
+        if outcome.removals > 0 {
+            self.warnings.record_many("an empty cell or a null removed stored values", outcome.removals.into());
+        }
+    }
+}
+
+impl Gateway {
+    /// Shows how a file would be imported.
+    ///
+    /// # Errors
+    /// `Invalid` for a bad option, and for a file that is empty or not plain text.
+    pub async fn preview_import(&self, request: UploadRequest) -> Result<ImportPreview> {
+        Ok(self.admit(Operation::PreviewImport, self.inspect_head(request)).await?.preview)
+    }
+
+    /// Prepares the import of a file, and returns the first chunk to send. No row is stored yet, so a call whose response
+    /// is lost leaves at most an unfinished entry in the list of imports.
+    ///
+    /// # Errors
+    /// `Invalid` if the preview fails or has a problem; `PermissionDenied` if the caller may not store the file's kind
+    /// of rows.
+    pub async fn start_upload(&self, request: UploadRequest) -> Result<UploadProgress> {
+        let source = format!("upload {}", request.file.name);
+        let inspected = self.admit(Operation::StartUpload, self.inspect_head(request)).await?;
+        let Some(reader) = inspected.reader else {
+            return Err(Error::invalid("file", inspected.preview.problem.unwrap_or_default()));
+        };
+        self.principal.authorize(storing_operation(reader.kind()))?;
+
+        let mut notes = Vec::new();
+        for (name, inferred) in inspected.inferred_types {
+            let declaration = match self.declare_event_type(&name, inferred.clone()).await {
+                Ok(revision) => ScaleDeclaration::Applied(revision),
+                Err(error) => ScaleDeclaration::Failed(error),
+            };
+            notes.push(declaration.describe(&name, &inferred));
+        }
+
+        let mut import = None;
+        if reader.kind() != ImportKind::Users {
+            let entry = ImportEntry { source, started_ms: self.inner.clock.now_ms(), ..ImportEntry::default() };
+            match self.record_import(entry).await {
+                Ok(entry) => import = Some(entry),
+                // Storing rows needs no coordinator.
+                Err(error) => notes.push(format!("this import has no number to undo it by: {}", error.message)),
+            }
+        }
+        let cursor = UploadCursor { reader, import, counts: ImportCounts::default(), warnings: BTreeMap::new() };
+        Ok(self.describe_progress(cursor, Vec::new(), notes))
+    }
+
+    /// Imports the rows of one chunk, and returns the next chunk to send. After the last, it completes the import's entry.
+    ///
+    /// # Errors
+    /// `Conflict` for a damaged cursor; `Invalid` for data of the wrong length; the errors of storing the rows, after
+    /// which the same request can be sent again.
+    pub async fn upload_chunk(&self, request: UploadChunkRequest) -> Result<UploadProgress> {
+        let mut outcome = ChunkOutcome::default();
+        // Storing is admitted by itself, so that a request never holds two permits.
+        let (mut cursor, rows) =
+            self.admit(Operation::UploadChunk, self.read_chunk(request, &outcome.warnings)).await?;
+        let import_number = cursor.import.as_ref().map(|import| import.number);
+        match rows {
+            UploadRows::Events(rows) => self.store_events(rows, import_number, &mut outcome).await?,
+            UploadRows::Items(rows) => self.store_items(rows, import_number, &mut outcome).await?,
+            UploadRows::Users(rows) => self.store_users(rows, &mut outcome).await?,
+        }
+        cursor.counts.add(outcome.counts);
+        cursor.warnings = outcome.warnings.counts();
+        outcome.rejected.sort_by_key(|rejected| rejected.line);
+
+        let mut notes = Vec::new();
+        if cursor.reader.next_chunk().is_none()
+            && let Some(import) = cursor.import.clone()
+        {
+            let ImportCounts { accepted, duplicate, rejected, .. } = cursor.counts;
+            let finished_ms = Some(self.inner.clock.now_ms());
+            let finished = ImportEntry { finished_ms, accepted, duplicate, rejected, ..import };
+            if let Err(error) = self.record_import(finished).await {
+                notes.push(format!("the import is complete, but will be listed as unfinished: {}", error.message));
+            }
+        }
+        Ok(self.describe_progress(cursor, outcome.rejected, notes))
+    }
+
+    async fn inspect_head(&self, request: UploadRequest) -> Result<InspectedUpload> {
+        let UploadRequest { file, data, options } = request;
+        self.reserve_for_rows(&data).await?;
+        let schema = self.current_schema();
+        let now_ms = self.inner.clock.now_ms();
+        block_in_place_if(true, || inspect_upload(file, options, decode_data(&data)?.into(), &schema, now_ms))
+    }
+
+    /// Reads a chunk's rows, and returns them with the advanced cursor. Adds all warnings so far to `warnings`.
+    async fn read_chunk(
+        &self,
+        request: UploadChunkRequest,
+        warnings: &ImportWarnings,
+    ) -> Result<(UploadCursor, UploadRows)> {
+        let Some(mut cursor) = self.upload_cursors().try_decode::<UploadCursor>(&request.cursor) else {
+            let message = "the cursor is damaged, or belongs to another cluster or version; start the import again, \
+                           which adds nothing twice";
+            return Err(Error::new(ErrorKind::Conflict, message));
+        };
+        self.principal.authorize(storing_operation(cursor.reader.kind()))?;
+        self.reserve_for_rows(&request.data).await?;
+        warnings.record_all(std::mem::take(&mut cursor.warnings));
+        let schema = self.current_schema();
+        let now_ms = self.inner.clock.now_ms();
+        let rows = block_in_place_if(true, || {
+            cursor.reader.read_chunk(&decode_data(&request.data)?, &schema, now_ms, warnings)
+        })?;
+        Ok((cursor, rows))
+    }
+
+    /// Reserves the memory for the decoded form of `data`, for its text and for its rows, until the request ends.
+    async fn reserve_for_rows(&self, data: &str) -> Result<()> {
+        let bytes = 2 * data.len() + (ROW_BYTES_PER_TEXT_BYTE * data.len()).min(MAX_ROW_BYTES);
+        self.inner.memory_budget.reserve(bytes, self.write_deadline()).await?.hold_until_response_is_sent();
+        Ok(())
+    }
+
+    /// Adds or replaces one event type in the schema, and returns the new revision.
+    async fn declare_event_type(&self, name: &str, event_type: EventType) -> Result<u64> {
+        // The upload goes on without this role, so the audit log must not record it as a change of the schema.
+        self.principal.check_roles(Operation::ApplySchema)?;
+        let mut schema = (*self.current_schema()).clone();
+        schema.types.insert(name.to_owned(), event_type);
+        Ok(self.apply_schema((&schema).into(), false).await?.revision)
+    }
+
+    async fn store_events(
+        &self,
+        rows: Vec<SourceRow<v1::Event>>,
+        import: Option<u32>,
+        outcome: &mut ChunkOutcome,
+    ) -> Result<()> {
+        let batch = outcome.collect_batch(rows, |event| Ok(EventInput { import, ..event.into() }));
+        if batch.records.is_empty() {
+            return Ok(());
+        }
+        let response = self.ingest_events(batch.records, true).await?;
+        for (line, result) in batch.lines.into_iter().zip(response.results) {
+            match result.outcome {
+                IngestOutcome::Accepted => outcome.counts.accepted += 1,
+                IngestOutcome::Duplicate => outcome.counts.duplicate += 1,
+                IngestOutcome::NotCollected => outcome.counts.not_collected += 1,
+                IngestOutcome::Erased => outcome.counts.deleted += 1,
+                IngestOutcome::Expired => outcome.counts.expired += 1,
+                IngestOutcome::Rejected(error) if !is_transient(&error) => outcome.reject(line, error),
+                IngestOutcome::Rejected(error) | IngestOutcome::Unknown(error) => {
+                    let message = format!("the chunk is not stored completely; send it again: {}", error.message);
+                    return Err(Error::new(ErrorKind::Unknown, message));
+                }
+            }
+        }
+        outcome
+            .warnings
+            .record_all(response.warnings.into_iter().map(|warning| (warning.message, warning.event_count)));
+        Ok(())
+    }
+
+    async fn store_items(
+        &self,
+        rows: Vec<SourceRow<EntityUpdate<v1::Item>>>,
+        import: Option<u32>,
+        outcome: &mut ChunkOutcome,
+    ) -> Result<()> {
+        let schema = self.current_schema();
+        let mut ids = self.id_translator();
+        let batch = outcome.collect_batch(rows, |update| {
+            let update = ItemUpdate::try_from(v1::ItemUpdate::from(update))?;
+            // A bad user id would fail the whole batch, so it is looked for first.
+            ids.pseudonymize_item_change(&mut update.change.clone(), &schema.attributes.items)?;
+            Ok(update)
+        });
+        if !batch.records.is_empty() {
+            let stored = self.import_item_updates(batch.records, UpdateOptions::default(), import).await?;
+            outcome.add_updates(&batch.lines, stored);
+        }
+        Ok(())
+    }
+
+    async fn store_users(
+        &self,
+        rows: Vec<SourceRow<EntityUpdate<v1::User>>>,
+        outcome: &mut ChunkOutcome,
+    ) -> Result<()> {
+        let mut ids = self.id_translator();
+        let batch = outcome.collect_batch(rows, |update| {
+            let update = UserUpdate::try_from(v1::UserUpdate::from(update))?;
+            // An invalid user would fail the whole batch, so it is looked for first.
+            let mut user = update.user.clone();
+            ids.identify_imported_user(&mut user)?;
+            user.validate()?;
+            Ok(update)
+        });
+        if !batch.records.is_empty() {
+            let stored = self.import_user_updates(batch.records, UpdateOptions::default()).await?;
+            outcome.add_updates(&batch.lines, stored);
+        }
+        Ok(())
+    }
+
+    fn upload_cursors(&self) -> ListCursorCodec {
+        ListCursorCodec::new(self, Operation::UploadChunk).with_max_cursor_bytes(MAX_CURSOR_BYTES)
+    }
+
+    fn describe_progress(
+        &self,
+        cursor: UploadCursor,
+        rejected: Vec<RejectedLine>,
+        notes: Vec<String>,
+    ) -> UploadProgress {
+        let next = cursor.reader.next_chunk().map(|range| NextChunk {
+            cursor: self.upload_cursors().encode(&cursor),
+            offset: range.start,
+            length: range.end - range.start,
+        });
+        UploadProgress {
+            import: cursor.import.map(|import| import.number),
+            kind: cursor.reader.kind(),
+            next,
+            counts: cursor.counts,
+            rejected,
+            warnings: ImportWarning::from_counts(cursor.warnings),
+            notes,
+        }
+    }
+}
+
+/// Returns the operation that stores rows of this kind.
+fn storing_operation(kind: ImportKind) -> Operation {
+    match kind {
+        ImportKind::Events => Operation::IngestEvents,
+        ImportKind::Items => Operation::ImportItemUpdates,
+        ImportKind::Users => Operation::ImportUserUpdates,
+    }
+}
+
+fn decode_data(data: &str) -> Result<Vec<u8>> {
+    STANDARD.decode(data).map_err(|_| Error::invalid("data", "data is not standard Base64 with padding"))
+}
+
+/// Returns true if an event that failed with this error may be stored when it is sent again.
+fn is_transient(error: &Error) -> bool {
+    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
+}

@@ -1,9 +1,9 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    audience, backup, completions, data_dir, data_key, data_quality, demo, evaluate, export, features, generate,
-    import, imports, items, jobs, keys, member, models, placement, profile, purge, recommend, recover, report, rows,
-    scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    audience, backup, completions, data_dir, data_key, data_quality, demo, evaluate, experiments, export, features,
+    generate, import, imports, items, jobs, keys, member, models, placement, profile, purge, recommend, recover,
+    report, rows, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -129,10 +129,15 @@ enum CliCommand {
     /// Show or change the schema of event types and attributes
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
-    /// List, activate or roll back model versions, or split the users between two
+    /// List, activate or roll back model versions
     Models {
         #[command(subcommand)]
         command: Option<models::ModelsCommand>,
+    },
+    /// Compare models and scenarios on real users
+    Experiments {
+        #[command(subcommand)]
+        command: Option<experiments::ExperimentsCommand>,
     },
     /// Manage users: profile, events, consent, blocked items, erasure
     #[command(subcommand)]
@@ -238,6 +243,9 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Schedule(command) => schedule::run(flags, &command).await,
         CliCommand::Schema(command) => schema::run(flags, &command).await,
         CliCommand::Models { command } => models::run(flags, &command.unwrap_or(models::ModelsCommand::List)).await,
+        CliCommand::Experiments { command } => {
+            experiments::run(flags, command.unwrap_or(experiments::ExperimentsCommand::List)).await
+        }
         CliCommand::Users(command) => users::run(flags, &command).await,
         CliCommand::Items(command) => items::run(flags, &command).await,
         CliCommand::Export(args) => export::run(flags, &args).await,

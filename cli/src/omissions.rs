@@ -17,11 +17,6 @@ pub async fn describe(cluster: &ClusterClient, schema: &SchemaSpec) -> Result<Ve
             omissions.push(format!(
                 "model version {version} was live and is not included; run `docent train --wait` on the new cluster"
             ));
-        } else if let Some(percent) = model.split_percent {
-            omissions.push(format!(
-                "the traffic split that gave version {version} to {percent} % of the users is not included; \
-             train and split again"
-            ));
         } else if model.state == "staged" {
             omissions.push(format!("model version {version} was staged and is not included"));
         }
@@ -32,8 +27,14 @@ pub async fn describe(cluster: &ClusterClient, schema: &SchemaSpec) -> Result<Ve
             study.name
         ));
     }
+    let experiments = cluster.call_idempotent(GrpcClient::list_experiments, v1::ListExperimentsRequest {}).await?;
+    for v1::Experiment { name, .. } in experiments.experiments {
+        omissions.push(format!(
+            "experiment {name} is not included; `docent experiments show {name}` on the old cluster prints its results"
+        ));
+    }
     if schema.recommendations.is_some() {
-        omissions.push("stored recommendations are not included; fatigue and outcomes start from zero".to_owned());
+        omissions.push("stored recommendations are not included; fatigue starts from zero".to_owned());
     }
     Ok(omissions)
 }

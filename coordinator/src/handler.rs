@@ -108,8 +108,8 @@ impl CoordinatorHandler {
                 self.propose_activation(CoordinatorCommand::ActivateManually(version), deadline).await
             }
             CoordinatorRequest::Rollback => self.propose_activation(CoordinatorCommand::Rollback, deadline).await,
-            CoordinatorRequest::SetSplit(split) => {
-                self.propose_update(CoordinatorCommand::SetTrafficSplit(split), deadline).await
+            CoordinatorRequest::ChangeExperiment(change) => {
+                self.propose_update(CoordinatorCommand::ChangeExperiment(change), deadline).await
             }
             CoordinatorRequest::ChangePlacement { change, is_dry_run } => {
                 self.change_placement(change, is_dry_run, deadline).await
@@ -639,7 +639,7 @@ fn request_name(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::CancelJob(_) => "cancel_job",
         CoordinatorRequest::Activate(_) => "activate",
         CoordinatorRequest::Rollback => "rollback",
-        CoordinatorRequest::SetSplit(_) => "set_split",
+        CoordinatorRequest::ChangeExperiment(_) => "change_experiment",
         CoordinatorRequest::ChangePlacement { .. } => "change_placement",
         CoordinatorRequest::SetSchedule(_) => "set_schedule",
         CoordinatorRequest::RemoveSchedule(_) => "remove_schedule",

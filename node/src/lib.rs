@@ -45,7 +45,7 @@
 //! | [`part_store`] | stores model parts and transfers them between nodes |
 //! | [`staging`] | loads model versions and builds their indexes |
 //! | `recommendation_store` | reads and expires stored recommendations on the leader |
-//! | `outcomes` | counts a shard's clicks and purchases on request |
+//! | `experiments` | counts experiments on a shard, and removes the enrollments of those that are over |
 //! | [`training`] | training snapshots, the worker's input and transport, and the job runner |
 
 mod audience;
@@ -57,6 +57,7 @@ pub mod digest;
 mod disk_monitor;
 mod erasure_list;
 mod event_expiry;
+mod experiments;
 pub mod export;
 pub mod histories;
 pub mod identity;
@@ -66,7 +67,6 @@ pub mod local_replica;
 pub mod membership;
 mod membership_reconciler;
 mod merge_recovery;
-mod outcomes;
 pub mod part_store;
 pub mod popularity_counter;
 mod popularity_refresher;

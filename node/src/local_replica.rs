@@ -97,8 +97,8 @@ pub struct UserReplicaState {
     pub query_cache: QueryCache,
     /// The latest popularity counts over this shard's users.
     pub popularity: Arc<ShardPopularity>,
-    /// The latest count of clicks and purchases.
-    pub(crate) outcomes_cache: crate::outcomes::OutcomesCache,
+    /// The latest count of each experiment.
+    pub(crate) experiment_counts: crate::experiments::ExperimentCountCache,
     /// Cached histories of recently requested users.
     pub history_cache: VersionedCache<Arc<HistorySummary>>,
     /// The snapshots for backups and exports that this replica takes part in.

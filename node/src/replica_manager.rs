@@ -496,7 +496,7 @@ impl ReplicaManager {
             history_cache: VersionedCache::new(cache_bytes, changes.clone()),
             changes,
             popularity: Arc::default(),
-            outcomes_cache: Arc::default(),
+            experiment_counts: Default::default(),
             snapshots: Default::default(),
         }
     }

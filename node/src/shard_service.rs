@@ -6,10 +6,10 @@ mod product_search;
 use crate::audience::AudienceReader;
 use crate::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::digest::Digester;
+use crate::experiments::ExperimentCounter;
 use crate::internal_error;
 use crate::listing;
 use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
-use crate::outcomes;
 use crate::popularity_counter::PopularityCounter;
 use crate::recommendation_store;
 use crate::rejected_events::RejectedEvents;
@@ -167,10 +167,11 @@ impl ShardService {
                 schema_revision,
                 context,
                 at_ms,
+                experiment,
             } => {
                 let (replica, users) = self.readable_user_replica(shard)?;
                 let requested = CacheVersion { schema_revision, model_version: version };
-                let state = self
+                let mut state = self
                     .user_queries
                     .user_state(
                         &replica,
@@ -183,6 +184,11 @@ impl ShardService {
                         deadline,
                     )
                     .await?;
+                if let Some(experiment) = experiment {
+                    let now_ms = self.clock.now_ms();
+                    state.enrollment =
+                        users.machine.enrollment_status(&*replica.view()?, &tenant, &user_id, experiment, now_ms)?;
+                }
                 Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
             }
             ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {
@@ -227,12 +233,16 @@ impl ShardService {
                 Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
             }
             ShardRequest::GetTime => Ok(ShardResponse::Time(self.clock.now_ms())),
-            ShardRequest::Outcomes { shard, tenant, since_ms } => {
-                let replica = self.replicas.user_replica(shard)?;
-                let user_queries = self.user_queries.clone();
-                let counts =
-                    outcomes::count_outcomes(replica, (tenant, since_ms), user_queries, self.threads, deadline).await?;
-                Ok(ShardResponse::Outcomes(counts))
+            ShardRequest::CountExperiment { shard, tenant, request } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let counter = ExperimentCounter {
+                    schema: self.user_queries.schema(),
+                    product_directories: &self.product_directories,
+                    clock: self.clock.clone(),
+                    threads: self.threads,
+                };
+                let counts = counter.count(&replica, users, tenant, request, deadline).await?;
+                Ok(ShardResponse::ExperimentCounts(counts))
             }
 
             // Listings.

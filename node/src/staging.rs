@@ -220,8 +220,8 @@ impl ModelStager {
     }
 }
 
-/// Returns the versions that a node must be able to serve: the live one, its rollback target, and those awaiting
-/// activation.
+/// Returns the versions that a node must be able to serve: the live one, its rollback target, those awaiting
+/// activation, and those of experiments.
 pub(crate) fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<u64> {
     let mut required: BTreeSet<u64> = cluster_metadata
         .models
@@ -233,5 +233,6 @@ pub(crate) fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<
         required.insert(live.version);
         required.extend(live.previous);
     }
+    required.extend(cluster_metadata.experiment_versions());
     required
 }

@@ -739,7 +739,13 @@ impl NodeDependencies {
             OnExit::Fatal,
             gateway.clone().run_recommendation_writer(),
         );
-        supervisor.spawn_cancellable("outcomes", OnExit::Fatal, gateway.clone().publish_outcomes());
+        supervisor.spawn_cancellable("experiment monitor", OnExit::Fatal, gateway.clone().monitor_experiments());
+        let enrollment_sweeper = crate::experiments::EnrollmentSweeper {
+            replicas: shared.replicas.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("enrollment sweeper", OnExit::Fatal, enrollment_sweeper.run());
         supervisor.spawn_cancellable("freshness", OnExit::Fatal, gateway.clone().probe_freshness());
 
         if self.settings.verify_interval_s > 0 {

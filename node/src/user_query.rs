@@ -73,6 +73,7 @@ impl UserQueryService {
             position: LogPosition { shard: replica.shard_id, index: log_index },
             merged_into: restrictions.merged_into,
             has_fold_in_failed: false,
+            enrollment: Default::default(),
             ignored_context_keys: Vec::new(),
             fatigued: Default::default(),
         };

@@ -15,16 +15,16 @@
 //! | [`import`] | import records and updates |
 //! | [`schema`] | the schema |
 //! | [`study`] | hyperparameter studies |
-//! | [`experiments`] | stored recommendations and their outcomes |
+//! | [`recommendation_store`] | stored recommendations |
 //! | [`error`] | errors, as details and as gRPC statuses |
 
 pub mod error;
 pub mod event;
-pub mod experiments;
 pub mod import;
 pub mod item;
 pub mod metadata;
 pub mod query;
+pub mod recommendation_store;
 pub mod rules;
 pub mod schema;
 pub mod study;

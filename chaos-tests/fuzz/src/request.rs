@@ -53,7 +53,9 @@ pub(crate) fn run(input: &[u8]) {
         "schedule" => check_json(body, drop::<schedules::SetScheduleRequest>),
         "study" => check_json(body, drop::<studies::StartStudyRequest>),
         "placement" => check_json(body, |placement: cluster::ChangePlacementRequest| drop(placement.into_change())),
-        "split" => check_json(body, |_: experiments::SetSplitRequest| {}),
+        "experiment" => check_json(body, |request: experiments::StartExperimentRequest| {
+            drop(request.into_definition(&Default::default()))
+        }),
         method => check_grpc(method, body),
     }
 }

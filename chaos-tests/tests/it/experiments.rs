@@ -1,11 +1,10 @@
-//! Tests traffic splits, the recommendation store and outcomes on a cluster.
+//! Tests the recommendation store, and the guide to experiments.
 
 use crate::support::{must, start_cluster};
 use docent_chaos::client::NodeClient;
 use docent_chaos::docs;
 use docent_chaos::test_cluster::{self, TestCluster};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -28,7 +27,7 @@ pub(crate) fn poll_until<T: Debug>(read: impl Fn() -> T, condition: impl Fn(&T) 
 }
 
 /// Waits until every node has caught up with the latest cluster metadata that any node has.
-fn wait_for_metadata(cluster: &TestCluster) {
+pub(crate) fn wait_for_metadata(cluster: &TestCluster) {
     let indexes =
         || [0, 1, 2].map(|node| must(cluster.client(node).get("/v1/cluster"))["metadata_index"].as_u64().unwrap());
     let newest = indexes().into_iter().max().unwrap();
@@ -36,7 +35,7 @@ fn wait_for_metadata(cluster: &TestCluster) {
 }
 
 /// Sends eight likes for each of `user_count` users, whose ids start with `prefix`.
-fn send_likes(client: &NodeClient, prefix: &str, user_count: usize) {
+pub(crate) fn send_likes(client: &NodeClient, prefix: &str, user_count: usize) {
     let mut events = Vec::new();
     for user in 0..user_count {
         for number in 0..8 {
@@ -65,21 +64,6 @@ fn set_recommendation_store(cluster: &TestCluster, recommendations: Value) {
     schema["recommendations"] = recommendations;
     must(cluster.client(0).put("/v1/schema", &schema));
     wait_for_metadata(cluster);
-}
-
-fn set_split(cluster: &TestCluster, version: u64, percent: u32) {
-    must(cluster.client(0).put("/v1/split", &json!({ "version": version, "percent": percent })));
-    wait_for_metadata(cluster);
-}
-
-/// Requests recommendations for every user, and returns the users who were served by version 2.
-fn users_on_version_2(client: &NodeClient) -> BTreeSet<String> {
-    let is_on_version_2 = |user: &String| {
-        let response = client.recommend(user, 5).unwrap();
-        assert_eq!(response["items"][0]["source"], "model", "{response}");
-        response["model"]["version"] == 2
-    };
-    (0..USERS).map(|user| format!("u{user}")).filter(is_on_version_2).collect()
 }
 
 /// Waits until a user has `count` stored recommendations, and returns them.
@@ -122,51 +106,6 @@ fn the_ranker_learns_the_position_bias_from_stored_recommendations() {
     let trained = models["models"].as_array().unwrap().iter().find(|model| model["version"] == 3).unwrap();
     let bias = trained["metrics"]["ranker.position_bias"].as_f64().unwrap();
     assert!((bias - 1.0).abs() < 0.2, "{bias}");
-}
-
-#[test]
-fn a_split_is_sticky_and_each_version_gets_its_own_outcomes() {
-    let cluster = start_shop();
-    let client = cluster.client(0);
-    for (version, percent, status) in [(2, 0, 400), (2, 100, 400), (1, 10, 409), (9, 10, 404)] {
-        assert_eq!(client.put("/v1/split", &json!({ "version": version, "percent": percent })).unwrap().0, status);
-    }
-    set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
-    set_split(&cluster, 2, 20);
-    let fifth = users_on_version_2(&client);
-    assert!(
-        (12..=72).contains(&fifth.len()),
-        "the 20 % share has {} users, which is five standard deviations from the expected 40",
-        fifth.len()
-    );
-    assert_eq!(users_on_version_2(&cluster.client(1)), fifth);
-    cluster.run_cli(&["export", "recommendations"]).unwrap();
-
-    set_split(&cluster, 2, 50);
-    let half = users_on_version_2(&cluster.client(2));
-    assert!(half.is_superset(&fifth) && half.len() > fifth.len());
-    let user = fifth.first().unwrap();
-    must(client.put("/v1/scenarios/home", &json!({ "n": 4 })));
-    must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": "alias" })));
-    let response = client.recommend_with(json!({ "user_id": "alias", "scenario": "home" })).unwrap();
-    for (kind, index) in [("click", 0), ("click", 0), ("purchase", 1), ("dislike", 2)] {
-        send_feedback(&client, user, kind, &response, index);
-    }
-    let row = |group: &Value| {
-        let fields = ["/version", "/scenario", "/impressions", "/clicks/count", "/purchases/count"];
-        json!(fields.map(|field| group.pointer(field)))
-    };
-    let rows = || must(client.get("/v1/outcomes"))["groups"].as_array().unwrap().iter().map(row).collect::<Value>();
-    let shown = 5 * half.len();
-    let expected = json!([[1, null, 5 * USERS - shown, 0, 0], [2, null, shown, 0, 0], [2, "home", 4, 2, 1]]);
-    poll_until(rows, |rows| *rows == expected);
-
-    must(client.post("/v1/models/2:activate", &json!({})));
-    assert_eq!(users_on_version_2(&client).len(), USERS);
-    set_split(&cluster, 1, 50);
-    assert!(users_on_version_2(&client).len() < USERS);
-    must(client.delete("/v1/split"));
-    assert_eq!(users_on_version_2(&client).len(), USERS);
 }
 
 #[test]
@@ -220,16 +159,18 @@ fn recommendations_are_stored_with_their_user_until_erased_or_expired() {
 /// written in the background, and its expected output.
 const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
     ("shop", false, &["version 1 is live"]),
+    ("start", false, &["experiment new-model is running", "version 2"]),
+    ("traffic", false, &[]),
+    ("results", true, &["Arm new is clearly higher than control", r#""winner":"new""#]),
+    ("decide", false, &["version 2 is live", "experiment new-model ended", "new wins"]),
+    ("scenarios", false, &["scenario home-diverse", "of experiment variety", "experiment variety is removed"]),
     ("store", false, &["not stored -> keep_days 30, fatigue 10"]),
     ("click", false, &["accepted"]),
     ("history", true, &["┆ click", r#""type":"click""#]),
     ("ignore", false, &[]),
     ("fatigue", true, &["fatigued: it was shown in 10 visits"]),
     ("export", false, &[r#""user_id":"finn""#, "user_id,recommendation_id,", ",true,false,click"]),
-    ("split", false, &["10% of users get version 2"]),
-    ("outcomes", true, &["live, 90% of users", "staged, 10% of users", "0.000% (0.000 to", r#""clicks":{"count":0"#]),
-    ("decide", false, &["all users get the live version", "version 2 is live"]),
-    ("metrics", true, &["docent_outcome_ratio{", r#"docent_freshness_seconds_count{write="event"}"#]),
+    ("metrics", true, &["docent_experiment_enrollments_total{", r#"docent_freshness_seconds_count{write="event"}"#]),
 ];
 
 #[test]

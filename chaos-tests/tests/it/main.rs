@@ -24,6 +24,8 @@ mod default_model;
 mod deletions;
 mod drills;
 mod durability;
+mod experiment_faults;
+mod experiment_results;
 mod experiments;
 mod fatigue;
 mod feedback;

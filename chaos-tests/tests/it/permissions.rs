@@ -146,13 +146,17 @@ const MATRIX: &str = "
     ActivateModel                                  | train
     RollbackModel                                  | train
 
-    PUT /v1/split                                  | train
-    DELETE /v1/split                               | train
-    GET /v1/outcomes                               | train
+    POST /v1/experiments                           | train
+    GET /v1/experiments                            | train operate personal-data
+    GET /v1/experiments/{name}                     | train operate personal-data
+    POST /v1/experiments/{name}/end                | train
+    DELETE /v1/experiments/{name}                  | train
     GET /v1/users/{id}/recommendations/history     | personal-data
-    SetSplit                                       | train
-    EndSplit                                       | train
-    GetOutcomes                                    | train
+    StartExperiment                                | train
+    ListExperiments                                | train operate personal-data
+    GetExperiment                                  | train operate personal-data
+    EndExperiment                                  | train
+    RemoveExperiment                               | train
     GetRecommendationHistory                       | personal-data
 
     GET /v1/imports                                | ingest catalog operate

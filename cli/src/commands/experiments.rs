@@ -1,119 +1,203 @@
-//! Commands for experiments: splits, stored recommendations and their outcomes.
+//! `docent experiments start|list|show|end|remove`.
 
 use crate::error::Result;
 use crate::global_flags::{GlobalFlags, print_confirmation};
-use crate::http_types;
-use crate::output;
+use crate::{http_types, output};
+use docent_api::experiments::{ArmComparison, Experiment, ExperimentArm, ExperimentOutcome, ListExperimentsResponse};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
-use docent_types::ErrorKind;
+use docent_types::experiment::ExperimentMetric;
 
-/// Arguments of `docent models split`.
+/// Subcommands of `docent experiments`.
+#[derive(Debug, clap::Subcommand)]
+pub enum ExperimentsCommand {
+    /// List the experiments with their verdicts (the default command)
+    List,
+    /// Divide the users between a control and other arms
+    Start(Box<StartArgs>),
+    /// Show an experiment's results; they can be trusted however often you look
+    Show {
+        /// The experiment's name
+        name: String,
+    },
+    /// End an experiment and keep its results
+    End {
+        /// The experiment's name
+        name: String,
+    },
+    /// Delete an ended experiment with its results
+    Remove {
+        /// The experiment's name
+        name: String,
+    },
+}
+
+/// Arguments of `docent experiments start`.
 #[derive(Debug, clap::Args)]
-pub struct SplitArgs {
-    /// A staged version, or the previous live one, and its share of the users: 2=10%
-    #[arg(value_name = "VERSION=PERCENT", value_parser = parse_split, required_unless_present = "end")]
-    share: Option<v1::SetSplitRequest>,
-    /// Return all users to the live version
-    #[arg(long, conflicts_with = "share")]
-    end: bool,
+pub struct StartArgs {
+    /// Name of the experiment: 1 to 64 characters from a-z, 0-9, - and _
+    name: String,
+    /// An arm, given 2 to 6 times; the first is the control. Keys: scenario, version or schedule, and weight. For
+    /// example: --arm control:weight=9 --arm new:version=4,scenario=diverse
+    #[arg(long = "arm", value_name = "NAME[:KEY=VALUE,...]", required = true, value_parser = parse_arm)]
+    arms: Vec<v1::ArmRequest>,
+    /// Limit the experiment to the requests that name this scenario
+    #[arg(long)]
+    scenario: Option<String>,
+    /// The metric that decides the verdict [default: clicks]
+    #[arg(long, value_parser = ExperimentMetric::ALL.map(ExperimentMetric::name))]
+    metric: Option<String>,
+    /// Stop an arm that is clearly below the control on this metric
+    #[arg(long, value_name = "METRIC", value_parser = ExperimentMetric::ALL.map(ExperimentMetric::name))]
+    guardrail: Option<String>,
+    /// Time after a click within which a purchase of that item counts: 1h to 90d [default: 7d]
+    #[arg(long, value_name = "TIME")]
+    attribution_window: Option<String>,
+    /// Event types that are purchases [default: those of the schema]
+    #[arg(long, value_name = "TYPES", value_delimiter = ',')]
+    purchase_types: Vec<String>,
+    /// Event types that take a purchase back [default: cancel,refund,return]
+    #[arg(long, value_name = "TYPES", value_delimiter = ',')]
+    refund_types: Vec<String>,
 }
 
-fn parse_split(text: &str) -> Result<v1::SetSplitRequest, &'static str> {
-    const EXPECTED: &str = "expected a version and a whole percentage, such as 2=10%";
-    let (version, percent) = text.strip_suffix('%').unwrap_or(text).split_once('=').ok_or(EXPECTED)?;
-    Ok(v1::SetSplitRequest {
-        version: version.parse().map_err(|_| EXPECTED)?,
-        percent: percent.parse().map_err(|_| EXPECTED)?,
-    })
+fn parse_arm(text: &str) -> std::result::Result<v1::ArmRequest, String> {
+    let (name, settings) = text.split_once(':').unwrap_or((text, ""));
+    let mut arm = v1::ArmRequest { name: name.to_owned(), ..Default::default() };
+    for setting in settings.split_terminator(',') {
+        let not_a_number = |_| format!("{setting} needs a whole number");
+        match setting.split_once('=') {
+            Some(("scenario", name)) => arm.scenario = Some(name.to_owned()),
+            Some(("schedule", name)) => arm.schedule = Some(name.to_owned()),
+            Some(("version", number)) => arm.version = Some(number.parse().map_err(not_a_number)?),
+            Some(("weight", number)) => arm.weight = Some(number.parse().map_err(not_a_number)?),
+            _ => {
+                return Err(format!(
+                    "{setting:?} is not scenario=NAME, schedule=NAME, version=NUMBER or weight=NUMBER"
+                ));
+            }
+        }
+    }
+    Ok(arm)
 }
 
-/// Starts, changes or ends the split.
-pub async fn run_split(flags: &GlobalFlags, cluster: &ClusterClient, args: &SplitArgs) -> Result<()> {
-    if let Some(split) = args.share {
-        cluster.call_idempotent(GrpcClient::set_split, split).await?;
-        print_confirmation(flags, &format!("{}% of users get version {}", split.percent, split.version));
+/// Runs the subcommand.
+pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()> {
+    let cluster = flags.cluster_client()?;
+    let experiment = match command {
+        ExperimentsCommand::List => return list(flags, &cluster).await,
+        ExperimentsCommand::Remove { name } => {
+            let request = v1::RemoveExperimentRequest { name: name.clone() };
+            cluster.call_at_most_once(GrpcClient::remove_experiment, request).await?;
+            print_confirmation(flags, &format!("experiment {name} is removed"));
+            return Ok(());
+        }
+        ExperimentsCommand::Start(args) => {
+            let StartArgs { name, arms, scenario, metric, guardrail, attribution_window, purchase_types, refund_types } =
+                *args;
+            let request = v1::StartExperimentRequest {
+                name,
+                scenario,
+                arms,
+                metric,
+                attribution_window,
+                guardrail,
+                purchase_types,
+                refund_types,
+            };
+            cluster.call_idempotent(GrpcClient::start_experiment, request).await?
+        }
+        ExperimentsCommand::Show { name } => {
+            cluster.call_idempotent(GrpcClient::get_experiment, v1::GetExperimentRequest { name }).await?
+        }
+        ExperimentsCommand::End { name } => {
+            cluster.call_idempotent(GrpcClient::end_experiment, v1::EndExperimentRequest { name }).await?
+        }
+    };
+    let experiment = http_types::experiment(&experiment)?;
+    if flags.is_json() {
+        output::print_json(&experiment);
     } else {
-        cluster.call_idempotent(GrpcClient::end_split, v1::EndSplitRequest {}).await?;
-        print_confirmation(flags, "all users get the live version");
+        print_experiment(&experiment);
     }
     Ok(())
 }
 
-/// Arguments of `docent users history`.
-#[derive(Debug, clap::Args)]
-pub struct HistoryArgs {
-    /// The user's id
-    #[arg(allow_negative_numbers = true)]
-    user: String,
-    /// Number of recommendations, newest first: 1 to 100 [default: 20]
-    #[arg(short)]
-    n: Option<u32>,
-}
-
-/// Prints a user's stored recommendations, with one row for each impression.
-pub async fn run_history(flags: &GlobalFlags, cluster: &ClusterClient, args: &HistoryArgs) -> Result<()> {
-    let request = v1::GetRecommendationHistoryRequest { user_id: args.user.clone(), n: args.n };
-    let recommendations =
-        cluster.call_idempotent(GrpcClient::get_recommendation_history, request).await?.recommendations;
+async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
+    let response = cluster.call_idempotent(GrpcClient::list_experiments, v1::ListExperimentsRequest {}).await?;
+    let experiments = http_types::convert_all(&response.experiments, http_types::experiment)?;
     if flags.is_json() {
-        output::print_json(&http_types::recommendation_history(&recommendations));
+        output::print_json(&ListExperimentsResponse { experiments });
         return Ok(());
     }
-    let rows = recommendations
-        .iter()
-        .flat_map(|recommendation| recommendation.items.iter().map(move |item| impression_row(recommendation, item)));
-    let header = ["time", "version", "scenario", "position", "item", "probability", "events"];
-    output::print_table(&header, &["version", "position", "probability"], rows);
+    if experiments.is_empty() {
+        output::print_line("no experiments; start one with `docent experiments start`");
+        return Ok(());
+    }
+    let header = ["name", "started", "ended", "users", "metric", "verdict"];
+    output::print_table(&header, &["users"], experiments.iter().map(experiment_row));
+    for experiment in &experiments {
+        for warning in &experiment.warnings {
+            output::print_note(format!("{}: {warning}", experiment.name));
+        }
+    }
     Ok(())
 }
 
-fn impression_row(recommendation: &v1::StoredRecommendation, item: &v1::Impression) -> Vec<String> {
+fn experiment_row(experiment: &Experiment) -> Vec<String> {
+    let verdict = match (&experiment.verdict.winner, experiment.verdict.outcome) {
+        (Some(winner), _) => format!("{winner} wins"),
+        (None, ExperimentOutcome::Invalid) => "sample ratio mismatch".to_owned(),
+        (None, _) => "undecided".to_owned(),
+    };
     vec![
-        output::format_time(recommendation.timestamp_ms),
-        recommendation.version.to_string(),
-        recommendation.scenario().to_owned(),
-        item.position.to_string(),
-        item.item_id.clone(),
-        item.probability.map(|probability| format!("{probability:.4}")).unwrap_or_default(),
-        item.events.iter().map(|event| event.r#type.as_str()).collect::<Vec<_>>().join(", "),
+        experiment.name.clone(),
+        output::format_time(experiment.started_ms),
+        experiment.ended_ms.map(output::format_time).unwrap_or_default(),
+        output::format_count(experiment.arms.iter().map(|arm| arm.users).sum()),
+        experiment.metric.name().to_owned(),
+        verdict,
     ]
 }
 
-/// Fetches click and purchase rates. A failure only prints a note, because `docent models list` must keep working
-/// during an outage.
-pub async fn fetch_outcomes(cluster: &ClusterClient, models: &[v1::Model]) -> Option<v1::Outcomes> {
-    let outcomes = cluster.call_at_most_once(GrpcClient::get_outcomes, v1::GetOutcomesRequest {}).await;
-    // `Conflict` means that recommendations are not stored, which is worth a note only during a traffic split.
-    if let Err(error) = &outcomes
-        && (error.kind != ErrorKind::Conflict || models.iter().any(|model| model.split_percent.is_some()))
-    {
-        output::print_note(format!("clicks and purchases are not shown: {}", error.message));
-    }
-    outcomes.ok()
-}
-
-/// Prints the outcomes as a table.
-pub fn print_outcomes(outcomes: &v1::Outcomes) {
-    let rows = outcomes.groups.iter().map(|group| {
-        vec![
-            group.version.to_string(),
-            group.scenario().to_owned(),
-            output::format_count(group.users),
-            output::format_count(group.impressions),
-            format_rate(group.clicks),
-            format_rate(group.purchases),
-        ]
+fn print_experiment(experiment: &Experiment) {
+    let name = &experiment.name;
+    output::print_line(match experiment.ended_ms.zip(experiment.end_reason.as_ref()) {
+        Some((ended_ms, reason)) => format!("experiment {name} ended at {}: {reason}", output::format_time(ended_ms)),
+        None => format!("experiment {name} is running since {}", output::format_time(experiment.started_ms)),
     });
-    output::print_line(format!(
-        "rates per impression since {}, with 95% intervals:",
-        output::format_time(outcomes.since_ms)
-    ));
-    let header = ["version", "scenario", "users", "impressions", "clicks", "purchases"];
-    output::print_table(&header, &["version", "users", "impressions"], rows);
+    let header = ["arm", "share", "serves", "users", "clicks per user", "purchases per user", "revenue per user"];
+    output::print_table(&header, &["share", "users"], experiment.arms.iter().map(arm_row));
+    if let Some(counted_at_ms) = experiment.counted_at_ms {
+        let time = output::format_time(counted_at_ms);
+        output::print_line(format!("counted at {time}; differences from the control have 95% intervals"));
+    }
+    output::print_line(&experiment.verdict.message);
+    experiment.warnings.iter().for_each(output::print_note);
 }
 
-fn format_rate(rate: Option<v1::Rate>) -> String {
-    let v1::Rate { rate, low, high, .. } = rate.unwrap_or_default();
-    format!("{:.3}% ({:.3} to {:.3})", 100.0 * rate, 100.0 * low, 100.0 * high)
+fn arm_row(arm: &ExperimentArm) -> Vec<String> {
+    let mut serves = match (arm.version, &arm.schedule) {
+        (Some(version), _) => format!("version {version}"),
+        (None, Some(schedule)) => format!("schedule {schedule}"),
+        (None, None) => "the live version".to_owned(),
+    };
+    if let Some(scenario) = &arm.scenario {
+        serves += &format!("\nscenario {scenario}");
+    }
+    let share = if arm.stopped_ms.is_some() { "stopped".to_owned() } else { format!("{:.1}%", 100.0 * arm.share) };
+    let mut row = vec![arm.name.clone(), share, serves, output::format_count(arm.users)];
+    for metric in ExperimentMetric::ALL {
+        let figures = arm.metric(metric);
+        let comparison = figures.comparison.map(format_comparison).unwrap_or_default();
+        row.push(format!("{:.3}{comparison}", figures.per_user));
+    }
+    row
+}
+
+fn format_comparison(ArmComparison { difference, interval, .. }: ArmComparison) -> String {
+    match interval {
+        Some(interval) => format!(" ({difference:+.3})\n{:+.3} to {:+.3}", interval.low, interval.high),
+        None => format!(" ({difference:+.3})\nno interval yet"),
+    }
 }

@@ -14,6 +14,7 @@ pub mod experiments;
 pub mod export;
 pub mod features;
 pub mod generate;
+pub mod history;
 pub mod import;
 pub mod imports;
 pub mod items;

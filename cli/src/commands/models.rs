@@ -1,6 +1,5 @@
-//! `docent models list|activate|rollback|split`.
+//! `docent models list|activate|rollback`.
 
-use crate::commands::experiments;
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -14,7 +13,7 @@ use serde_json::json;
 /// Subcommands of `docent models`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ModelsCommand {
-    /// List the versions, with their clicks and purchases if recommendations are stored (the default command)
+    /// List the versions (the default command)
     List,
     /// Make a staged or retired version live everywhere
     Activate {
@@ -26,8 +25,6 @@ pub enum ModelsCommand {
     },
     /// Reactivate the previous live version
     Rollback,
-    /// Give a version a share of the users, the same ones each time
-    Split(experiments::SplitArgs),
 }
 
 /// Runs the subcommand.
@@ -43,7 +40,6 @@ pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
             let live = cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await?;
             print_live_version(flags, &live);
         }
-        ModelsCommand::Split(args) => experiments::run_split(flags, &cluster, args).await?,
     }
     Ok(())
 }
@@ -58,10 +54,9 @@ fn print_live_version(flags: &GlobalFlags, live: &v1::ActivateModelResponse) {
 
 async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
     let models = model_versions::fetch_all(cluster).await?;
-    let outcomes = experiments::fetch_outcomes(cluster, &models).await;
     if flags.is_json() {
         let models = http_types::convert_all(&models, http_types::model)?;
-        output::print_json(&json!({ "models": models, "outcomes": outcomes.as_ref().map(http_types::outcomes) }));
+        output::print_json(&json!({ "models": models }));
         return Ok(());
     }
     let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created"];
@@ -73,18 +68,11 @@ async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()>
             output::print_line(format!("version {}: {note}", model.version));
         }
     }
-    if let Some(outcomes) = &outcomes {
-        experiments::print_outcomes(outcomes);
-    }
     Ok(())
 }
 
 fn model_row(model: &v1::Model) -> Vec<String> {
-    let state = match model.split_percent {
-        Some(percent) => format!("{}, {percent}% of users", model.state),
-        None if model.held_back.is_empty() => model.state.clone(),
-        None => format!("{}, held back", model.state),
-    };
+    let state = if model.held_back.is_empty() { model.state.clone() } else { format!("{}, held back", model.state) };
     let mut algorithm = model_summary::format_setting(model.settings.as_ref(), "algorithm");
     let parent = model_summary::format_setting(model.settings.as_ref(), "warm_from");
     if !parent.is_empty() {

@@ -176,7 +176,6 @@ pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> 
     let has_window = ranking_options.as_ref().is_some_and(|options| !options.window.is_empty());
     let is_restricted = has_window || args.list.category.is_some();
     let request = v1::PopularRequest {
-        window_days: 0,
         category: args.list.category.clone().unwrap_or_default(),
         n,
         scenario,
@@ -185,6 +184,7 @@ pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> 
         exclude_ids,
         cursor,
         deadline_ms,
+        ..Default::default()
     };
     let cluster = flags.cluster_client()?;
     let response = cluster.call_idempotent(GrpcClient::popular, request).await?;
@@ -199,8 +199,17 @@ pub async fn run_trending(flags: &GlobalFlags, args: &PopularArgs) -> Result<()>
     let v1::RecommendRequest { n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms, .. } =
         args.list.to_request();
     let category = args.list.category.clone().unwrap_or_default();
-    let request =
-        v1::TrendingRequest { category, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
+    let request = v1::TrendingRequest {
+        category,
+        n,
+        scenario,
+        filter,
+        ranking_options,
+        exclude_ids,
+        cursor,
+        deadline_ms,
+        ..Default::default()
+    };
     let cluster = flags.cluster_client()?;
     let response = cluster.call_idempotent(GrpcClient::trending, request).await?;
     let empty_message = "no items: nothing was liked more than usual in that time window; try a longer --window";
@@ -304,6 +313,9 @@ pub fn format_footer(response: &v1::RecommendResponse) -> String {
         format!("{model}, {shards}, {}, {:.1} ms", output::pluralize(coverage.items, "item"), response.took_ms);
     if let Some(scenario) = &response.scenario {
         line.push_str(&format!(", scenario {} at revision {}", scenario.name, scenario.revision));
+    }
+    if let Some(experiment) = &response.experiment {
+        line.push_str(&format!(", arm {} of experiment {}", experiment.arm, experiment.name));
     }
     if response.backfilled > 0 {
         line.push_str(&format!(", {} filled in by popularity", response.backfilled));

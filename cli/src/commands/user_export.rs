@@ -4,7 +4,8 @@ use crate::error::Result;
 use crate::output_file::OutputFile;
 use crate::{http_types, output, schema};
 use docent_api::events::Event;
-use docent_api::user_export::{ExportedErasure, ExportedMerge};
+use docent_api::experiments::ExperimentRef;
+use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::schema::AttributeTypes;
@@ -71,11 +72,16 @@ fn write_records(out: &mut dyn Write, page: &v1::UserExport, types: &AttributeTy
         consent: erasure.consent.map(Consent::from).unwrap_or_default().into(),
         event_id_hashes: erasure.event_id_hashes,
     });
+    let enrollments = page.enrollments.iter().map(|enrollment| ExportedEnrollment {
+        experiment: enrollment.experiment.clone().map(|v1::ExperimentRef { name, arm }| ExperimentRef { name, arm }),
+        enrolled_ms: enrollment.enrolled_ms,
+    });
     writeln!(out, "{{")?;
     write_field(out, "user", &page.user.as_ref().map(|user| http_types::user(user, types)))?;
     write_field(out, "merges", &merges.collect::<Vec<_>>())?;
     write_field(out, "erasures", &erasures.collect::<Vec<_>>())?;
     write_field(out, "recommendations", &http_types::recommendation_history(&page.recommendations).recommendations)?;
+    write_field(out, "enrollments", &enrollments.collect::<Vec<_>>())?;
     write!(out, "  \"events\": [")
 }
 

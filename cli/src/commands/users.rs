@@ -1,6 +1,6 @@
 //! `docent users list|get|export|erase|receipt|consent|events|history|delete-events|merge|block`.
 
-use crate::commands::{erasure, experiments, user_export};
+use crate::commands::{erasure, history, user_export};
 use crate::error::{CliError, Result};
 use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
@@ -65,7 +65,7 @@ pub enum UsersCommand {
         user: String,
     },
     /// Show the recommendations that a user got, and the events that followed
-    History(experiments::HistoryArgs),
+    History(history::HistoryArgs),
     /// Remove some of a user's events; they no longer affect recommendations, counts or future training
     DeleteEvents {
         /// The user's id
@@ -147,7 +147,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
             print_user(flags, &cluster, &fetch_user_or_default(&cluster, user).await?).await?;
         }
         UsersCommand::Events { user } => print_events(&cluster, user).await?,
-        UsersCommand::History(args) => experiments::run_history(flags, &cluster, args).await?,
+        UsersCommand::History(args) => history::run_history(flags, &cluster, args).await?,
         UsersCommand::DeleteEvents { user, events, item } => {
             let request = v1::DeleteUserEventsRequest {
                 user_id: user.clone(),

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod data;
+mod experiments;
 mod fields;
 mod purges;
 mod recommendations;
@@ -15,7 +16,8 @@ mod training;
 
 pub use cluster::{cluster, replica_move, shard_split};
 pub use data::{event, item, user};
+pub use experiments::experiment;
 pub use fields::convert_all;
 pub use purges::{erasure_receipt, purge_status};
-pub use recommendations::{explanation, outcomes, recommend_response, recommendation_history, stored_recommendation};
+pub use recommendations::{explanation, recommend_response, recommendation_history, stored_recommendation};
 pub use training::{job, model, schedule, study};

@@ -1,11 +1,10 @@
-//! Conversions of recommendations, explanations, stored recommendations and their outcomes.
+//! Conversions of recommendations, explanations and stored recommendations.
 
 use super::data::item_metadata;
 use super::fields::{convert_all, non_empty, non_zero, parse_variant};
 use crate::error::Result;
-use docent_api::experiments::{
-    AttributedEvent, Impression, OutcomeGroup, Outcomes, Rate, RecommendationHistory, StoredRecommendation,
-};
+use docent_api::experiments::ExperimentRef;
+use docent_api::recommendation_store::{AttributedEvent, Impression, RecommendationHistory, StoredRecommendation};
 use docent_api::recommendations::{
     Coverage, Degradation, Explanation, Feature, ModelRef, Reason, RecommendResponse, RecommendedItem, ScenarioRef,
     StageTime,
@@ -24,6 +23,7 @@ pub fn recommend_response(response: &v1::RecommendResponse, types: &AttributeTyp
         took_ms: response.took_ms,
         profile: response.profile.iter().map(|time| StageTime { stage: time.stage.clone(), ms: time.ms }).collect(),
         scenario: response.scenario.clone().map(|v1::ScenarioRef { name, revision }| ScenarioRef { name, revision }),
+        experiment: response.experiment.clone().map(|v1::ExperimentRef { name, arm }| ExperimentRef { name, arm }),
         cursor: non_empty(&response.cursor),
         backfilled: response.backfilled,
         warnings: response.warnings.clone(),
@@ -113,25 +113,4 @@ fn attributed_event(event: &v1::AttributedEvent) -> AttributedEvent {
         value: event.value,
         timestamp_ms: event.timestamp_ms,
     }
-}
-
-/// Converts the click and purchase rates of each version and scenario.
-pub fn outcomes(outcomes: &v1::Outcomes) -> Outcomes {
-    Outcomes { since_ms: outcomes.since_ms, groups: outcomes.groups.iter().map(outcome_group).collect() }
-}
-
-fn outcome_group(group: &v1::OutcomeGroup) -> OutcomeGroup {
-    OutcomeGroup {
-        version: group.version,
-        scenario: group.scenario.clone(),
-        users: group.users,
-        impressions: group.impressions,
-        clicks: rate(group.clicks),
-        purchases: rate(group.purchases),
-    }
-}
-
-fn rate(rate: Option<v1::Rate>) -> Rate {
-    let v1::Rate { count, rate, low, high } = rate.unwrap_or_default();
-    Rate { count, rate, low, high }
 }

@@ -53,7 +53,6 @@ pub fn model(model: &v1::Model) -> Result<Model> {
         parent: non_zero(model.parent),
         held_back: non_empty(&model.held_back),
         comparison: non_empty(&model.comparison),
-        split_percent: model.split_percent,
         error: non_empty(&model.error),
     })
 }

@@ -13,6 +13,7 @@ use docent_steering::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFi
 use docent_types::codec::FORMAT_VERSION;
 use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
+use docent_types::experiment;
 use docent_types::health::HealthProblemKind;
 use docent_types::item::ItemState;
 use docent_types::merge::{MergeActivity, MergeState, MergeStep, VisitorState};
@@ -91,6 +92,12 @@ fn layout<T: Deserialize<'static>>() -> String {
         shard::RetrievalSource,
         shard::ReadKind
     );
+    inner!(
+        experiment::ExperimentMetric,
+        experiment::ArmModel,
+        experiment::EnrollmentStatus,
+        experiment::ExperimentChange
+    );
     inner!(FieldName, FieldValue, PriorState);
     inner!(docent_types::api_key::ApiKeyKind);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
@@ -124,7 +131,7 @@ fn layouts_change_with_the_number() {
         layout::<(
             docent_shard::recommendation_store::RecommendationWindow,
             docent_types::recommendation_store::RecommendationWithEvents,
-            docent_types::outcomes::OutcomesByGroup,
+            docent_types::experiment::results::ExperimentCounts,
         )>(),
         // Messages. A shard's responses are traced in parts, because the tracer confuses their different `Result`
         // types.

@@ -33,8 +33,8 @@ pub struct Event {
     #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<ids::EventId>)]
     pub event_id: Option<String>,
-    /// Id of the user.
-    #[serde(deserialize_with = "ids::required")]
+    /// Id of the user. A visitor's event may have only a `session_id`, and is then that of the user `session:ID`.
+    #[serde(default, deserialize_with = "ids::required")]
     #[schema(value_type = ids::Id)]
     pub user_id: String,
     /// Id of the item.

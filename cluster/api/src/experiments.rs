@@ -1,193 +1,496 @@
-//! Experiments: traffic splits, stored recommendations and their outcomes.
+//! Experiments: their definitions, their results and their verdicts.
 
-use docent_types::outcomes;
-use docent_types::recommendation_store::{self, RecommendationWithEvents};
-use docent_types::schema::recommendation_store as store_schema;
+use crate::{external_schemas, list};
+use docent_types::experiment::results::{
+    self, ArmResult, DifferenceEstimate, ExperimentCounts, ExperimentResults, ExperimentVerdict,
+};
+use docent_types::experiment::{
+    ArmDefinition, ArmModel, AttributionRules, CONTROL_ARM, DEFAULT_ATTRIBUTION_WINDOW_HOURS, DEFAULT_REFUND_TYPES,
+    ExperimentDefinition, ExperimentMetric, ExperimentState, invalid_attribution_window,
+};
+use docent_types::query::parse_window_hours;
+use docent_types::schema::Schema;
+use docent_types::statistics::{self, MeanComparison, Verdict};
+use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Body of `PUT /v1/split`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(examples(json!({"version": 4, "percent": 10})))]
-pub struct SetSplitRequest {
-    /// A staged version, or the previous live one.
-    pub version: u64,
-    /// Percentage of the users who get this version, 1 to 99. The others get the live version.
-    pub percent: u32,
-}
-
-/// Settings of the recommendation store.
+/// Body of `POST /v1/experiments`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RecommendationStoreSettings {
-    /// Days for which recommendations are kept, 1 to 366.
-    pub keep_days: u32,
-    /// Number of visits in which an item is shown without a positive event before it is demoted: at most 100, or 0 to
-    /// never demote. Default: 0.
-    pub fatigue: Option<u32>,
-    /// Event types that count as purchases. Default: `buy`, `checkout`, `order`, `purchase`, `rent`, `transaction`.
-    #[serde(default, deserialize_with = "crate::list::optional")]
-    pub purchases: Option<Vec<String>>,
-}
-
-impl From<store_schema::RecommendationStoreSettings> for RecommendationStoreSettings {
-    fn from(settings: store_schema::RecommendationStoreSettings) -> RecommendationStoreSettings {
-        let store_schema::RecommendationStoreSettings { keep_days, fatigue, purchases } = settings;
-        RecommendationStoreSettings { keep_days, fatigue: Some(fatigue), purchases: Some(purchases) }
-    }
-}
-
-impl From<RecommendationStoreSettings> for store_schema::RecommendationStoreSettings {
-    fn from(settings: RecommendationStoreSettings) -> store_schema::RecommendationStoreSettings {
-        store_schema::RecommendationStoreSettings::new(settings.keep_days, settings.fatigue, settings.purchases)
-    }
-}
-
-/// A user's stored recommendations.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(examples(json!({"recommendations": [{
-    "recommendation_id": "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34",
-    "timestamp_ms": 1772366400000_i64,
-    "version": 3,
-    "scenario": "home",
-    "items": [{"item_id": "i12", "position": 1, "probability": null, "events": []}]
-}]})))]
-pub struct RecommendationHistory {
-    /// Recommendations, newest first.
-    pub recommendations: Vec<StoredRecommendation>,
-}
-
-/// A list of items that was recommended to a user.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct StoredRecommendation {
-    /// The `recommendation_id` of the response.
-    pub recommendation_id: String,
-    /// Time of the query, in milliseconds since 1970.
-    pub timestamp_ms: i64,
-    /// Model version; 0 if none was live.
-    pub version: u64,
-    /// Name of the query's scenario.
+#[schema(examples(json!({
+    "name": "new-model",
+    "arms": [{"name": "control", "weight": 9}, {"name": "challenger", "version": 4}],
+    "metric": "purchases",
+    "guardrail": "revenue"
+})))]
+pub struct StartExperimentRequest {
+    /// Name: 1 to 64 characters from `a-z`, `0-9`, `-` and `_`.
+    pub name: String,
+    /// If set, only requests that name this scenario take part. Default: all requests.
     pub scenario: Option<String>,
-    /// The request's option `shown`. If false, the list does not count towards fatigue.
-    pub shown: bool,
-    /// The first 100 items.
-    pub items: Vec<Impression>,
+    /// The control, followed by the arms that are compared with it.
+    #[serde(deserialize_with = "list::bounded")]
+    pub arms: Vec<ArmRequest>,
+    /// Metric that decides the verdict. Default: `clicks`.
+    #[schema(value_type = Option<external_schemas::ExperimentMetric>)]
+    pub metric: Option<ExperimentMetric>,
+    /// Time after a click within which a purchase of that item counts: `1h` to `90d`. Default: `7d`.
+    pub attribution_window: Option<String>,
+    /// An arm that is clearly below the control on this metric is stopped. Default: none.
+    #[schema(value_type = Option<external_schemas::ExperimentMetric>)]
+    pub guardrail: Option<ExperimentMetric>,
+    /// Event types that are purchases, with the price as their `value`. Default: those of the schema.
+    #[serde(default, deserialize_with = "list::optional")]
+    pub purchase_types: Option<Vec<String>>,
+    /// Event types that take a purchase back. Default: `cancel`, `refund`, `return`.
+    #[serde(default, deserialize_with = "list::optional")]
+    pub refund_types: Option<Vec<String>>,
 }
 
-/// One item of a stored recommendation.
+/// What the users of one arm get. With only a name, they get what they would get without the experiment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Impression {
-    /// Id of the item.
-    pub item_id: String,
-    /// Position from 1, counted across pages.
-    pub position: u32,
-    /// The item's probability in the response, if exploration was on.
-    pub probability: Option<f32>,
-    /// The first 10 events that name this recommendation and item.
-    pub events: Vec<AttributedEvent>,
+#[serde(deny_unknown_fields)]
+pub struct ArmRequest {
+    /// Name: 1 to 64 characters from `a-z`, `0-9`, `-` and `_`.
+    pub name: String,
+    /// The arm gets this part of the sum of all weights. Default: 1.
+    pub weight: Option<u32>,
+    /// Scenario that replaces the experiment's. If the experiment has none, it is added to that of each request.
+    pub scenario: Option<String>,
+    /// Model version that serves the arm. Default: whichever is live.
+    pub version: Option<u64>,
+    /// Instead of `version`: a training schedule, whose newest good version serves the arm.
+    pub schedule: Option<String>,
 }
 
-/// An event that followed a recommendation.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct AttributedEvent {
-    /// Id of the event.
-    pub event_id: String,
-    /// Type of the event.
-    #[serde(rename = "type")]
-    pub event_type: String,
-    /// Value, such as a rating or a price.
-    pub value: Option<f32>,
-    /// Time of the event, in milliseconds since 1970.
-    pub timestamp_ms: i64,
-}
-
-impl From<recommendation_store::AttributedEvent> for AttributedEvent {
-    fn from(event: recommendation_store::AttributedEvent) -> AttributedEvent {
-        let recommendation_store::AttributedEvent { event_id, event_type, value, timestamp_ms } = event;
-        AttributedEvent { event_id: event_id.into(), event_type, value, timestamp_ms }
-    }
-}
-
-impl From<RecommendationWithEvents> for StoredRecommendation {
-    fn from(stored: RecommendationWithEvents) -> StoredRecommendation {
-        let recommendation_store::StoredRecommendation {
-            recommendation_id,
-            timestamp_ms,
-            version,
-            scenario,
-            items,
-            is_shown,
-        } = stored.recommendation;
-        let mut impressions = Vec::with_capacity(items.len());
-        for (item, events) in items.into_iter().zip(stored.attributed_events) {
-            impressions.push(Impression {
-                item_id: item.item_id.into(),
-                position: item.position,
-                probability: item.probability,
-                events: events.into_iter().map(Into::into).collect(),
-            });
+impl StartExperimentRequest {
+    /// Fills in the defaults, some of which come from the schema, and validates the result.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field.
+    pub fn into_definition(self, schema: &Schema) -> Result<ExperimentDefinition> {
+        let mut arms = Vec::with_capacity(self.arms.len());
+        for (index, ArmRequest { name, weight, scenario, version, schedule }) in self.arms.into_iter().enumerate() {
+            let model = match (version, schedule) {
+                (None, None) => ArmModel::Live,
+                (Some(version), None) => ArmModel::Version(version),
+                (None, Some(schedule)) => ArmModel::Schedule(schedule),
+                (Some(_), Some(_)) => {
+                    let field = format!("arms[{index}].schedule");
+                    return Err(Error::invalid(field, "an arm has either a version or a schedule, not both"));
+                }
+            };
+            arms.push(ArmDefinition { name, weight: weight.unwrap_or(1), scenario, model });
         }
-        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, shown: is_shown, items: impressions }
+        let window_hours = match &self.attribution_window {
+            Some(text) => parse_window_hours(text).map_err(|_| invalid_attribution_window())?,
+            None => DEFAULT_ATTRIBUTION_WINDOW_HOURS,
+        };
+        let definition = ExperimentDefinition {
+            name: self.name,
+            scenario: self.scenario,
+            arms,
+            metric: self.metric.unwrap_or_default(),
+            guardrail: self.guardrail,
+            attribution: AttributionRules {
+                window_hours,
+                purchase_types: self.purchase_types.unwrap_or_else(|| schema.purchase_types()),
+                refund_types: self.refund_types.unwrap_or_else(|| DEFAULT_REFUND_TYPES.map(str::to_owned).into()),
+            },
+        };
+        definition.validate()?;
+        Ok(definition)
     }
 }
 
-/// Clicks and purchases that are attributed to stored recommendations.
+/// All experiments.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Outcomes {
-    /// Start of the measured period, in milliseconds since 1970: the start of the retention period, or the last change
-    /// of the current split if that is later.
-    pub since_ms: i64,
-    /// Figures by version and scenario.
-    pub groups: Vec<OutcomeGroup>,
+pub struct ListExperimentsResponse {
+    /// Experiments without their history, newest first.
+    pub experiments: Vec<Experiment>,
 }
 
-/// Outcomes of one model version in one scenario.
+/// An experiment with its results.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct OutcomeGroup {
-    /// Model version; 0 if none was live.
-    pub version: u64,
-    /// Name of the scenario; null for queries without one.
+pub struct Experiment {
+    /// Name of the experiment.
+    pub name: String,
+    /// The scenario to whose requests the experiment is limited.
     pub scenario: Option<String>,
-    /// Number of users.
-    pub users: u64,
-    /// Number of items that were recommended to these users.
-    pub impressions: u64,
-    /// Impressions that were followed by any positive event.
-    pub clicks: Rate,
-    /// Impressions that were followed by a purchase.
-    pub purchases: Rate,
+    #[schema(value_type = external_schemas::ExperimentMetric)]
+    pub metric: ExperimentMetric,
+    /// Time after a click within which a purchase of that item counts, such as `7d`.
+    pub attribution_window: String,
+    /// An arm that is clearly below the control on this metric is stopped.
+    #[schema(value_type = Option<external_schemas::ExperimentMetric>)]
+    pub guardrail: Option<ExperimentMetric>,
+    /// Event types that are purchases.
+    pub purchase_types: Vec<String>,
+    /// Event types that take a purchase back.
+    pub refund_types: Vec<String>,
+    pub state: ExperimentPhase,
+    /// Start, in milliseconds since 1970.
+    pub started_ms: i64,
+    /// End, in milliseconds since 1970.
+    pub ended_ms: Option<i64>,
+    /// Why the experiment ended.
+    pub end_reason: Option<String>,
+    /// The figures include every event that was acknowledged before this time. Null if nothing was counted yet.
+    pub counted_at_ms: Option<i64>,
+    /// True if the figures were counted after the end. They never change again.
+    pub is_final: bool,
+    pub verdict: ExperimentConclusion,
+    pub sample_ratio: SampleRatio,
+    /// The control, followed by the other arms.
+    pub arms: Vec<ExperimentArm>,
+    /// Differences from the control over time, oldest first. The last entry has the current figures.
+    pub history: Vec<ExperimentHistoryPoint>,
+    /// What a reader of the figures should know.
+    pub warnings: Vec<String>,
 }
 
-/// A fraction of the impressions, with its confidence interval.
+/// Whether an experiment is serving users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ExperimentPhase {
+    Running,
+    Ended,
+}
+
+/// What can be said about an experiment on its `metric`. It may be read at any time and any number of times.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Rate {
-    /// Number of impressions with this outcome.
-    pub count: u64,
-    /// Their fraction of all impressions, 0 to 1.
-    pub rate: f64,
-    /// Lower end of the 95 % confidence interval.
+pub struct ExperimentConclusion {
+    pub outcome: ExperimentOutcome,
+    /// Name of the winning arm, which may be the control.
+    pub winner: Option<String>,
+    /// The verdict in words.
+    pub message: String,
+}
+
+/// Kind of verdict. `invalid`: the arms do not have their planned shares of the users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ExperimentOutcome {
+    Undecided,
+    Winner,
+    Invalid,
+}
+
+/// Test of whether the arms have their planned shares of the users.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct SampleRatio {
+    /// True if `p_value` is below 0.001.
+    pub is_mismatch: bool,
+    /// A p-value that is valid at every look.
+    pub p_value: f64,
+}
+
+/// An arm with its results.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ExperimentArm {
+    /// Name of the arm.
+    pub name: String,
+    /// Weight of the arm.
+    pub weight: u32,
+    /// Planned share of the users, 0 to 1.
+    pub share: f64,
+    /// The arm's scenario.
+    pub scenario: Option<String>,
+    /// The arm's fixed model version.
+    pub version: Option<u64>,
+    /// The training schedule that the arm follows.
+    pub schedule: Option<String>,
+    /// The version that serves the arm now. Null if none does.
+    pub serving_version: Option<u64>,
+    /// Time of the counts on which the guardrail stopped the arm. Its figures are those of that time.
+    pub stopped_ms: Option<i64>,
+    /// Number of users who were shown a list.
+    pub users: u64,
+    pub clicks: ArmMetric,
+    pub purchases: ArmMetric,
+    pub revenue: ArmMetric,
+}
+
+/// One metric of one arm.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ArmMetric {
+    /// Sum over the arm's users.
+    pub total: f64,
+    /// Mean over the arm's users, including those who did nothing.
+    pub per_user: f64,
+    /// Null for the control.
+    pub comparison: Option<ArmComparison>,
+}
+
+/// Comparison of an arm with the control. An interval is null while there are too few users or no variation.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ArmComparison {
+    /// The arm's mean per user minus the control's.
+    pub difference: f64,
+    /// 95 % interval of `difference`, valid however often it is read, and for all arms together.
+    pub interval: Option<ConfidenceInterval>,
+    /// 95 % interval of `difference`, valid only for one arm at one time that was chosen in advance.
+    pub fixed_interval: Option<ConfidenceInterval>,
+    /// `difference` as a fraction of the control's mean. Null unless that is positive.
+    pub lift: Option<f64>,
+    /// Like `interval`, for `lift`.
+    pub lift_interval: Option<ConfidenceInterval>,
+    pub direction: DifferenceDirection,
+}
+
+/// The ends of a confidence interval.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ConfidenceInterval {
+    /// Lower end.
     pub low: f64,
-    /// Upper end of the 95 % confidence interval.
+    /// Upper end.
     pub high: f64,
 }
 
-impl From<outcomes::RateEstimate> for Rate {
-    fn from(outcomes::RateEstimate { count, rate, low, high }: outcomes::RateEstimate) -> Rate {
-        Rate { count, rate, low, high }
+/// The side of 0 on which the whole `interval` lies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DifferenceDirection {
+    Higher,
+    Lower,
+    Undecided,
+}
+
+/// The differences from the control at one time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ExperimentHistoryPoint {
+    /// Time of the count, in milliseconds since 1970.
+    pub counted_at_ms: i64,
+    /// Number of users in all arms.
+    pub users: u64,
+    /// Every arm but the control.
+    pub arms: Vec<ArmDifferences>,
+}
+
+/// One arm's differences from the control at one time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ArmDifferences {
+    /// Name of the arm.
+    pub name: String,
+    pub clicks: MetricDifference,
+    pub purchases: MetricDifference,
+    pub revenue: MetricDifference,
+}
+
+/// A difference per user.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct MetricDifference {
+    /// The arm's mean per user minus the control's.
+    pub difference: f64,
+    /// 95 % interval, valid however often it is read.
+    pub interval: Option<ConfidenceInterval>,
+}
+
+/// The experiment in which a list takes part.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExperimentRef {
+    /// Name of the experiment.
+    pub name: String,
+    /// Name of the user's arm.
+    pub arm: String,
+}
+
+impl Experiment {
+    /// Reports an experiment with these counts. `live_version` is the version of the arms that have none of their own.
+    pub fn new(state: &ExperimentState, counts: Option<&ExperimentCounts>, live_version: Option<u64>) -> Experiment {
+        let definition = &state.definition;
+        let results = ExperimentResults::new(state, counts);
+        let arms: Vec<ExperimentArm> = (0..results.arms.len())
+            .map(|index| ExperimentArm::new(state, index, &results.arms[index], live_version))
+            .collect();
+
+        let mut history = state.history.clone();
+        if let Some(counts) = counts {
+            history.retain(|point| point.counted_at_ms < counts.counted_at_ms);
+            history.push(results.history_point(counts.counted_at_ms));
+        }
+
+        let AttributionRules { window_hours, purchase_types, refund_types } = definition.attribution.clone();
+        let is_whole_days = window_hours.is_multiple_of(24);
+        Experiment {
+            name: definition.name.clone(),
+            scenario: definition.scenario.clone(),
+            metric: definition.metric,
+            attribution_window: if is_whole_days {
+                format!("{}d", window_hours / 24)
+            } else {
+                format!("{window_hours}h")
+            },
+            guardrail: definition.guardrail,
+            purchase_types,
+            refund_types,
+            state: if state.is_running() { ExperimentPhase::Running } else { ExperimentPhase::Ended },
+            started_ms: state.started_ms,
+            ended_ms: state.end.as_ref().map(|end| end.ended_ms),
+            end_reason: state.end.as_ref().map(|end| end.reason.clone()),
+            counted_at_ms: counts.map(|counts| counts.counted_at_ms),
+            is_final: state.is_final,
+            verdict: ExperimentConclusion::new(state, &results.verdict, &arms),
+            sample_ratio: SampleRatio {
+                is_mismatch: results.sample_ratio.is_mismatch(),
+                p_value: results.sample_ratio.p_value,
+            },
+            history: history.into_iter().map(|point| ExperimentHistoryPoint::new(definition, point)).collect(),
+            warnings: warnings(state, &arms),
+            arms,
+        }
     }
 }
 
-impl From<(i64, outcomes::OutcomesByGroup)> for Outcomes {
-    fn from((since_ms, sums_by_group): (i64, outcomes::OutcomesByGroup)) -> Outcomes {
-        let groups = sums_by_group.into_iter().map(|((version, scenario), sums)| OutcomeGroup {
-            version,
+/// Returns the warnings that follow from an experiment's state.
+fn warnings(state: &ExperimentState, arms: &[ExperimentArm]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for scenario in &state.changed_scenarios {
+        warnings.push(format!("scenario {scenario} was edited during the experiment; the figures mix its revisions"));
+    }
+    let control = &arms[CONTROL_ARM];
+    let effective_scenario = |arm: &ExperimentArm| arm.scenario.clone().or_else(|| state.definition.scenario.clone());
+    for arm in &arms[CONTROL_ARM + 1..] {
+        let is_like_control =
+            arm.serving_version == control.serving_version && effective_scenario(arm) == effective_scenario(control);
+        if arm.stopped_ms.is_some() {
+            warnings.push(format!("the guardrail stopped arm {}; its figures are those of that time", arm.name));
+        } else if state.is_running() && is_like_control {
+            warnings.push(format!("arm {} has the same model version and scenario as the control", arm.name));
+        }
+    }
+    warnings
+}
+
+impl ExperimentConclusion {
+    fn new(state: &ExperimentState, verdict: &ExperimentVerdict, arms: &[ExperimentArm]) -> ExperimentConclusion {
+        let metric = state.definition.metric;
+        let metric_name = metric.name();
+        let control = &arms[CONTROL_ARM];
+        let (outcome, winner, message) = match verdict {
+            ExperimentVerdict::SampleRatioMismatch => {
+                let message = "The arms do not have their planned shares of the users, so the figures cannot be \
+                               trusted. Look for opt-outs, erasures or merges that depend on the arm.";
+                (ExperimentOutcome::Invalid, None, message.to_owned())
+            }
+            ExperimentVerdict::Undecided if arms.iter().all(|arm| arm.users == 0) => {
+                let message = "No user has taken part. A request takes part if it has a user_id or a session_id.";
+                (ExperimentOutcome::Undecided, None, message.to_owned())
+            }
+            ExperimentVerdict::Undecided => {
+                let advice = if state.is_running() { " More users may show one." } else { "" };
+                let message = format!("There is no clear winner on {metric_name} per user.{advice}");
+                (ExperimentOutcome::Undecided, None, message)
+            }
+            ExperimentVerdict::ControlWins => {
+                let message = format!(
+                    "Keep {}: every other arm is clearly lower on {metric_name} per user, or was stopped.",
+                    control.name
+                );
+                (ExperimentOutcome::Winner, Some(control), message)
+            }
+            ExperimentVerdict::Improved(indexes) => {
+                let best = &arms[indexes[0]];
+                let mut message = format!(
+                    "Arm {} is clearly higher than {} on {metric_name} per user: {:.3} against {:.3}.",
+                    best.name,
+                    control.name,
+                    best.metric(metric).per_user,
+                    control.metric(metric).per_user
+                );
+                if indexes.len() > 1 {
+                    message += " It leads several arms that beat the control, but they were not tested against it.";
+                }
+                (ExperimentOutcome::Winner, Some(best), message)
+            }
+        };
+        ExperimentConclusion { outcome, winner: winner.map(|arm| arm.name.clone()), message }
+    }
+}
+
+impl ExperimentArm {
+    fn new(state: &ExperimentState, index: usize, result: &ArmResult, live_version: Option<u64>) -> ExperimentArm {
+        let ArmDefinition { name, weight, scenario, model } = state.definition.arms[index].clone();
+        let (version, schedule) = match model {
+            ArmModel::Live => (None, None),
+            ArmModel::Version(version) => (Some(version), None),
+            ArmModel::Schedule(schedule) => (None, Some(schedule)),
+        };
+        let total_weight: u32 = state.definition.arms.iter().map(|arm| arm.weight).sum();
+        let stopped_ms = state.arms[index].stop.as_ref().map(|stop| stop.counted_at_ms);
+        let is_serving = state.is_running() && stopped_ms.is_none();
+        ExperimentArm {
+            name,
+            weight,
+            share: f64::from(weight) / f64::from(total_weight),
             scenario,
-            users: sums.users,
-            impressions: sums.impressions,
-            clicks: sums.clicks().into(),
-            purchases: sums.purchases().into(),
+            version,
+            schedule,
+            serving_version: state.arms[index].version.or(live_version).filter(|_| is_serving),
+            stopped_ms,
+            users: result.counts.user_count(),
+            clicks: ArmMetric::new(result, ExperimentMetric::Clicks),
+            purchases: ArmMetric::new(result, ExperimentMetric::Purchases),
+            revenue: ArmMetric::new(result, ExperimentMetric::Revenue),
+        }
+    }
+
+    /// Returns the arm's figures for one metric.
+    pub fn metric(&self, metric: ExperimentMetric) -> &ArmMetric {
+        match metric {
+            ExperimentMetric::Clicks => &self.clicks,
+            ExperimentMetric::Purchases => &self.purchases,
+            ExperimentMetric::Revenue => &self.revenue,
+        }
+    }
+}
+
+impl ArmMetric {
+    fn new(result: &ArmResult, metric: ExperimentMetric) -> ArmMetric {
+        let sums = result.counts.get(metric);
+        let comparison = result.comparisons.map(|comparisons| ArmComparison::from(*comparisons.get(metric)));
+        ArmMetric { total: sums.total(), per_user: sums.mean(), comparison }
+    }
+}
+
+impl From<MeanComparison> for ArmComparison {
+    fn from(comparison: MeanComparison) -> ArmComparison {
+        ArmComparison {
+            difference: comparison.difference,
+            interval: comparison.sequential_interval.map(Into::into),
+            fixed_interval: comparison.fixed_interval.map(Into::into),
+            lift: comparison.relative_lift,
+            lift_interval: comparison.relative_lift_interval.map(Into::into),
+            direction: match comparison.verdict() {
+                Verdict::Higher => DifferenceDirection::Higher,
+                Verdict::Lower => DifferenceDirection::Lower,
+                Verdict::Undecided => DifferenceDirection::Undecided,
+            },
+        }
+    }
+}
+
+impl From<statistics::Interval> for ConfidenceInterval {
+    fn from(statistics::Interval { low, high }: statistics::Interval) -> ConfidenceInterval {
+        ConfidenceInterval { low, high }
+    }
+}
+
+impl From<DifferenceEstimate> for MetricDifference {
+    fn from(DifferenceEstimate { difference, interval }: DifferenceEstimate) -> MetricDifference {
+        MetricDifference { difference, interval: interval.map(Into::into) }
+    }
+}
+
+impl ExperimentHistoryPoint {
+    fn new(definition: &ExperimentDefinition, point: results::HistoryPoint) -> ExperimentHistoryPoint {
+        let arms = definition.arms[CONTROL_ARM + 1..].iter().zip(point.arms).map(|(arm, estimates)| ArmDifferences {
+            name: arm.name.clone(),
+            clicks: estimates.clicks.into(),
+            purchases: estimates.purchases.into(),
+            revenue: estimates.revenue.into(),
         });
-        Outcomes { since_ms, groups: groups.collect() }
+        ExperimentHistoryPoint { counted_at_ms: point.counted_at_ms, users: point.user_count, arms: arms.collect() }
     }
 }

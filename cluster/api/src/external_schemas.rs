@@ -5,7 +5,7 @@
 
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
-use docent_types::{health, list_kind, metadata, placement, query, schema, shard, split};
+use docent_types::{experiment, health, list_kind, metadata, placement, query, schema, shard, split};
 use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -40,6 +40,9 @@ enumerations! {
     ItemSource: query::ItemSource;
     /// Why an item is or is not in a list. The first reason that applies is given.
     ExplainVerdict: query::ExplainVerdict;
+    /// A quantity that is measured for each user. `clicks`: recommended items that received a positive event.
+    /// `purchases`: purchases of clicked items. `revenue`: their value. Refunds are subtracted from both.
+    ExperimentMetric: experiment::ExperimentMetric;
     /// Whether rows are of users or of items.
     Keyspace: shard::Keyspace;
     /// Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live`

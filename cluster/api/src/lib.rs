@@ -17,7 +17,8 @@
 //! | [`rules`] | business rules and scenarios |
 //! | [`schema`] | event types and attribute types |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
-//! | [`experiments`] | traffic splits, stored recommendations, outcomes |
+//! | [`experiments`] | experiments and their results |
+//! | [`recommendation_store`] | stored recommendations |
 //! | [`cluster`], [`join_tokens`] | members, shards, placement |
 //! | [`overview`] | the health, size and traffic of the whole cluster |
 //! | [`keys`] | API keys, and the caller of a request |
@@ -58,6 +59,7 @@ mod path;
 mod permission;
 pub mod purges;
 mod read_only;
+pub mod recommendation_store;
 pub mod recommendations;
 mod reference;
 mod request_options;

@@ -5,11 +5,12 @@
 
 use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
 use docent_types::audience::{MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE};
+use docent_types::experiment::{MAX_ARM_WEIGHT, MAX_ARMS};
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
     MAX_CATEGORIES, MAX_DESCRIPTION_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS,
-    MAX_ROWS, MAX_SPLIT_PERCENT, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
+    MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
 };
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
@@ -125,7 +126,10 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendationStoreSettings", "purchases", Entries(1, MAX_TYPES)),
     ("StoredRecommendation", "items", Entries(0, MAX_STORED_ITEMS)),
     ("Impression", "position", AtLeast(1)),
-    ("SetSplitRequest", "percent", Integer(1, MAX_SPLIT_PERCENT)),
+    ("StartExperimentRequest", "arms", Entries(2, MAX_ARMS)),
+    ("StartExperimentRequest", "purchase_types", Entries(0, MAX_TYPES)),
+    ("StartExperimentRequest", "refund_types", Entries(0, MAX_TYPES)),
+    ("ArmRequest", "weight", Integer(1, MAX_ARM_WEIGHT)),
     ("SetScheduleRequest", "after_events", AtLeast(1)),
     ("StartStudyRequest", "space", Entries(1, MAX_DIMENSIONS)),
     ("StartStudyRequest", "trials", Integer(1, MAX_TRIALS)),

@@ -50,9 +50,6 @@ pub struct Model {
     /// Summary of the comparison with baselines and the live version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comparison: Option<String>,
-    /// Percentage of the users who get this version during a traffic split.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub split_percent: Option<u32>,
     /// Reason for the failure, if the version failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -73,7 +70,6 @@ impl From<metadata::RegisteredModel> for Model {
             parent: model.parent,
             held_back: None,
             comparison: None,
-            split_percent: None,
             error: model.error,
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::attributes::{self, AttributeValue};
 use crate::errors::ErrorDetail;
+use crate::experiments::ExperimentRef;
 use crate::external_schemas;
 use crate::ids;
 use crate::items::Item;
@@ -37,6 +38,10 @@ with_request_options! {
         #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<ids::Id>)]
         pub user_id: Option<String>,
+        /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
+        #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<ids::Id>)]
+        pub session_id: Option<String>,
         /// A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first.
         #[serde(default, deserialize_with = "ids::optional_list", skip_serializing_if = "Option::is_none")]
         #[schema(value_type = Option<Vec<ids::Id>>)]
@@ -160,6 +165,9 @@ pub struct RecommendResponse {
     /// The scenario that was applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scenario: Option<ScenarioRef>,
+    /// The experiment in which the list takes part.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub experiment: Option<ExperimentRef>,
     /// Token for the next page. Absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
@@ -297,6 +305,10 @@ pub struct RecommendRowsRequest {
     #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<ids::Id>)]
     pub user_id: Option<String>,
+    /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
+    #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ids::Id>)]
+    pub session_id: Option<String>,
     /// The rows from top to bottom. An earlier row has priority for an item.
     #[serde(deserialize_with = "list::bounded")]
     pub rows: Vec<RecommendRequest>,
@@ -448,6 +460,7 @@ impl RecommendResponse {
                 .map(|(stage, ms)| StageTime { stage: stage.to_owned(), ms })
                 .collect(),
             scenario: response.scenario.map(|(name, revision)| ScenarioRef { name, revision }),
+            experiment: response.experiment.map(|served| ExperimentRef { name: served.name, arm: served.arm }),
             cursor: response.cursor,
             backfilled: response.backfilled,
             warnings: response.warnings,

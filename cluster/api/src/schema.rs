@@ -1,7 +1,7 @@
 //! The schema, which defines the meaning of event types and the types of attributes.
 
-use crate::experiments::RecommendationStoreSettings;
 use crate::external_schemas;
+use crate::recommendation_store::RecommendationStoreSettings;
 use docent_types::schema::feature::FeatureSpec;
 use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, SchemaSpec};
 use serde::{Deserialize, Serialize};

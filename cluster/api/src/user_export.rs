@@ -1,7 +1,8 @@
 //! The export of everything that is stored about one person.
 
 use crate::events::Event;
-use crate::experiments::StoredRecommendation;
+use crate::experiments::ExperimentRef;
+use crate::recommendation_store::StoredRecommendation;
 use crate::users::{Consent, User};
 use docent_types::schema::AttributeTypes;
 use docent_types::user_export::{UserExportPage, UserRecords};
@@ -19,6 +20,8 @@ pub struct UserExport {
     pub erasures: Vec<ExportedErasure>,
     /// Stored recommendations, newest first.
     pub recommendations: Vec<StoredRecommendation>,
+    /// The experiments in which the person is counted.
+    pub enrollments: Vec<ExportedEnrollment>,
     /// Up to 10,000 events, in an arbitrary but stable order. They include those that were sent under an alias.
     pub events: Vec<Event>,
     /// Value of `cursor` for the next page. It is absent on the last page, and only there.
@@ -39,6 +42,15 @@ pub struct ExportedMerge {
     pub attributes_dropped: u64,
 }
 
+/// The arm of a person in an experiment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExportedEnrollment {
+    /// The experiment and the arm. Null if the experiment was removed, in which case this record is about to be too.
+    pub experiment: Option<ExperimentRef>,
+    /// Time of the person's first list in the experiment, in milliseconds since 1970.
+    pub enrolled_ms: i64,
+}
+
 /// What remains of an erasure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExportedErasure {
@@ -55,7 +67,11 @@ pub struct ExportedErasure {
 impl UserExport {
     /// Converts a page for a response. `types` are the schema's user attributes.
     pub fn from_page(page: UserExportPage, types: &AttributeTypes) -> UserExport {
-        let UserRecords { user, merges, erasures, recommendations } = page.records;
+        let UserRecords { user, merges, erasures, recommendations, enrollments } = page.records;
+        let enrollments = enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| ExportedEnrollment {
+            experiment: names.map(|names| ExperimentRef { name: names.name, arm: names.arm }),
+            enrolled_ms: enrollment.enrolled_ms,
+        });
         let merges = merges.into_iter().map(|(alias, counts)| ExportedMerge {
             user_id: alias.into(),
             events: counts.events,
@@ -73,6 +89,7 @@ impl UserExport {
             merges: merges.collect(),
             erasures: erasures.collect(),
             recommendations: recommendations.into_iter().map(Into::into).collect(),
+            enrollments: enrollments.collect(),
             events: page.events.into_iter().map(Into::into).collect(),
             next_cursor: page.next_cursor,
         }

@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`hash`] | the slot of an id, and other hashes that must never change |
+//! | `experiment_hash` | the hashes that assign users to arms and mark recommendation ids |
 //! | [`initial`] | the shards and replicas of a new cluster |
 //! | [`moves`] | the fewest replica moves after a node joins, drains or fails |
 //! | [`leaders`] | the preferred leader of each shard |
@@ -12,6 +13,7 @@
 //! | `flow` | minimum-cost flow |
 
 mod balance;
+mod experiment_hash;
 mod flow;
 pub mod hash;
 pub mod initial;
@@ -19,4 +21,5 @@ pub mod leaders;
 pub mod moves;
 pub mod split;
 
+pub use experiment_hash::ExperimentHasher;
 pub use hash::SlotHasher;

@@ -5,6 +5,7 @@
 use crate::backup::{ErasureListEntry, RestoreId};
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
+use crate::experiment::{Enrollment, ExperimentId};
 use crate::id::{EventId, ItemId, TenantId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{Item, ItemChange, ItemState};
@@ -118,6 +119,10 @@ pub enum UserCommand {
     },
     /// Removes these users' stored recommendations from before `before_ms`.
     ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },
+    /// Records a user's arm, unless they have one in that experiment already or may not be enrolled.
+    Enroll { tenant: TenantId, user_id: UserId, enrollment: Enrollment },
+    /// Removes these users' enrollments in `experiments`.
+    RemoveEnrollments { tenant: TenantId, user_ids: Vec<UserId>, experiments: Vec<ExperimentId> },
     /// Stores the erasure marks of an export. Every user shard receives all of them.
     ImportErasures { tenant: TenantId, marks: Vec<ErasureMark> },
     /// Stores erasures and opt-outs in a shard that is closed for a restore, before the records of the backup arrive.

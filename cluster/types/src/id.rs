@@ -85,6 +85,21 @@ text_id!(
     /// Never written to a log.
     UserId, "user_id", |text| check_id_or_pseudonym(text, "user id", limits::MAX_ID_BYTES)
 );
+/// The start of the user id of a visitor who is known only by a session. The rest is the session's id.
+pub const SESSION_USER_PREFIX: &str = "session:";
+
+/// Returns the id of the user whom a request or an event is about: `user_id` if there is one, and otherwise that of the
+/// visitor with this session.
+///
+/// # Errors
+/// `Invalid` for the field `session_id`, if it is needed and is empty or too long.
+pub fn user_or_visitor(user_id: Option<String>, session_id: Option<&str>) -> Result<Option<String>> {
+    let (None, Some(session_id)) = (&user_id, session_id) else { return Ok(user_id) };
+    check_length(session_id, "session id", limits::MAX_ID_BYTES - SESSION_USER_PREFIX.len())
+        .map_err(|message| Error::invalid("session_id", message))?;
+    Ok(Some(format!("{SESSION_USER_PREFIX}{session_id}")))
+}
+
 text_id!(
     /// An item's external id, 1 to 256 bytes.
     ItemId, "item_id", |text| check_length(text, "item id", limits::MAX_ID_BYTES)

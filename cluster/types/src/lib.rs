@@ -18,7 +18,7 @@
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
-//! | [`outcomes`] | click and purchase rates with confidence intervals |
+//! | [`experiment`] | experiments, the enrollment of users, and results |
 //! | [`audience`] | the limits of an item's audience |
 //! | [`statistics`] | intervals and checks for online experiments |
 //! | [`listing`] | pages of items, users and jobs |
@@ -54,6 +54,7 @@ pub mod command;
 pub mod context;
 pub mod error;
 pub mod event;
+pub mod experiment;
 pub mod health;
 pub mod id;
 pub mod import;
@@ -63,7 +64,6 @@ pub mod list_kind;
 pub mod listing;
 pub mod merge;
 pub mod metadata;
-pub mod outcomes;
 pub mod placement;
 pub mod product;
 pub mod pseudonym;

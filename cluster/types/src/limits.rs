@@ -58,8 +58,6 @@ pub const MAX_STORED_ITEMS: usize = 100;
 pub const MAX_STORED_DAYS: u32 = 366;
 /// The maximum number of items or events in a basket.
 pub const MAX_BASKET_SIZE: usize = 200;
-/// The largest percentage of the users that a traffic split can assign to a version other than the live one.
-pub const MAX_SPLIT_PERCENT: u32 = 99;
 /// The maximum number of queries in one batch.
 pub const MAX_BATCH_QUERIES: usize = 100;
 /// The most rows in a request for a page.

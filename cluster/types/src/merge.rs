@@ -5,6 +5,7 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::event::Event;
+use crate::experiment::Enrollment;
 use crate::id::{EventId, TenantId, UserId};
 use crate::user::{Consent, User};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,8 @@ pub enum MergeStep {
         /// The visitor's profile, read after its writes were stopped. With `None`, the step only returns an earlier
         /// decision, and rejects the merge if there is none.
         profile: Option<User>,
+        /// The visitor's arms. The account inherits those of the experiments in which it has none.
+        enrollments: Vec<Enrollment>,
     },
     /// On the account's shard: stores a page of the visitor's events, if it is the page that the account expects.
     CopyEvents {
@@ -98,7 +101,7 @@ pub struct CopyProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VisitorState {
     /// The merge has begun. The id's data cannot change until the merge is committed or aborted.
-    Frozen { link: MergeLink, profile: User },
+    Frozen { link: MergeLink, profile: User, enrollments: Vec<Enrollment> },
     /// The merge is committed. The id has no data of its own and is an alias of the account.
     Alias(MergeLink),
 }

@@ -6,6 +6,7 @@
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::BackupState;
+use crate::experiment::{ExperimentId, ExperimentState};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::import::ImportEntry;
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
@@ -65,8 +66,10 @@ pub struct ClusterMetadata {
     pub scenarios: BTreeMap<String, Arc<Scenario>>,
     /// The keys with which clients authenticate, including revoked and expired ones.
     pub api_keys: BTreeMap<ApiKeyId, Arc<ApiKey>>,
-    /// The version that a share of the users gets instead of the live one.
-    pub split: Option<TrafficSplit>,
+    /// Experiments, running and ended, by name.
+    pub experiments: BTreeMap<String, Arc<ExperimentState>>,
+    /// The id of the latest experiment, even if it was removed; 0 before the first.
+    pub last_experiment_id: ExperimentId,
     /// The shard splits that have not ended yet, by parent.
     pub shard_splits: BTreeMap<ShardId, ShardSplit>,
     /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
@@ -136,24 +139,13 @@ pub struct ReplicaPlacement {
 pub struct ModelActivation {
     /// The live version.
     pub version: u64,
-    /// Increases with each activation, rollback and change of the traffic split.
+    /// Increases with each activation and rollback, and when an experiment starts, stops an arm or ends.
     pub epoch: u64,
     /// The version that was live before; nodes keep it for rollback.
     pub previous: Option<u64>,
     /// Only versions above this one are activated automatically. The others already existed when an operator last chose
     /// a version.
     pub auto_activate_above: u64,
-}
-
-/// An experiment that compares a version with the live one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrafficSplit {
-    /// A staged version, or the rollback target.
-    pub version: u64,
-    /// The percentage of users that this version serves, from 1 to 99.
-    pub percent: u32,
-    /// The time of the last change, by the proposer's clock.
-    pub since_ms: i64,
 }
 
 /// The lifecycle state of a model version.
@@ -412,18 +404,11 @@ impl ClusterMetadata {
         self.live.and_then(|live| self.models.get(&live.version))
     }
 
-    /// Returns the versions that serve queries: the live one, and the other one of a traffic split.
+    /// Returns the versions that serve queries: the live one, and those of the experiments' arms.
     pub fn serving_versions(&self) -> impl Iterator<Item = u64> + use<> {
-        self.live.map(|live| live.version).into_iter().chain(self.split.map(|split| split.version))
-    }
-
-    /// Returns the percentage of users that a version serves, if it takes part in a traffic split.
-    pub fn split_percent(&self, version: u64) -> Option<u32> {
-        let split = self.split?;
-        if version == self.live?.version && version != split.version {
-            return Some(100 - split.percent);
-        }
-        (version == split.version).then_some(split.percent)
+        let mut versions: BTreeSet<u64> = self.serving_arms().filter_map(|arm| arm.version).collect();
+        versions.extend(self.live.map(|live| live.version));
+        versions.into_iter()
     }
 
     /// Returns the node or coordinator with this id.

@@ -184,7 +184,7 @@ impl RegisteredModel {
 
     /// Returns a reason to hold the version back if it does not beat the simple baselines, and `None` if it does
     /// or if too few users were evaluated.
-    fn below_baseline_reason(&self) -> Option<String> {
+    pub fn below_baseline_reason(&self) -> Option<String> {
         if let Some(replay) = ReplayResult::of(self) {
             return replay.held_back_reason();
         }
@@ -219,8 +219,7 @@ impl RegisteredModel {
 
 impl ClusterMetadata {
     /// Returns the reason why a version is not activated automatically, if there is one: a newer version is live, an
-    /// operator has chosen a version since, a traffic split is running, or it loses to popularity or to the live
-    /// version.
+    /// operator has chosen a version since, or it loses to popularity or to the live version.
     pub fn held_back_reason(&self, model: &RegisteredModel) -> Option<String> {
         if !model.activate || !has_never_been_live(model) {
             return None;
@@ -231,12 +230,6 @@ impl ClusterMetadata {
         }
         if live.auto_activate_above >= model.version {
             return Some(format!("version {} was activated manually after this one was trained", live.version));
-        }
-        if let Some(split) = self.split {
-            return Some(format!(
-                "versions {} and {} are being compared in a traffic split",
-                live.version, split.version
-            ));
         }
         // An expired chain may hold the data of erased users, so even a worse model replaces it.
         if self.ends_expired_chain(model) {

@@ -2,6 +2,7 @@
 
 use crate::context::RequestContext;
 use crate::error::{Error, Result};
+use crate::experiment::ExperimentRef;
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
 use crate::rules::{BusinessRules, validate_list};
@@ -339,6 +340,8 @@ pub struct RecommendResponse {
     pub profile: Vec<(&'static str, f32)>,
     /// The name and revision of the scenario that was applied.
     pub scenario: Option<(String, u64)>,
+    /// The experiment in which the list takes part, with the user's arm.
+    pub experiment: Option<ExperimentRef>,
     /// The number of popular items that were added because the ranking had too few.
     pub backfilled: u32,
     /// The token for the next page; `None` at the end.

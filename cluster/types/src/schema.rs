@@ -211,6 +211,14 @@ impl Schema {
         }
     }
 
+    /// Returns the event types that count as purchases.
+    pub fn purchase_types(&self) -> Vec<String> {
+        match &self.recommendations {
+            Some(settings) => settings.purchases.clone(),
+            None => defaults::PURCHASE_TYPES.map(str::to_owned).into(),
+        }
+    }
+
     /// Returns true if an event counts towards its item's popularity.
     pub fn counts_as_popular(&self, event_type: &str, value: Option<f32>) -> bool {
         self.types.get(event_type).is_some_and(|declared| declared.makes_popular(value))

@@ -1,6 +1,7 @@
 //! The export of everything that is stored about one person, for a data-subject access request.
 
 use crate::event::Event;
+use crate::experiment::{Enrollment, ExperimentRef};
 use crate::id::{EventId, UserId};
 use crate::merge::MergeCounts;
 use crate::recommendation_store::RecommendationWithEvents;
@@ -17,6 +18,7 @@ pub struct UserRecords {
     pub erasures: Vec<UserErasure>,
     /// The stored recommendations, newest first, including expired ones that have not been removed yet.
     pub recommendations: Vec<RecommendationWithEvents>,
+    pub enrollments: Vec<Enrollment>,
 }
 
 /// The contents of an erasure mark, with the id that it was found under.
@@ -51,6 +53,8 @@ pub struct StoredUserPage {
 pub struct UserExportPage {
     /// Empty except on the first page.
     pub records: UserRecords,
+    /// The names for each of the records' enrollments, or `None` if the experiment was removed.
+    pub enrollment_names: Vec<Option<ExperimentRef>>,
     pub events: Vec<Event>,
     /// The cursor of the next page; `None` on the last page.
     pub next_cursor: Option<String>,

@@ -7,10 +7,9 @@ use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
+use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
-use docent_types::metadata::{
-    ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob,
-};
+use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
 use docent_types::placement::{MoveCause, NodeState};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
@@ -195,8 +194,8 @@ pub enum CoordinatorCommand {
         /// The proposer's wall-clock time, so that all replicas apply the same time.
         now_ms: i64,
     },
-    /// Starts, changes or ends the traffic split.
-    SetTrafficSplit(Option<TrafficSplit>),
+    /// Starts, ends or removes an experiment, or records its results.
+    ChangeExperiment(ExperimentChange),
     /// Records the time from which the first scheduled purge is counted, by the proposer's clock.
     StartPurgeSchedule { now_ms: i64 },
     /// Starts the next purge at this time, by the proposer's clock.

@@ -17,13 +17,14 @@
 //! | `scenarios` | named business rules |
 //! | `schedules` | recurring training |
 //! | `studies` | hyperparameter studies |
-//! | `traffic_split` | serving a second model version to a fraction of users |
+//! | `experiments` | the lifecycle of an experiment |
 //! | `models` | the lifecycle of a model version |
 
 mod admission;
 mod api_keys;
 pub mod command;
 mod continuation;
+mod experiments;
 mod imports;
 mod jobs;
 mod members;
@@ -37,7 +38,6 @@ mod schedules;
 mod schema;
 mod splits;
 mod studies;
-mod traffic_split;
 
 pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
 pub(crate) use continuation::expired_live_version;
@@ -78,6 +78,8 @@ struct Bookkeeping {
     job_failure_counts: BTreeMap<u64, u32>,
     /// The nodes that cannot stage each version, with their errors.
     version_rejections: BTreeMap<u64, BTreeMap<NodeId, String>>,
+    /// The name of the schedule that trained each version, if one did.
+    version_schedules: BTreeMap<u64, String>,
 }
 
 /// An accepted command's output, and whether it changed the metadata. Only a change raises the metadata index and wakes
@@ -152,7 +154,7 @@ impl CoordinatorState {
             CoordinatorCommand::FailModel { version, error } => self.fail_model(version, error),
             CoordinatorCommand::AutoActivate(version) => self.activate(version),
             CoordinatorCommand::ActivateManually(version) => self.activate_manually(version),
-            CoordinatorCommand::SetTrafficSplit(split) => self.set_traffic_split(split),
+            CoordinatorCommand::ChangeExperiment(change) => self.change_experiment(change),
             CoordinatorCommand::Rollback => self.rollback(),
             CoordinatorCommand::RetireOldVersions { staged_max, records_max } => {
                 Ok(self.retire_old_versions(staged_max, records_max))

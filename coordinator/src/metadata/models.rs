@@ -1,8 +1,8 @@
 //! The lifecycle of a model version: `validated -> staged -> live -> retired`, or `failed`. Old records are eventually
 //! removed.
 //!
-//! Nodes store the parts of staged and live versions and of the rollback target ([`ModelActivation::previous`]). Any
-//! other retired version cannot be activated again.
+//! Nodes store the parts of staged and live versions, of the rollback target ([`ModelActivation::previous`]) and of
+//! the versions that experiments use. Any other retired version cannot be activated again.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JobAttempt, conflict, not_found};
 use docent_proto::internal::coordinator::TrainedModel;
@@ -49,6 +49,11 @@ impl CoordinatorState {
         job.state = JobState::Succeeded;
         job.version = Some(version);
         job.error = None;
+        // A schedule queues its next job only after this one has finished, so this is still its last job.
+        let schedule = self.metadata.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
+        if let Some(scheduled) = schedule {
+            self.bookkeeping.version_schedules.insert(version, scheduled.schedule.name.clone());
+        }
         self.metadata_mut().models.insert(version, model);
         Ok(CommandEffect::Changed(CommandOutput::Version(version)))
     }
@@ -103,6 +108,7 @@ impl CoordinatorState {
             }
         }
         self.model_mut(version)?.state = ModelState::Staged;
+        self.advance_scheduled_arms(version);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -117,10 +123,7 @@ impl CoordinatorState {
                 )));
             }
         }
-        let split = &mut self.metadata_mut().split;
-        if split.is_some_and(|split| split.version == version) {
-            *split = None;
-        }
+        self.end_experiments_with_version(version);
         self.bookkeeping.version_rejections.remove(&version);
         let model = self.model_mut(version)?;
         model.state = ModelState::Failed;
@@ -133,7 +136,7 @@ impl CoordinatorState {
         let previous = self.metadata.live.and_then(|live| live.previous);
         match state {
             ModelState::Staged => Ok(self.make_live(version)),
-            ModelState::Retired if previous == Some(version) => Ok(self.make_live(version)),
+            ModelState::Retired if self.metadata.is_version_loaded(version) => Ok(self.make_live(version)),
             ModelState::Live => match self.metadata.live {
                 Some(live) => Ok(CommandEffect::Unchanged(CommandOutput::Activated(live))),
                 None => Ok(self.make_live(version)),
@@ -195,8 +198,6 @@ impl CoordinatorState {
             }
         }
         metadata.live = Some(activation);
-        // A traffic split compares against the previous live version, so it ends here.
-        metadata.split = None;
         CommandEffect::Changed(CommandOutput::Activated(activation))
     }
 
@@ -206,6 +207,7 @@ impl CoordinatorState {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
         for version in &expired.to_remove {
+            self.bookkeeping.version_schedules.remove(version);
             self.bookkeeping.version_rejections.remove(version);
         }
         let metadata = self.metadata_mut();
@@ -284,10 +286,11 @@ fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u3
 
 /// Returns the staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
 pub(crate) fn expired_versions(metadata: &ClusterMetadata, staged_max: u32, records_max: u32) -> ExpiredVersions {
-    let protected = [metadata.live.and_then(|live| live.previous), metadata.split.map(|split| split.version)];
+    let mut protected = metadata.experiment_versions();
+    protected.extend(metadata.live.and_then(|live| live.previous));
     let mut staged = Vec::new();
     let mut to_remove = Vec::new();
-    for model in metadata.models.values().filter(|model| !protected.contains(&Some(model.version))) {
+    for model in metadata.models.values().filter(|model| !protected.contains(&model.version)) {
         match model.state {
             ModelState::Staged => staged.push(model.version),
             ModelState::Retired | ModelState::Failed => to_remove.push(model.version),

@@ -16,7 +16,7 @@ impl CoordinatorState {
             check_name(&name)?;
             match (scenarios.remove(&name), rules) {
                 (None, None) => return Err(not_found(format!("there is no scenario {name}"))),
-                (Some(_), None) => {}
+                (Some(_), None) => self.check_scenario_is_unused(&name)?,
                 (old, Some(rules)) => {
                     rules.validate()?;
                     let revision = old.map_or(1, |old| old.revision + u64::from(old.rules != rules));
@@ -29,6 +29,11 @@ impl CoordinatorState {
         }
         if scenarios == self.metadata.scenarios {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
+        }
+        for (name, scenario) in &scenarios {
+            if self.metadata.scenarios.get(name) != Some(scenario) {
+                self.record_scenario_edit(name);
+            }
         }
         self.metadata_mut().scenarios = scenarios;
         Ok(CommandEffect::Changed(CommandOutput::Done))

@@ -1,5 +1,6 @@
 //! Recurring training. The planner decides when a job is due; this module ensures that each run is queued once.
 
+use super::experiments::check_schedule_stays_apart;
 use super::jobs::{can_queue_job, job_state_name as state_name};
 use super::studies::is_job_finished;
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
@@ -13,6 +14,9 @@ impl CoordinatorState {
         schedule.validate()?;
         if self.metadata.cluster.is_none() {
             return Err(not_bootstrapped());
+        }
+        for experiment in self.metadata.running_experiments() {
+            check_schedule_stays_apart(&experiment.definition, &schedule)?;
         }
         let existing = self.metadata.schedules.get(&schedule.name);
         if existing.is_some_and(|existing| existing.schedule == schedule) {
@@ -34,6 +38,8 @@ impl CoordinatorState {
         if !self.metadata.schedules.contains_key(name) {
             return Err(schedule_not_found(name));
         }
+        self.check_schedule_is_unused(name)?;
+        self.bookkeeping.version_schedules.retain(|_, schedule| schedule != name);
         self.metadata_mut().schedules.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::metadata::property_tests::{MetadataFixture, cluster_config, join_command};
+use docent_types::experiment::{ArmDefinition, ArmModel, AttributionRules, ExperimentChange, ExperimentDefinition};
 use docent_types::training::TrainSettings;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -356,39 +357,42 @@ fn surplus_versions_are_retired() {
     fixture.run_until_stable(0);
 }
 
+/// Starts the experiment `test`, whose second arm has this model.
+fn start_experiment(model: ArmModel) -> CoordinatorCommand {
+    let arm = |name: &str, model| ArmDefinition { name: name.into(), weight: 1, scenario: None, model };
+    let definition = ExperimentDefinition {
+        name: "test".into(),
+        scenario: None,
+        arms: vec![arm("control", ArmModel::Live), arm("other", model)],
+        metric: Default::default(),
+        guardrail: None,
+        attribution: AttributionRules { window_hours: 1, purchase_types: Vec::new(), refund_types: Vec::new() },
+    };
+    CoordinatorCommand::ChangeExperiment(ExperimentChange::Start { definition, now_ms: 0 })
+}
+
 #[test]
-fn a_split_keeps_its_two_versions_until_it_ends() {
+fn an_experiment_keeps_its_version_while_others_go_live() {
     let mut fixture = PlannerFixture::placed(3);
     let train = |fixture: &mut PlannerFixture, activate| {
         let version = fixture.log.train(TrainSettings { activate, ..Default::default() });
         fixture.log.expect_ok(CoordinatorCommand::Stage(version));
         fixture.run_until_stable(0);
     };
-    let split = |version| {
-        CoordinatorCommand::SetTrafficSplit(Some(docent_types::metadata::TrafficSplit {
-            version,
-            percent: 10,
-            since_ms: 0,
-        }))
-    };
     let state = |fixture: &PlannerFixture, version: u64| fixture.log.state.metadata().models[&version].state;
     train(&mut fixture, true);
     train(&mut fixture, false);
-    fixture.log.expect_ok(split(2));
-    for _ in 0..3 {
-        train(&mut fixture, true);
+    fixture.log.expect_ok(start_experiment(ArmModel::Version(2)));
+    for activate in [false, false, false, true] {
+        train(&mut fixture, activate);
     }
-    let states = [1, 2, 3].map(|version| state(&fixture, version));
-    assert_eq!(states, [ModelState::Live, ModelState::Staged, ModelState::Retired]);
+    let states = [2, 3, 6].map(|version| state(&fixture, version));
+    assert_eq!(states, [ModelState::Staged, ModelState::Retired, ModelState::Live]);
 
-    fixture.log.expect_ok(split(5));
-    fixture.log.expect_ok(CoordinatorCommand::SetTrafficSplit(None));
+    let end = ExperimentChange::End { name: "test".into(), now_ms: 1 };
+    fixture.log.expect_ok(CoordinatorCommand::ChangeExperiment(end));
     fixture.run_until_stable(0);
-    assert_eq!([4, 5].map(|version| state(&fixture, version)), [ModelState::Live, ModelState::Staged]);
-
-    fixture.log.expect_ok(split(1));
-    fixture.log.expect_ok(CoordinatorCommand::Rollback);
-    assert_eq!(fixture.log.state.metadata().split, None);
+    assert_eq!(state(&fixture, 2), ModelState::Retired);
 }
 
 /// Creates a cluster with a training schedule.

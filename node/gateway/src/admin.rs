@@ -10,6 +10,7 @@
 //! | `metadata_age` | how long ago the coordinators confirmed this node's copy |
 //! | [`join_tokens`] | listing and revoking join tokens |
 //! | [`training`] | jobs, schedules and studies |
+//! | [`experiments`] | experiments, their results and their guardrails |
 //! | [`schema`], [`scenarios`] | the schema, and stored business rules |
 //! | [`keys`] | API keys |
 //! | [`backup`] | backup and restore of entire shards |
@@ -21,6 +22,7 @@
 pub mod backup;
 pub mod cluster;
 pub mod erasure_list;
+pub mod experiments;
 pub mod join_tokens;
 pub mod keys;
 pub(crate) mod metadata_age;

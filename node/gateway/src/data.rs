@@ -8,7 +8,7 @@
 //! | [`conditional_write`] | writes that apply only to a given revision |
 //! | [`merge`] | merges of visitors into accounts, and writes under aliases |
 //! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
-//! | [`recommendation_store`], [`outcomes`] | stored recommendations, and their click and purchase rates |
+//! | [`recommendation_store`] | stored recommendations |
 //! | `uploads` | the import of a file that a client sends in chunks |
 //! | `quality` | warnings about a sample of the stored data |
 //! | `user_export` | everything that is stored about one person |
@@ -28,7 +28,6 @@ pub mod items;
 pub(crate) mod known_items;
 pub mod listing;
 pub mod merge;
-pub mod outcomes;
 mod quality;
 pub mod recommendation_store;
 pub(crate) mod repeated_ids;

@@ -3,6 +3,7 @@
 
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::{Clock, Deadline};
+use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::query::RecommendedItem;
@@ -33,8 +34,8 @@ pub trait PipelineBackend: Sync {
     /// Returns the maximum number of reasons that a response gives for each item.
     fn reasons_per_item(&self) -> u32;
 
-    /// Returns a new recommendation id, unique in the cluster.
-    fn next_recommendation_id(&self) -> String;
+    /// Returns a new recommendation id, unique in the cluster, that has the mark of `experiment`.
+    fn next_recommendation_id(&self, experiment: Option<ExperimentId>) -> String;
 
     /// Returns a new seed for random choices.
     fn next_seed(&self) -> u64;
@@ -56,9 +57,8 @@ pub trait PipelineBackend: Sync {
     /// Returns the shard that stores an item.
     fn item_shard(&self, item_id: &ItemId) -> Result<ShardId>;
 
-    /// Returns the model version that serves a user: that of the traffic split if the user falls into it, otherwise the
-    /// live version, or 0 if no model is live.
-    fn version_for_user(&self, user_id: &UserId) -> u64;
+    /// Returns the index of the arm that a user gets unless they are enrolled in another one.
+    fn hashed_arm(&self, experiment: &ExperimentState, user_id: &UserId) -> usize;
 
     // Reads from shards.
 
@@ -98,7 +98,16 @@ pub trait PipelineBackend: Sync {
     /// Shrinks a reservation to what `items` need, and holds it until the response has been sent.
     fn retain_reservation(&self, reservation: Self::Reservation, items: &[RecommendedItem]);
 
-    // Access to the recommendation store.
+    // Writes to the user's shard.
+
+    /// Stores a user's arm in an experiment, and waits until that is durable.
+    fn enroll(
+        &self,
+        shard: ShardId,
+        user_id: UserId,
+        enrollment: Enrollment,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<()>> + Send;
 
     /// Queues a recommendation for the user's shard without waiting. Returns false if the queue is full.
     fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool;

@@ -3,6 +3,7 @@
 use crate::backend::PipelineBackend;
 use crate::rerankers::{self, RerankOptions, RerankRequirements};
 use crate::session::SessionToken;
+use crate::stages::assign::{ArmAssignment, PageModel};
 use docent_proto::convert::query::DEFAULT_PAGE_SIZE;
 use docent_proto::internal::shard::ReasonOptions;
 use docent_runtime::Deadline;
@@ -10,6 +11,7 @@ use docent_steering::cursor::PageCursor;
 use docent_steering::filter::ItemFilter;
 use docent_steering::grammar::ParseContext;
 use docent_steering::rules::CompiledRules;
+use docent_types::experiment::ExperimentState;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
@@ -24,7 +26,7 @@ const MIN_PLAUSIBLE_TIME_MS: i64 = 100_000_000_000;
 /// The amount of data that a response includes for each item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseDetail {
-    /// Ids and scores, for exports. Traffic splits, fatigue and the recommendation store do not apply.
+    /// Ids and scores, for exports. Experiments, fatigue and the recommendation store do not apply.
     IdsOnly,
     /// Ids, scores and item metadata.
     Full,
@@ -40,7 +42,10 @@ pub struct QueryContext<'a, B> {
     pub(crate) started_at: Duration,
     /// The wall-clock time of the request, in milliseconds since 1970.
     pub(crate) now_ms: i64,
-    pub(crate) scenario: Option<&'a Scenario>,
+    /// The name and revision of the scenario that applies: the arm's, or else the request's.
+    pub(crate) scenario: Option<(&'a str, u64)>,
+    /// The user's arm, if the request takes part in an experiment.
+    pub(crate) assignment: Option<ArmAssignment<'a>>,
     /// The request's rules merged with the scenario's. The filter also limits a list to the request's `candidates`.
     /// To evaluate a filter, use `PreparedQuery::rules`, which has the values of the user's attributes.
     pub(crate) rules: CompiledRules,
@@ -50,8 +55,9 @@ pub struct QueryContext<'a, B> {
     pub(crate) session: SessionToken,
     /// What the enabled re-rankers need, or `None` if the page is simply the top of the ranking.
     pub(crate) rerank_requirements: Option<RerankRequirements>,
-    /// The model version of a preview, or `None` for any other request.
-    pub(crate) preview_version: Option<u64>,
+    /// The model version of a preview, or of the page that the request is a row of.
+    fixed_version: Option<u64>,
+    pub(crate) is_preview: bool,
 }
 
 impl<'a, B: PipelineBackend> QueryContext<'a, B> {
@@ -65,16 +71,46 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         detail: ResponseDetail,
         deadline: Deadline,
     ) -> Result<QueryContext<'a, B>> {
+        let experiment = experiment_for_request(backend, request).filter(|_| detail == ResponseDetail::Full);
+        let assignment = experiment
+            .zip(request.user_id())
+            .map(|(experiment, user_id)| ArmAssignment { experiment, arm: backend.hashed_arm(experiment, user_id) });
+        let mut context = QueryContext::for_assignment(backend, request, detail, deadline, assignment)?;
+        if let (Some(experiment), None) = (experiment, assignment) {
+            let name = &experiment.definition.name;
+            context
+                .rules
+                .warnings
+                .push(format!("the list is not part of experiment {name}; send user_id or session_id"));
+        }
+        Ok(context)
+    }
+
+    /// Returns the context of the same request for another arm, or for none.
+    pub(crate) fn with_assignment(&self, assignment: Option<ArmAssignment<'a>>) -> Result<QueryContext<'a, B>> {
+        let context = QueryContext::for_assignment(self.backend, self.request, self.detail, self.deadline, assignment)?;
+        Ok(QueryContext { started_at: self.started_at, fixed_version: self.fixed_version, ..context })
+    }
+
+    fn for_assignment(
+        backend: &'a B,
+        request: &'a RecommendRequest,
+        detail: ResponseDetail,
+        deadline: Deadline,
+        assignment: Option<ArmAssignment<'a>>,
+    ) -> Result<QueryContext<'a, B>> {
         let started_at = backend.clock().monotonic();
         let now_ms = backend.clock().now_ms();
         let metadata = backend.metadata();
 
         docent_types::context::validate(&request.context)?;
-        let scenario = request.scenario.as_ref().map(|name| backend.find_scenario(name)).transpose()?;
-        let mut rules = compile_rules(request, scenario, &metadata.schema, now_ms)?;
+        let scenario_names = scenario_names(request, assignment);
+        let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
+        let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
+        let mut rules = compile_rules(request, &scenarios, &metadata.schema, now_ms)?;
         rules.replace_user_ids(&metadata.schema.attributes.items, |named| backend.pseudonymize_owner(named))?;
 
-        let scenario_revision = scenario.map_or(0, |scenario| scenario.revision);
+        let scenario_revision = scenario.map_or(0, |(_, revision)| revision);
         let mut cursor = request.cursor.as_deref().map(PageCursor::parse).transpose()?.unwrap_or_default();
         if request.cursor.is_some() && cursor.scenario_revision != scenario_revision {
             rules.warnings.push("the scenario has changed since the previous page".to_owned());
@@ -106,20 +142,51 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             started_at,
             now_ms,
             scenario,
+            assignment,
             page_size: rules.options.n.unwrap_or(DEFAULT_PAGE_SIZE),
             rules,
             cursor,
             session: session.reset_if_foreign(metadata),
             rerank_requirements,
-            preview_version: None,
+            fixed_version: None,
+            is_preview: false,
         })
     }
 
-    /// Makes the request a preview: model `version` serves it whoever the user is, and its list is not stored. Version 0
-    /// stands for no model.
-    #[must_use]
-    pub fn into_preview(self, version: u64) -> QueryContext<'a, B> {
-        QueryContext { preview_version: Some(version), ..self }
+    /// Makes the request a preview: model `version` serves it whoever the user is, it takes no part in experiments, and
+    /// its list is not stored. Version 0 stands for no model.
+    ///
+    /// # Errors
+    /// Those of [`QueryContext::new`].
+    pub fn into_preview(self, version: u64) -> Result<QueryContext<'a, B>> {
+        Ok(QueryContext { fixed_version: Some(version), is_preview: true, ..self.with_assignment(None)? })
+    }
+
+    /// Makes the request a row of a page, all of whose rows use one model version.
+    ///
+    /// # Errors
+    /// Those of [`QueryContext::new`].
+    pub fn on_page(mut self, page: PageModel) -> Result<QueryContext<'a, B>> {
+        if let Some(ArmAssignment { experiment, .. }) = self.assignment {
+            if experiment.id == page.experiment {
+                return Ok(self);
+            }
+            if experiment.definition.varies_model() {
+                self = self.with_assignment(None)?;
+                self.rules.warnings.push(format!(
+                    "the row is not part of experiment {}, because an earlier row's experiment chooses the page's model",
+                    experiment.definition.name
+                ));
+            }
+        }
+        Ok(QueryContext { fixed_version: Some(page.version), ..self })
+    }
+
+    /// Returns the model version that serves the request, or 0 if there is none.
+    pub(crate) fn model_version(&self) -> u64 {
+        let of_arm = self.assignment.and_then(ArmAssignment::model_version);
+        let live = self.backend.metadata().live.map(|live| live.version);
+        self.fixed_version.or(of_arm).or(live).unwrap_or(0)
     }
 
     /// Returns the number of items that the page should have.
@@ -140,7 +207,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
 
     /// Returns the revision of the request's scenario, if it names one.
     pub fn scenario_revision(&self) -> Option<u64> {
-        self.scenario.map(|scenario| scenario.revision)
+        self.scenario.map(|(_, revision)| revision)
     }
 
     /// Returns true if candidates must be hydrated. An export needs their metadata only to enforce caps.
@@ -194,6 +261,30 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     }
 }
 
+/// Returns the running experiment that covers a request. The items of onboarding are questions, so none covers them.
+pub(crate) fn experiment_for_request<'a>(
+    backend: &'a impl PipelineBackend,
+    request: &RecommendRequest,
+) -> Option<&'a ExperimentState> {
+    if matches!(request.subject, QuerySubject::Onboarding(_)) {
+        return None;
+    }
+    backend.metadata().experiment_for_scenario(request.scenario.as_deref())
+}
+
+/// Returns the names of the scenarios that apply, in order of precedence.
+///
+/// An arm's scenario replaces the one to which its experiment is limited. An experiment on all requests knows nothing of
+/// their scenarios, so it must keep their filters.
+fn scenario_names<'a>(request: &'a RecommendRequest, assignment: Option<ArmAssignment<'a>>) -> Vec<&'a str> {
+    let of_arm = assignment.and_then(|assignment| assignment.settings().scenario.as_deref());
+    let is_limited = assignment.is_some_and(|assignment| assignment.experiment.definition.scenario.is_some());
+    let is_replaced = is_limited && of_arm.is_some();
+    let mut names: Vec<&str> = of_arm.into_iter().chain(request.scenario.as_deref().filter(|_| !is_replaced)).collect();
+    names.dedup();
+    names
+}
+
 fn validate_request_time(at_ms: i64, now_ms: i64) -> Result<()> {
     if at_ms < 0 {
         return Err(Error::invalid("at", "at is before 1970"));
@@ -207,7 +298,7 @@ fn validate_request_time(at_ms: i64, now_ms: i64) -> Result<()> {
 /// Merges the request's business rules with its scenario's, and turns a list of `candidates` into a filter.
 fn compile_rules(
     request: &RecommendRequest,
-    scenario: Option<&Scenario>,
+    scenarios: &[&Scenario],
     schema: &Schema,
     now_ms: i64,
 ) -> Result<CompiledRules> {
@@ -217,9 +308,8 @@ fn compile_rules(
     }
     // `now` is rounded to whole seconds, so that shards can reuse the cached result of a filter that names it.
     let parse_context = ParseContext { attribute_types: &schema.attributes.items, now_ms: now_ms - now_ms % 1_000 };
-    let no_rules = BusinessRules::default();
-    let scenario_rules = scenario.map_or(&no_rules, |scenario| &scenario.rules);
-    let mut rules = CompiledRules::new(&request.rules, scenario_rules, parse_context)?;
+    let scenario_rules: Vec<&BusinessRules> = scenarios.iter().map(|scenario| &scenario.rules).collect();
+    let mut rules = CompiledRules::with_scenarios(&request.rules, &scenario_rules, parse_context)?;
     if let Err(error) = rules.check_owner_attribute(&schema.attributes.items) {
         if request.rules.exclude_own.is_some() {
             return Err(error);

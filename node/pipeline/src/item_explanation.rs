@@ -7,9 +7,10 @@ use crate::exclusions::ExcludedItems;
 use crate::pipeline::fill_page;
 use crate::report::QueryReport;
 use crate::rerankers;
+use crate::stages::assign::load_user_in_arm;
 use crate::stages::build_query::{PreparedQuery, build_query};
 use crate::stages::explain::add_reasons;
-use crate::stages::load_user::load_user;
+
 use crate::stages::retrieve::{ScanRequest, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{
@@ -54,7 +55,8 @@ pub async fn explain_item(
 ) -> Result<ItemExplanation> {
     let mut report = QueryReport::new(context);
     let state = context.backend.find_item(item_id, context.partial_deadline(40)).await?;
-    let user = load_user(context, &mut report).await?;
+    let (user, corrected) = load_user_in_arm(context, &mut report).await?;
+    let context = corrected.as_deref().unwrap_or(context);
     let query = build_query(context, user, &mut report).await?;
     if !query.user.are_blocks_known() {
         return Err(Error::new(ErrorKind::Unavailable, "the user's blocks could not be read; try again"));

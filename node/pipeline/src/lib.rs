@@ -2,7 +2,8 @@
 //!
 //! | stage | file in `stages/` | output |
 //! |---|---|---|
-//! | load the user | `load_user.rs` | consent, blocks, seen items, the model version and the user's model query |
+//! | load the user | `load_user.rs` | consent, blocks, seen items and the user's model query |
+//! | assign | `assign.rs` | the user's arm in an experiment, and their enrollment |
 //! | build the query | `build_query.rs` | the candidate channels and the exclusions |
 //! | retrieve and rank | `retrieve.rs` | the best candidates of all item shards, ordered by score |
 //! | apply business rules | `business_rules.rs` | pinned items, fatigued items, and a page that respects the caps |
@@ -52,3 +53,4 @@ pub use backend::PipelineBackend;
 pub use context::{QueryContext, ResponseDetail};
 pub use item_explanation::explain_item;
 pub use pipeline::{probe, recommend};
+pub use stages::assign::{PageModel, page_model};

@@ -5,7 +5,7 @@ use crate::context::QueryContext;
 use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
-use crate::stages::{business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
+use crate::stages::{assign, business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
 use docent_steering::filter::ItemFilter;
 use docent_steering::page::{FillProgress, PageBuilder};
 use docent_types::query::RecommendResponse;
@@ -25,7 +25,9 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
     let mut report = QueryReport::new(context);
     report.record_stage_time(context, "admission");
 
-    let user = load_user::load_user(context, &mut report).await?;
+    let (user, corrected) = assign::load_user_in_arm(context, &mut report).await?;
+    let context = corrected.as_deref().unwrap_or(context);
+    assign::enroll(context, &user.context, &mut report).await;
     let query = build_query::build_query(context, user, &mut report).await?;
     report.record_stage_time(context, "history");
 

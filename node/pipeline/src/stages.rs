@@ -1,5 +1,6 @@
 //! The stages of a recommendation request, one file each. `pipeline.rs` runs them in order.
 
+pub(crate) mod assign;
 pub(crate) mod build_query;
 pub(crate) mod business_rules;
 pub(crate) mod explain;

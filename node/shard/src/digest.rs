@@ -60,6 +60,7 @@ impl ContentHashChain {
             | RecordKind::ItemSplit
             | RecordKind::StoredRecommendation
             | RecordKind::RecommendationWindow
+            | RecordKind::Enrollments
             | RecordKind::IngestCount
             | RecordKind::Purge
             | RecordKind::Receipt

@@ -126,6 +126,7 @@ impl UserShard {
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let user = self.user_record(tx, &tenant, &user_id)?;
         let was_known = user.is_some();
+        let was_enrolled = !self.enrollments(tx, &tenant, &user_id)?.is_empty();
         let visitors = user.as_ref().map(|user| user.visitors.clone()).unwrap_or_default();
         let mark = self.erase_id(tx, &tenant, &user_id, user, erased_ms)?;
 
@@ -137,7 +138,7 @@ impl UserShard {
         let outcome = if !pending.is_empty() {
             self.put_pending_erasures(tx, &tenant, &user_id, &pending)?;
             UserOutcome::AliasesRemain
-        } else if was_known {
+        } else if was_known || was_enrolled {
             UserOutcome::Done
         } else {
             UserOutcome::NotFound
@@ -173,6 +174,7 @@ impl UserShard {
             tx.delete(self.key(tenant, RecordKind::Blocks, user_id));
             self.stored_recommendations(tenant, user_id).expire(tx, i64::MAX)?;
         }
+        self.clear_enrollments(tx, tenant, user_id)?;
 
         let user = user.unwrap_or_else(|| earlier.initial_record());
         let mark_key = self.own_mark_key(tenant, user_id);

@@ -64,6 +64,8 @@ pub enum RecordKind {
     StoredRecommendation = 32,
     /// The range of numbers that a user's stored recommendations occupy.
     RecommendationWindow = 33,
+    /// A user's arm in each experiment that has shown them a list.
+    Enrollments = 34,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -109,6 +111,7 @@ impl RecordKind {
             ItemSplit,
             StoredRecommendation,
             RecommendationWindow,
+            Enrollments,
             IngestCount,
             UserSplit,
             Purge,

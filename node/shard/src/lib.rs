@@ -39,13 +39,16 @@
 //! | [`split`] | the phases of a split, and the copying of records from a parent to its children |
 //! | [`recommendation_store`] | stored recommendations and their expiry |
 //! | [`fatigue`] | the items that a user keeps ignoring |
-//! | `outcomes` | clicks and purchases, counted from stored recommendations and events |
+//! | [`enrollments`] | the arms of users, and the counts of experiments |
+//! | `attribution` | one user's clicks, purchases and revenue in an experiment |
 
+mod attribution;
 pub mod audience;
 mod conditional_write;
 pub mod conformance;
 pub mod context_features;
 pub mod digest;
+pub mod enrollments;
 pub mod erasure;
 pub mod erasure_list;
 mod event_details;
@@ -62,7 +65,6 @@ pub mod item_import;
 pub mod key;
 pub mod listing;
 pub mod merge;
-mod outcomes;
 pub mod popularity_counts;
 pub mod possible_blocks;
 mod purchases;

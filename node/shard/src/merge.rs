@@ -13,6 +13,7 @@ use crate::view::{StateView, Transaction};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::event::Event;
+use docent_types::experiment::Enrollment;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES, MAX_TOTAL_ATTRIBUTE_BYTES,
 };
@@ -80,7 +81,8 @@ impl UserShard {
             Some(target) if target.is_committed => Some(VisitorState::Alias(target.link(user_id))),
             Some(target) => {
                 let profile = self.profile(view, tenant, user_id)?;
-                profile.map(|profile| VisitorState::Frozen { link: target.link(user_id), profile })
+                let enrollments = self.enrollments(view, tenant, user_id)?;
+                profile.map(|profile| VisitorState::Frozen { link: target.link(user_id), profile, enrollments })
             }
         };
         Ok(MergeState { visitor, pending_erasures: self.pending_erasures(view, tenant, user_id)? })
@@ -114,7 +116,9 @@ impl UserShard {
         let users_changed = vec![step.target(link).clone()];
         let outcome = match step {
             MergeStep::Freeze => self.freeze_visitor(tx, &tenant, link)?,
-            MergeStep::AcceptVisitor { profile } => self.accept_visitor(tx, &tenant, link, profile)?,
+            MergeStep::AcceptVisitor { profile, enrollments } => {
+                self.accept_visitor(tx, &tenant, link, profile, enrollments)?
+            }
             MergeStep::CopyEvents { after, events, next } => {
                 self.copy_events(tx, log_index, &tenant, link, after, &events, next)?
             }
@@ -180,6 +184,7 @@ impl UserShard {
         tenant: &TenantId,
         link: &MergeLink,
         profile: Option<User>,
+        enrollments: Vec<Enrollment>,
     ) -> Result<UserOutcome> {
         // The shard remembers a decision only for a limited number of log entries, but an acceptance is also in the
         // account's own records. Without this check a merge that is resumed very late could be decided twice.
@@ -234,6 +239,9 @@ impl UserShard {
 
         tx.put(self.key(tenant, RecordKind::User, &link.account), encode(&account));
         self.put_blocks(tx, tenant, &link.account, blocks);
+        for enrollment in enrollments {
+            self.enroll(tx, tenant, &link.account, enrollment)?;
+        }
         self.record_merge_activity(tx, tenant, &link.account)?;
         Ok(UserOutcome::Done)
     }
@@ -287,6 +295,7 @@ impl UserShard {
         let removed = self.remove_events(tx, tenant, &link.visitor)?;
         tx.delete(self.key(tenant, RecordKind::Blocks, &link.visitor));
         self.stored_recommendations(tenant, &link.visitor).expire(tx, i64::MAX)?;
+        self.clear_enrollments(tx, tenant, &link.visitor)?;
 
         visitor.moved_event_hashes = removed.newest_id_hashes.into_iter().rev().collect();
         visitor.attributes.clear();

@@ -132,6 +132,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         // Stored recommendations are not backed up. They must not outlive their retention period, and they refer to
         // model versions that a backup lacks.
         StoredRecommendation | RecommendationWindow => true,
+        // Enrollments refer to experiments, which a backup lacks.
+        Enrollments => true,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
         // Purges and receipts describe the disks of this cluster.
@@ -337,6 +339,7 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         | RecordKind::ItemSplit
         | RecordKind::StoredRecommendation
         | RecordKind::RecommendationWindow
+        | RecordKind::Enrollments
         | RecordKind::IngestCount
         | RecordKind::Purge
         | RecordKind::Receipt

@@ -20,11 +20,11 @@ use std::ops::ControlFlow;
 /// Applies commands to a user shard and reads from it. The state itself is in a [`StateView`].
 ///
 /// **Invariant:** a user with any record also has a [`RecordKind::User`] record, and is then called *known*. Events of
-/// an unknown user can therefore skip the duplicate check in the store. The only exception is the mark of an erased
-/// user, [`RecordKind::Erased`].
+/// an unknown user can therefore skip the duplicate check in the store. The only exceptions are the mark of an erased
+/// user, [`RecordKind::Erased`], and [`RecordKind::Enrollments`].
 #[derive(Clone, Copy, Debug)]
 pub struct UserShard {
-    hasher: SlotHasher,
+    pub(crate) hasher: SlotHasher,
     pub(crate) erasure_hasher: ErasureHasher,
 }
 
@@ -173,6 +173,16 @@ impl UserShard {
                     expired_count += self.stored_recommendations(&tenant, user_id).expire(tx, before_ms)?;
                 }
                 Ok((UserOutcome::Deleted(expired_count), ApplyEffects::for_tenant(tenant)))
+            }
+            UserCommand::Enroll { tenant, user_id, enrollment } => {
+                self.enroll(tx, &tenant, &user_id, enrollment)?;
+                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
+            }
+            UserCommand::RemoveEnrollments { tenant, user_ids, experiments } => {
+                for user_id in &user_ids {
+                    self.remove_enrollments(tx, &tenant, user_id, &experiments)?;
+                }
+                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
             }
             UserCommand::ExpireEvents { tenant, events, progress } => self.expire_events(tx, tenant, events, &progress),
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),

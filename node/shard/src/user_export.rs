@@ -39,6 +39,7 @@ impl UserShard {
                 merges: record.visitors.into_iter().map(|(alias, visitor)| (alias, visitor.progress.counts)).collect(),
                 erasures: erasures.for_export(user_id),
                 recommendations: store.read_with_events(view, i64::MIN, usize::MAX)?,
+                enrollments: self.enrollments(view, tenant, user_id)?,
             };
         }
         let (events, next) = self.events_after(view, tenant, user_id, after, (MAX_PAGE_EVENTS, MAX_PAGE_BYTES))?;
@@ -61,6 +62,7 @@ mod tests {
     use docent_types::ItemId;
     use docent_types::command::UserCommand;
     use docent_types::event::Event;
+    use docent_types::experiment::{Enrollment, ExperimentId};
     use docent_types::merge::{MergeLink, MergeStep};
     use docent_types::recommendation_store::StoredRecommendation;
     use std::ops::ControlFlow;
@@ -70,7 +72,7 @@ mod tests {
     fn is_exported(kind: RecordKind) -> bool {
         use RecordKind::*;
         match kind {
-            User | Blocks | Event | Erased | StoredRecommendation | RecommendationWindow => true,
+            User | Blocks | Event | Erased | StoredRecommendation | RecommendationWindow | Enrollments => true,
             ImportedErasure | ImportedErasureKeys => true,
             // These name a person only during a merge or an erasure, which the gateway finishes before an export.
             PendingErasures | MergeActivity => false,
@@ -138,6 +140,8 @@ mod tests {
             items: Vec::new(),
             is_shown: true,
         };
+        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20 };
+        apply(&mut view, UserCommand::Enroll { tenant: tenant.clone(), user_id: person(), enrollment });
         let recommendations = vec![(person(), recommendation)];
         apply(&mut view, UserCommand::StoreRecommendations { tenant, recommendations, schema_revision: 1 });
         view
@@ -171,7 +175,7 @@ mod tests {
         let other = UserId::new("other").unwrap();
         let as_visitor = MergeLink { visitor: person(), account: other.clone(), merge_id: 1 };
         let as_account = MergeLink { visitor: other, account: person(), merge_id: 1 };
-        let accept = MergeStep::AcceptVisitor { profile: before.records.user.clone() };
+        let accept = MergeStep::AcceptVisitor { profile: before.records.user.clone(), enrollments: Vec::new() };
         for (command, is_same) in [
             (UserCommand::Merge { tenant: tenant.clone(), link: as_visitor, step: MergeStep::Freeze }, false),
             (UserCommand::Merge { tenant: tenant.clone(), link: as_account, step: accept }, false),

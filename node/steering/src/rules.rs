@@ -40,11 +40,25 @@ impl CompiledRules {
     /// # Errors
     /// `Invalid`, naming the field, such as `boost[1].filter`.
     pub fn new(request: &BusinessRules, scenario: &BusinessRules, context: ParseContext<'_>) -> Result<CompiledRules> {
+        CompiledRules::with_scenarios(request, &[scenario], context)
+    }
+
+    /// Like [`CompiledRules::new`], for any number of scenarios. All filters apply. For any other setting, an earlier
+    /// scenario takes precedence over a later one.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field.
+    pub fn with_scenarios(
+        request: &BusinessRules,
+        scenarios: &[&BusinessRules],
+        context: ParseContext<'_>,
+    ) -> Result<CompiledRules> {
         request.validate()?;
-        let options = request.with_defaults(scenario);
+        let options = scenarios.iter().fold(request.clone(), |options, scenario| options.with_defaults(scenario));
         let mut rules = CompiledRules { pins: options.pins.clone().unwrap_or_default(), ..CompiledRules::default() };
 
-        for (filter, origin) in [(&scenario.filter, RuleOrigin::Scenario), (&request.filter, RuleOrigin::Request)] {
+        let scenario_filters = scenarios.iter().map(|scenario| (&scenario.filter, RuleOrigin::Scenario));
+        for (filter, origin) in scenario_filters.chain([(&request.filter, RuleOrigin::Request)]) {
             if let Some(text) = filter
                 && !text.trim().is_empty()
             {

@@ -153,7 +153,6 @@ impl From<&RegisteredModel> for v1::Model {
             // A caller that has the cluster metadata fills this in.
             held_back: String::new(),
             comparison: String::new(),
-            split_percent: None,
         }
     }
 }

@@ -3,6 +3,8 @@
 use super::rules::{non_empty, rules_from_proto};
 use super::{absent_if_empty, parse_item_ids};
 use crate::v1;
+use docent_types::experiment::ExperimentRef;
+use docent_types::id::user_or_visitor;
 use docent_types::list_kind::{ListKind, SubjectFields};
 use docent_types::query::{
     BasketEvent, Coverage, Degradation, ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef,
@@ -68,6 +70,11 @@ fn parse_optional_user_id(user_id: String) -> Result<Option<UserId>> {
     absent_if_empty(user_id).map(UserId::new).transpose()
 }
 
+/// Returns the user whom a request names by `user_id` or else by `session_id`. An empty string is a field that is not set.
+fn parse_user_or_visitor(user_id: String, session_id: String) -> Result<Option<UserId>> {
+    user_or_visitor(absent_if_empty(user_id), absent_if_empty(session_id).as_deref())?.map(UserId::new).transpose()
+}
+
 /// Checks a category, where the empty string means that the field is not set.
 fn parse_optional_category(category: String) -> Result<Option<String>> {
     absent_if_empty(category).map(validate_category).transpose()
@@ -96,7 +103,7 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
         let subject_fields = SubjectFields {
             list: if request.list.is_empty() { ListKind::default() } else { request.list.parse()? },
             events: non_empty(basket_events_from_proto(request.events)?),
-            user_id: parse_optional_user_id(request.user_id)?,
+            user_id: parse_user_or_visitor(request.user_id, request.session_id)?,
             item_ids: parse_optional_item_ids("item_ids", request.item_ids)?,
             event_types: non_empty(request.event_types),
             category: parse_optional_category(request.category)?,
@@ -125,11 +132,14 @@ impl TryFrom<v1::RecommendRowsRequest> for RowsRequest {
 
     /// Fails only for an invalid `user_id`. An invalid row becomes that row's error.
     fn try_from(request: v1::RecommendRowsRequest) -> Result<RowsRequest> {
-        let user_id = parse_optional_user_id(request.user_id.clone())?;
+        let user_id = parse_user_or_visitor(request.user_id.clone(), request.session_id.clone())?;
         let mut rows = Vec::with_capacity(request.rows.len());
         for mut row in request.rows {
             if row.user_id.is_empty() {
                 row.user_id.clone_from(&request.user_id);
+            }
+            if row.session_id.is_empty() {
+                row.session_id.clone_from(&request.session_id);
             }
             rows.push(RecommendRequest::try_from(row));
         }
@@ -154,7 +164,7 @@ impl TryFrom<v1::SimilarRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
-            viewer: parse_optional_user_id(request.user_id)?,
+            viewer: parse_user_or_visitor(request.user_id, request.session_id)?,
             ..RecommendRequest::new(QuerySubject::Similar(ItemId::new(request.item_id)?))
         })
     }
@@ -179,6 +189,7 @@ impl TryFrom<v1::PopularRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            viewer: parse_user_or_visitor(request.user_id, request.session_id)?,
             ..RecommendRequest::new(QuerySubject::Popular(PopularityScope { category, is_trending: false }))
         })
     }
@@ -195,6 +206,7 @@ impl TryFrom<v1::TrendingRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            viewer: parse_user_or_visitor(request.user_id, request.session_id)?,
             ..RecommendRequest::new(QuerySubject::Popular(PopularityScope { category, is_trending: true }))
         })
     }
@@ -305,6 +317,12 @@ impl TryFrom<v1::Coverage> for Coverage {
     }
 }
 
+impl From<ExperimentRef> for v1::ExperimentRef {
+    fn from(ExperimentRef { name, arm }: ExperimentRef) -> v1::ExperimentRef {
+        v1::ExperimentRef { name, arm }
+    }
+}
+
 impl From<RecommendResponse> for v1::RecommendResponse {
     fn from(response: RecommendResponse) -> v1::RecommendResponse {
         v1::RecommendResponse {
@@ -321,6 +339,7 @@ impl From<RecommendResponse> for v1::RecommendResponse {
                 .collect(),
             cursor: response.cursor.unwrap_or_default(),
             scenario: response.scenario.map(|(name, revision)| v1::ScenarioRef { name, revision }),
+            experiment: response.experiment.map(Into::into),
             backfilled: response.backfilled,
             warnings: response.warnings,
         }

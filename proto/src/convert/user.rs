@@ -55,7 +55,10 @@ impl From<User> for v1::User {
 
 impl From<UserExportPage> for v1::UserExport {
     fn from(page: UserExportPage) -> v1::UserExport {
-        let UserRecords { user, merges, erasures, recommendations } = page.records;
+        let UserRecords { user, merges, erasures, recommendations, enrollments } = page.records;
+        let enrollments = enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| {
+            v1::ExportedEnrollment { experiment: names.map(Into::into), enrolled_ms: enrollment.enrolled_ms }
+        });
         let merges = merges.into_iter().map(|(alias, counts)| v1::ExportedMerge {
             user_id: alias.into(),
             events: counts.events,
@@ -73,6 +76,7 @@ impl From<UserExportPage> for v1::UserExport {
             merges: merges.collect(),
             erasures: erasures.collect(),
             recommendations: recommendations.into_iter().map(Into::into).collect(),
+            enrollments: enrollments.collect(),
             events: page.events.into_iter().map(Into::into).collect(),
             next_cursor: page.next_cursor.unwrap_or_default(),
         }

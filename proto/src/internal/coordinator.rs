@@ -4,9 +4,10 @@
 use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCertificates, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
+use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
-use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrafficSplit, TrainingJob};
+use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrainingJob};
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
@@ -93,8 +94,8 @@ pub enum CoordinatorRequest {
     CreateApiKey(ApiKey),
     /// Revokes an API key.
     RevokeApiKey(ApiKeyId),
-    /// Starts, changes or ends the traffic split.
-    SetSplit(Option<TrafficSplit>),
+    /// Starts, ends or removes an experiment, or records its results.
+    ChangeExperiment(ExperimentChange),
 }
 
 /// See [`CoordinatorRequest::Join`].

@@ -12,11 +12,12 @@ use docent_types::codec;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
+use docent_types::experiment::results::ExperimentCounts;
+use docent_types::experiment::{CountRequest, EnrollmentStatus, ExperimentId};
 use docent_types::item::ItemState;
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::outcomes::OutcomesByGroup;
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{FeatureContribution, ScoredItem, WindowScore};
@@ -64,6 +65,8 @@ pub enum ShardRequest {
         context: RequestContext,
         /// The time for which to build the query, in milliseconds since 1970; `None` for now.
         at_ms: Option<i64>,
+        /// The experiment in which the request takes part.
+        experiment: Option<ExperimentId>,
     },
     /// Reads what a user may have blocked, from any replica, when the shard's leader cannot be reached.
     ReplicaBlocks { shard: ShardId, tenant: TenantId, user_id: UserId },
@@ -133,8 +136,8 @@ pub enum ShardRequest {
     },
     /// Lists a user's newest `n` stored recommendations since `since_ms`; leader only, linearizable.
     ListStoredRecommendations { shard: ShardId, tenant: TenantId, user_id: UserId, since_ms: i64, n: u32 },
-    /// Counts the outcomes of the recommendations stored since `since_ms`; leader only.
-    Outcomes { shard: ShardId, tenant: TenantId, since_ms: i64 },
+    /// Counts an experiment over the shard's users; leader only.
+    CountExperiment { shard: ShardId, tenant: TenantId, request: CountRequest },
     /// Lists a job's pins, whichever attempt made them.
     ListPinnedShards { job: u64 },
     /// Builds a model query from a basket; any replica of the item shard that has the version.
@@ -401,7 +404,7 @@ pub enum ShardResponse {
     /// Reply to `Recover`, with the log index from which the replica is the only voter.
     Recovered(u64),
     StoredRecommendations(Vec<RecommendationWithEvents>),
-    Outcomes(OutcomesByGroup),
+    ExperimentCounts(ExperimentCounts),
     /// Reply to `FoldIn`.
     FoldIn(PerShard<FoldInResponse>),
     /// Reply to `ListPurchases`.
@@ -535,6 +538,8 @@ pub struct UserState {
     /// True if the user has a history but the query could not be built in time. Consent, hidden items and blocks still
     /// apply.
     pub has_fold_in_failed: bool,
+    /// The user's standing in the requested experiment.
+    pub enrollment: EnrollmentStatus,
     /// Keys of the context that had no effect.
     pub ignored_context_keys: Vec<String>,
     /// The items to demote for fatigue, each with the number of visits in which the user ignored it.

@@ -6,7 +6,7 @@ use crate::generate::event_writer::{EventFileFormat, format_csv_time, quote_csv_
 use crate::json_lines::write_line;
 use crate::output_file::OutputFile;
 use crate::{http_types, schema};
-use docent_api::experiments::{Impression, StoredRecommendation};
+use docent_api::recommendation_store::{Impression, StoredRecommendation};
 use docent_client::GrpcClient;
 use docent_proto::v1;
 use docent_types::schema::Schema;

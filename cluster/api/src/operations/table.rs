@@ -16,7 +16,7 @@ use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
 use crate::empty::Empty;
 use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
-use crate::experiments::{Outcomes, RecommendationHistory, SetSplitRequest};
+use crate::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
 use crate::external_schemas::TrainSettings;
 use crate::imports::ListImportsResponse;
 use crate::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, ListItemsResponse, PutItemsRequest};
@@ -27,6 +27,7 @@ use crate::models::{ActivateModelResponse, ListModelsResponse};
 use crate::overview::Overview;
 use crate::permission::{PUBLIC, read, stream, write};
 use crate::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
+use crate::recommendation_store::RecommendationHistory;
 use crate::recommendations::{
     ExplainPreviewRequest, Explanation, PreviewRequest, RecommendBatchRequest, RecommendBatchResponse,
     RecommendRequest, RecommendResponse, RecommendRowsRequest,
@@ -53,6 +54,8 @@ const NO_SUCH_EVENT: &str = "The user has no such event";
 const NO_SUCH_JOB: &str = "There is no such job";
 const NO_SUCH_SCENARIO: &str = "There is no such scenario";
 const NO_SUCH_VERSION: &str = "There is no such model version";
+const NO_SUCH_EXPERIMENT: &str = "There is no such experiment";
+const SESSION_ID: &str = "Instead of `user_id`: the session of a visitor, who is the user `session:ID`";
 const STORE_IS_OFF: &str = "The recommendation store is off";
 const PAGE_OF_ITEMS: &str = "The requested number of items, or all eligible items if there are fewer";
 
@@ -431,6 +434,7 @@ operations! {
                 .with_list_parameters()
                 .with_user_parameters()
                 .query::<String>("user_id", "Id of the user whose blocked and seen items are left out")
+                .query::<String>("session_id", SESSION_ID)
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS),
         }
         /// Lists the items that a user has bought and may want again.
@@ -489,6 +493,7 @@ operations! {
                 .with_list_parameters()
                 .with_user_parameters()
                 .query::<String>("user_id", "Id of the user whose taste re-orders the list, and whose blocks apply")
+                .query::<String>("session_id", SESSION_ID)
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
                 .error(NotFound, NO_SUCH_ITEM),
         }
@@ -835,28 +840,60 @@ operations! {
         }
     }
 
-    group "experiments", "Traffic splits, stored recommendations and their outcomes" {
-        /// Serves a percentage of the users with a version other than the live one.
-        SetSplit {
-            name: "set_split",
+    group "experiments", "Experiments and stored recommendations" {
+        /// Divides the users between a control and other arms.
+        StartExperiment {
+            name: "start_experiment",
             permission: write(&[Train]).audit_admin(),
-            rpcs: ["SetSplit"],
-            PutSplit: put("/v1/split", "put_split")
-                .summary("Assign a percentage of the users to a version")
-                .description("A user always gets the same version. Changing the live version ends the split.")
-                .body::<SetSplitRequest>()
-                .returns::<Empty>("The split is in effect; `GET /v1/models` shows it")
-                .error(NotFound, NO_SUCH_VERSION)
-                .error(Conflict, "The version is not staged, or no version is live"),
+            rpcs: ["StartExperiment"],
+            PostExperiments: post("/v1/experiments", "post_experiments")
+                .summary("Start an experiment")
+                .description("Repeating the request while the experiment runs changes nothing.")
+                .body::<StartExperimentRequest>()
+                .returns::<Experiment>("The experiment is running")
+                .error(NotFound, "There is no such scenario, version or schedule")
+                .error(Conflict, "The name is taken, a running experiment overlaps, or a version is not loaded"),
         }
-        /// Ends the traffic split.
-        EndSplit {
-            name: "end_split",
+        /// Lists the experiments with their results.
+        ListExperiments {
+            name: "list_experiments",
+            permission: read(&[Train, Operate, PersonalData]),
+            rpcs: ["ListExperiments"],
+            GetExperiments: get("/v1/experiments", "get_experiments")
+                .summary("List the experiments")
+                .returns::<ListExperimentsResponse>("The experiments"),
+        }
+        /// Reports an experiment's results, its verdict and its history.
+        GetExperiment {
+            name: "get_experiment",
+            permission: read(&[Train, Operate, PersonalData]),
+            rpcs: ["GetExperiment"],
+            GetExperiment: get("/v1/experiments/{name}", "get_experiment")
+                .summary("Read an experiment")
+                .description("If a shard cannot count, the response has the last recorded figures and a warning.")
+                .returns::<Experiment>("The experiment")
+                .error(NotFound, NO_SUCH_EXPERIMENT),
+        }
+        /// Ends an experiment and keeps its results.
+        EndExperiment {
+            name: "end_experiment",
             permission: write(&[Train]).audit_admin(),
-            rpcs: ["EndSplit"],
-            DeleteSplit: delete("/v1/split", "delete_split")
-                .summary("End the split")
-                .returns::<Empty>("All users get the live version"),
+            rpcs: ["EndExperiment"],
+            EndExperiment: post("/v1/experiments/{name}/end", "end_experiment")
+                .summary("End an experiment")
+                .returns::<Experiment>("The experiment has ended")
+                .error(NotFound, NO_SUCH_EXPERIMENT),
+        }
+        /// Deletes an ended experiment with its results.
+        RemoveExperiment {
+            name: "remove_experiment",
+            permission: write(&[Train]).audit_admin(),
+            rpcs: ["RemoveExperiment"],
+            DeleteExperiment: delete("/v1/experiments/{name}", "delete_experiment")
+                .summary("Remove an experiment")
+                .returns::<Empty>("The experiment is removed")
+                .error(NotFound, NO_SUCH_EXPERIMENT)
+                .error(Conflict, "The experiment is running"),
         }
         /// Lists the recommendations that a user received, with the events attributed to them.
         GetRecommendationHistory {
@@ -867,16 +904,6 @@ operations! {
                 .summary("List a user's stored recommendations")
                 .query::<u32>("n", "Number of recommendations, 1 to 100. Default: 20")
                 .returns::<RecommendationHistory>("The recommendations with their attributed events")
-                .error(Conflict, STORE_IS_OFF),
-        }
-        /// Reports click and purchase rates by model version and scenario.
-        GetOutcomes {
-            name: "get_outcomes",
-            permission: read(&[Train]),
-            rpcs: ["GetOutcomes"],
-            GetOutcomes: get("/v1/outcomes", "get_outcomes")
-                .summary("Read clicks and purchases per impression")
-                .returns::<Outcomes>("The rates by model version and scenario")
                 .error(Conflict, STORE_IS_OFF),
         }
     }
@@ -1181,6 +1208,8 @@ impl RouteSpec {
     fn with_popularity_parameters(self) -> RouteSpec {
         self.with_request_options(OptionScope::PopularLists)
             .query::<String>("category", "Category of the items. Default: any")
+            .query::<String>("user_id", "Id of the user whose blocked and seen items are left out")
+            .query::<String>("session_id", SESSION_ID)
     }
 
     /// Adds the query parameters that apply only to recommendations for a user.

@@ -51,6 +51,19 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_event_expiry_errors_total", Counter, "Failed attempts to delete expired events, which are retried."),
     ("docent_events_expired_total", Counter, "Stored events deleted at the end of their retention period."),
     ("docent_events_total", Counter, "Events received, by outcome."),
+    ("docent_experiment_enrollments_total", Counter, "Writes that enroll a user in an experiment, by outcome."),
+    ("docent_experiment_per_user", Gauge, "Clicks, purchases or revenue per user of an arm, in the whole cluster."),
+    (
+        "docent_experiment_running",
+        Gauge,
+        "1 while an experiment runs. Its other gauges keep their last values after that.",
+    ),
+    (
+        "docent_experiment_sample_ratio_mismatch",
+        Gauge,
+        "1 if an experiment's arms lack their planned shares of the users.",
+    ),
+    ("docent_experiment_users", Gauge, "Users who are enrolled in an arm, in the whole cluster."),
     (
         "docent_freshness_seconds",
         Histogram,
@@ -72,12 +85,6 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
         "User merges and erasures that this node is completing because their gateway stopped.",
     ),
     ("docent_models_staged", Gauge, "Number of model versions that this node has loaded and can serve."),
-    ("docent_outcome_impressions", Gauge, "Impressions in the whole cluster on which docent_outcome_ratio is based."),
-    (
-        "docent_outcome_ratio",
-        Gauge,
-        "Clicks or purchases per impression in the whole cluster, with a 95% confidence interval.",
-    ),
     ("docent_popularity_counts_total", Counter, "Recomputations of a user shard's popularity counts from all events."),
     ("docent_popularity_updates_total", Counter, "Updates of a user shard's popularity counts from its changed users."),
     ("docent_purge_number", Gauge, "Number of the last purge that this node has finished, or 0."),

@@ -9,7 +9,7 @@ use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::command::ItemCommand;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
-use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, TrafficSplit};
+use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel};
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::split::SplitStatus;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, UserId};
@@ -45,8 +45,6 @@ pub struct ModelListing {
     pub held_back_reason: Option<String>,
     /// The result of comparing this version with the previously live one.
     pub live_comparison: Option<String>,
-    /// The percentage of users that it serves during a traffic split.
-    pub split_percent: Option<u32>,
 }
 
 impl ModelListing {
@@ -54,7 +52,6 @@ impl ModelListing {
         ModelListing {
             held_back_reason: metadata.held_back_reason(model),
             live_comparison: metadata.describe_comparison(model),
-            split_percent: metadata.split_percent(model.version),
             model: model.clone(),
         }
     }
@@ -208,24 +205,6 @@ impl Gateway {
     /// `Conflict` if there is no previous version.
     pub async fn rollback_model(&self) -> Result<ModelActivation> {
         self.admit(Operation::RollbackModel, self.change_live_version(CoordinatorRequest::Rollback)).await
-    }
-
-    /// Assigns `percent` of the users to `version`, replacing any earlier traffic split.
-    ///
-    /// # Errors
-    /// `Invalid` unless `percent` is 1 to 99; `NotFound` for an unknown version; `Conflict` if the version is not
-    /// staged or no version is live.
-    pub async fn set_split(&self, version: u64, percent: u32) -> Result<()> {
-        let split = TrafficSplit { version, percent, since_ms: self.inner.clock.now_ms() };
-        self.admit(Operation::SetSplit, self.change_cluster_metadata(CoordinatorRequest::SetSplit(Some(split)))).await
-    }
-
-    /// Returns all users to the live version.
-    ///
-    /// # Errors
-    /// `Unavailable` if the coordinators have no leader.
-    pub async fn end_split(&self) -> Result<()> {
-        self.admit(Operation::EndSplit, self.change_cluster_metadata(CoordinatorRequest::SetSplit(None))).await
     }
 
     async fn change_live_version(&self, request: CoordinatorRequest) -> Result<ModelActivation> {

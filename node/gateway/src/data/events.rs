@@ -22,6 +22,7 @@ use docent_proto::v1;
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
@@ -40,6 +41,7 @@ const DEFAULT_EVENT_TYPE: &str = "view";
 pub struct EventInput {
     /// The event's id. If it is absent the gateway generates one, and a retry cannot be recognized as a duplicate.
     pub event_id: Option<String>,
+    /// Empty for a visitor who is known only by `session_id`.
     pub user_id: String,
     pub item_id: String,
     /// The event's type. The default is `view`.
@@ -202,7 +204,9 @@ impl EventConverter<'_> {
     fn convert(&mut self, input: EventInput) -> Result<Event> {
         let event_id =
             self.ids.pseudonymize_event_id(&input.event_id.unwrap_or_else(|| self.id_generator.next_id()))?;
-        let user_id = self.previous_user.get_or_convert(input.user_id, |named| self.ids.identify_user(named))?;
+        let named_user = user_or_visitor(absent_if_empty(input.user_id), input.session_id.as_deref())?;
+        let user_id =
+            self.previous_user.get_or_convert(named_user.unwrap_or_default(), |named| self.ids.identify_user(named))?;
         let session_id = input
             .session_id
             .map(|named| self.previous_session.get_or_convert(named, |named| self.ids.pseudonymize_session_id(named)))

@@ -13,7 +13,9 @@ use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
+use docent_types::experiment::{Enrollment, ExperimentRef};
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
+use docent_types::metadata::ClusterMetadata;
 use docent_types::user_export::{StoredUserPage, UserExportPage, UserRecords};
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
 use futures::future::try_join_all;
@@ -45,7 +47,10 @@ impl Gateway {
                 Some(cursor) => self.read_later_export_page(&user_id, cursors.decode(&cursor)?, deadline).await?,
             };
             let identity_hash = page.identity_hash;
+            let metadata = self.metadata_view()?.cluster_metadata;
+            let enrollments = page.records.enrollments.iter();
             Ok(UserExportPage {
+                enrollment_names: enrollments.map(|enrollment| enrollment_names(&metadata, enrollment)).collect(),
                 records: present_records(&mut ids, page.records)?,
                 events: ids.present_events(page.events)?,
                 next_cursor: page.next.map(|after| cursors.encode(&UserExportPosition { identity_hash, after })),
@@ -57,7 +62,7 @@ impl Gateway {
     async fn read_first_export_page(&self, user_id: &UserId, deadline: Deadline) -> Result<StoredUserPage> {
         for _ in 0..MAX_REDIRECTS {
             if let Some(page) = self.try_read_first_export_page(user_id, deadline).await? {
-                let is_unknown = page.records.user.is_none() && page.records.erasures.is_empty();
+                let is_unknown = page.records == UserRecords::default();
                 return if is_unknown { Err(no_such_user()) } else { Ok(page) };
             }
         }
@@ -136,8 +141,14 @@ impl Gateway {
     }
 }
 
+/// Returns the names of an enrollment's experiment and arm, unless the experiment was removed.
+fn enrollment_names(metadata: &ClusterMetadata, enrollment: &Enrollment) -> Option<ExperimentRef> {
+    let definition = &metadata.experiment_by_id(enrollment.experiment)?.definition;
+    Some(ExperimentRef { name: definition.name.clone(), arm: definition.arms.get(enrollment.arm)?.name.clone() })
+}
+
 fn present_records(ids: &mut IdTranslator, records: UserRecords) -> Result<UserRecords> {
-    let UserRecords { user, mut merges, mut erasures, mut recommendations } = records;
+    let UserRecords { user, mut merges, mut erasures, mut recommendations, enrollments } = records;
     for (alias, _) in &mut merges {
         *alias = ids.present_user_id(alias)?;
     }
@@ -149,5 +160,5 @@ fn present_records(ids: &mut IdTranslator, records: UserRecords) -> Result<UserR
         event.event_id = ids.present_event_id(&event.event_id)?;
     }
     let user = user.map(|user| ids.present_user(user)).transpose()?;
-    Ok(UserRecords { user, merges, erasures, recommendations })
+    Ok(UserRecords { user, merges, erasures, recommendations, enrollments })
 }

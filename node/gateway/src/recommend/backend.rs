@@ -13,6 +13,8 @@ use docent_pipeline::PipelineBackend;
 use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardReply};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::{Clock, Deadline};
+use docent_types::command::UserCommand;
+use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::query::RecommendedItem;
@@ -62,8 +64,12 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.settings().reasons_per_item
     }
 
-    fn next_recommendation_id(&self) -> String {
-        self.gateway.inner.id_generator.next_id()
+    fn next_recommendation_id(&self, experiment: Option<ExperimentId>) -> String {
+        let id = self.gateway.inner.id_generator.next_id();
+        match experiment {
+            Some(experiment) => self.view.experiment_hasher(experiment).mark(&id),
+            None => id,
+        }
     }
 
     fn next_seed(&self) -> u64 {
@@ -90,8 +96,8 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.view.item_shard(&self.tenant, item_id)
     }
 
-    fn version_for_user(&self, user_id: &UserId) -> u64 {
-        self.view.version_for_user(&self.tenant, user_id)
+    fn hashed_arm(&self, experiment: &ExperimentState, user_id: &UserId) -> usize {
+        experiment.definition.arm_for_hash(self.view.experiment_hasher(experiment.id).user_hash(user_id))
     }
 
     async fn read_from_leader(
@@ -150,6 +156,15 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     fn retain_reservation(&self, reservation: MemoryReservation, items: &[RecommendedItem]) {
         hydrate::retain_reservation_for(reservation, items);
+    }
+
+    async fn enroll(&self, shard: ShardId, user_id: UserId, enrollment: Enrollment, deadline: Deadline) -> Result<()> {
+        let command = UserCommand::Enroll { tenant: self.tenant(), user_id, enrollment };
+        let request = ShardRequest::WriteUsers { shard, command };
+        let result = self.gateway.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await;
+        let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
+        metrics::counter!("docent_experiment_enrollments_total", "outcome" => outcome).increment(1);
+        result.map(drop)
     }
 
     fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool {

@@ -86,19 +86,19 @@ fn preview_context<'a, 'g>(
     }
     let live_version = metadata.live.map_or(0, |live| live.version);
     let context = QueryContext::new(backend, request, ResponseDetail::Full, deadline)?;
-    Ok(context.into_preview(version.unwrap_or(live_version)))
+    context.into_preview(version.unwrap_or(live_version))
 }
 
-/// Checks that the nodes have loaded a version, as they do with the live one, its rollback target and staged ones.
+/// Checks that the nodes have loaded a version, as they do with the live one, its rollback target, staged ones and
+/// those of experiments.
 fn check_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
     let version_error = |kind, message| Error { field: Some("version".to_owned()), ..Error::new(kind, message) };
     let Some(model) = metadata.models.get(&version) else {
         return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
     };
-    let is_rollback_target = metadata.live.is_some_and(|live| live.previous == Some(version));
     let reason = match model.state {
         ModelState::Live | ModelState::Staged => return Ok(()),
-        ModelState::Retired if is_rollback_target => return Ok(()),
+        ModelState::Retired if metadata.is_version_loaded(version) => return Ok(()),
         ModelState::Retired => "is retired, and the nodes have unloaded it; choose a newer one",
         ModelState::Validated => "is still being loaded; try again when it is staged",
         ModelState::Failed => "could not be loaded; choose another one",

@@ -7,7 +7,7 @@ use super::record_coverage_metrics;
 use crate::browser::refuse_server_field;
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
-use docent_pipeline::{QueryContext, ResponseDetail};
+use docent_pipeline::{PageModel, QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_types::limits::MAX_ROWS;
 use docent_types::query::{RecommendRequest, RecommendResponse, RowsRequest};
@@ -41,6 +41,8 @@ impl Gateway {
             let valid_rows: Vec<&RecommendRequest> = rows.iter().flatten().collect();
             let backend = self.backend_for_requests(&valid_rows, deadline).await?;
 
+            let page_model = docent_pipeline::page_model(&backend, &valid_rows, deadline).await;
+
             let row_count = rows.len();
             let mut results = Vec::with_capacity(row_count);
             for row in rows {
@@ -48,7 +50,7 @@ impl Gateway {
                 let is_last = results.len() + 1 == row_count;
                 let row_deadline = if is_last { deadline } else { deadline.at_most(deadline.remaining() / 2) };
                 let result = match row {
-                    Ok(row) => self.run_row(&backend, row, &results, row_deadline).await,
+                    Ok(row) => self.run_row(&backend, row, page_model, &results, row_deadline).await,
                     Err(error) => Err(error),
                 };
                 results.push(self.redact_for_browser(result));
@@ -67,13 +69,17 @@ impl Gateway {
         &self,
         backend: &GatewayBackend<'_>,
         mut row: RecommendRequest,
+        page_model: Option<PageModel>,
         earlier_rows: &[Result<RecommendResponse>],
         deadline: Deadline,
     ) -> Result<RecommendResponse> {
         let shown_items = earlier_rows.iter().flatten().flat_map(|response| &response.items);
         row.exclude_ids.extend(shown_items.map(|item| item.item_id.clone()));
 
-        let context = QueryContext::new(backend, &row, ResponseDetail::Full, deadline)?;
+        let mut context = QueryContext::new(backend, &row, ResponseDetail::Full, deadline)?;
+        if let Some(page_model) = page_model {
+            context = context.on_page(page_model)?;
+        }
         let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
         let result = docent_pipeline::recommend(&context).await;
         let response = self.repeat_if_split(backend, result, &row, ResponseDetail::Full, deadline).await?;
@@ -89,7 +95,7 @@ impl Gateway {
 
 /// Checks a row against its page, and gives it the page's values for the fields that it leaves out.
 fn with_page_fields(mut row: RecommendRequest, page: &RowsRequest) -> Result<RecommendRequest> {
-    // Under a traffic split, the rows of different users could come from different model versions.
+    // In an experiment, the rows of different users could come from different model versions.
     if row.user_id() != page.user_id.as_ref() {
         return Err(Error::invalid("user_id", "all rows are for one user; set user_id beside rows, and not in a row"));
     }

@@ -1,6 +1,7 @@
 //! One request's view of the cluster metadata: the shard of each id, the replicas of each shard, and the model version.
 
-use docent_placement::SlotHasher;
+use docent_placement::{ExperimentHasher, SlotHasher};
+use docent_types::experiment::ExperimentId;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
 use docent_types::pseudonym::parse_stored;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, Slot, TenantId, UserId};
@@ -96,13 +97,9 @@ impl MetadataView {
         self.cluster_metadata.is_node_alive(node)
     }
 
-    /// Returns the version that serves a user: the traffic split's if the user falls into it, otherwise the live one.
-    ///
-    /// The hash includes the version, so each experiment draws different users. Raising the percentage only adds users.
-    pub(crate) fn version_for_user(&self, tenant: &TenantId, user_id: &UserId) -> u64 {
-        let bucket = |version: u64| self.hasher.erasure_hash(tenant, &format!("{version}\0{user_id}")) % 100;
-        let split = self.cluster_metadata.split.filter(|split| bucket(split.version) < u64::from(split.percent));
-        split.map_or(self.model_version(), |split| split.version)
+    /// Returns the keyed hashes of an experiment.
+    pub(crate) fn experiment_hasher(&self, experiment: ExperimentId) -> ExperimentHasher {
+        ExperimentHasher::new(&self.hasher, experiment)
     }
 
     /// Returns the live model version, or 0 if there is none.

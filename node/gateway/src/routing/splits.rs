@@ -137,8 +137,10 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         UserCommand::StoreRecommendations { tenant, recommendations, .. } => {
             (tenant, recommendations.iter().map(|(user_id, _)| user_id).collect())
         }
-        UserCommand::ExpireRecommendations { tenant, user_ids, .. } => (tenant, user_ids.iter().collect()),
+        UserCommand::ExpireRecommendations { tenant, user_ids, .. }
+        | UserCommand::RemoveEnrollments { tenant, user_ids, .. } => (tenant, user_ids.iter().collect()),
         UserCommand::SetConsent { tenant, user_id, .. }
+        | UserCommand::Enroll { tenant, user_id, .. }
         | UserCommand::SetBlocks { tenant, user_id, .. }
         | UserCommand::Change { tenant, user_id, .. }
         | UserCommand::DeleteEvents { tenant, user_id, .. }

@@ -4,6 +4,7 @@ mod audience;
 mod backup;
 mod convert;
 mod error_kind_header;
+mod experiments;
 mod keys;
 mod purges;
 
@@ -390,17 +391,34 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.rollback_model().await, Into::into)
     }
 
-    async fn set_split(&self, request: Request<v1::SetSplitRequest>) -> GrpcResult<v1::SplitResponse> {
-        let v1::SetSplitRequest { version, percent } = request.into_inner();
-        to_grpc_response(self.gateway.set_split(version, percent).await, |()| v1::SplitResponse {})
+    async fn start_experiment(&self, request: Request<v1::StartExperimentRequest>) -> GrpcResult<v1::Experiment> {
+        let request = experiments::decode_start_request(request.into_inner()).map_err(to_status)?;
+        to_grpc_response(self.gateway.start_experiment(request).await, experiments::encode_experiment)
     }
 
-    async fn end_split(&self, _: Request<v1::EndSplitRequest>) -> GrpcResult<v1::SplitResponse> {
-        to_grpc_response(self.gateway.end_split().await, |()| v1::SplitResponse {})
+    async fn list_experiments(
+        &self,
+        _: Request<v1::ListExperimentsRequest>,
+    ) -> GrpcResult<v1::ListExperimentsResponse> {
+        to_grpc_response(self.gateway.list_experiments().await, |listed| v1::ListExperimentsResponse {
+            experiments: listed.into_iter().map(experiments::encode_experiment).collect(),
+        })
     }
 
-    async fn get_outcomes(&self, _: Request<v1::GetOutcomesRequest>) -> GrpcResult<v1::Outcomes> {
-        to_grpc_response(self.gateway.outcomes().await, Into::into)
+    async fn get_experiment(&self, request: Request<v1::GetExperimentRequest>) -> GrpcResult<v1::Experiment> {
+        to_grpc_response(self.gateway.get_experiment(request.into_inner().name).await, experiments::encode_experiment)
+    }
+
+    async fn end_experiment(&self, request: Request<v1::EndExperimentRequest>) -> GrpcResult<v1::Experiment> {
+        to_grpc_response(self.gateway.end_experiment(request.into_inner().name).await, experiments::encode_experiment)
+    }
+
+    async fn remove_experiment(
+        &self,
+        request: Request<v1::RemoveExperimentRequest>,
+    ) -> GrpcResult<v1::RemoveExperimentResponse> {
+        let result = self.gateway.remove_experiment(request.into_inner().name).await;
+        to_grpc_response(result, |()| v1::RemoveExperimentResponse {})
     }
 
     async fn start_training(&self, request: Request<v1::StartTrainingRequest>) -> GrpcResult<v1::Job> {

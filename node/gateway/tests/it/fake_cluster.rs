@@ -185,6 +185,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         position,
         merged_into: None,
         has_fold_in_failed: false,
+        enrollment: Default::default(),
         ignored_context_keys: Vec::new(),
         fatigued: BTreeMap::new(),
     };

@@ -4,12 +4,13 @@
 //! hold even then, and are read from a quorum of replicas.
 
 use crate::backend::{PipelineBackend, unexpected_shard_response};
-use crate::context::{QueryContext, ResponseDetail};
+use crate::context::QueryContext;
 use crate::report::QueryReport;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
 use docent_steering::filter::{ItemFilter, Predicate};
+use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;
 use docent_types::user::Consent;
@@ -24,8 +25,7 @@ const MAX_ONBOARDING_INTERACTIONS: u32 = 1_000;
 /// What all later stages know about the user. A request without a user also has a `UserContext`.
 #[derive(Clone)]
 pub(crate) struct UserContext {
-    /// The model version that serves the request, or 0 if no model is live. A traffic split makes it depend on the
-    /// user.
+    /// The model version that serves the request, or 0 if no model is live.
     pub(crate) model_version: u64,
     /// `None` if the request has no user, or if the user's state could not be read.
     pub(crate) resolved: Option<ResolvedUser>,
@@ -51,6 +51,8 @@ pub(crate) struct ResolvedUser {
     pub(crate) attributes: BTreeMap<String, String>,
     /// True if the user consents to personalized lists.
     pub(crate) allows_personalization: bool,
+    /// The user's standing in the request's experiment.
+    pub(crate) enrollment: EnrollmentStatus,
 }
 
 /// The part of a user's state from which the next stage builds the query.
@@ -101,7 +103,8 @@ pub(crate) async fn load_user(
 
     let mut route = route_user(context, user_id.clone())?;
     let state = read_state_following_merges(context, &mut route).await;
-    let UserRoute { shard, user_id: resolved_id, model_version } = route;
+    let UserRoute { shard, user_id: resolved_id } = route;
+    let model_version = context.model_version();
     let exclude_own_filter = exclude_own_filter(context, user_id, &resolved_id);
 
     let state = match state {
@@ -127,6 +130,7 @@ pub(crate) async fn load_user(
         fatigued_items: state.fatigued,
         attributes: state.attributes,
         allows_personalization: state.consent.recommend,
+        enrollment: state.enrollment,
     };
     let should_exclude_seen = state.consent.recommend && context.rules.options.include_seen != Some(true);
     let history = UserHistory {
@@ -141,7 +145,7 @@ pub(crate) async fn load_user(
 }
 
 fn anonymous_user(context: &QueryContext<'_, impl PipelineBackend>) -> LoadedUser {
-    let model_version = context.preview_version.unwrap_or_else(|| live_version(context));
+    let model_version = context.model_version();
     let user = UserContext {
         model_version,
         resolved: None,
@@ -151,27 +155,14 @@ fn anonymous_user(context: &QueryContext<'_, impl PipelineBackend>) -> LoadedUse
     LoadedUser { context: user, history: UserHistory { can_personalize: model_version != 0, ..UserHistory::default() } }
 }
 
-/// Returns the live model version, or 0 if there is none.
-fn live_version(context: &QueryContext<'_, impl PipelineBackend>) -> u64 {
-    context.backend.metadata().live.map_or(0, |live| live.version)
-}
-
-/// A user id with the shard that stores it and the model version that serves it.
+/// A user id with the shard that stores it.
 struct UserRoute {
     shard: ShardId,
     user_id: UserId,
-    model_version: u64,
 }
 
 fn route_user(context: &QueryContext<'_, impl PipelineBackend>, user_id: UserId) -> Result<UserRoute> {
-    let shard = context.backend.user_shard(&user_id)?;
-    let model_version = match (context.preview_version, context.detail) {
-        (Some(version), _) => version,
-        (None, ResponseDetail::Full) => context.backend.version_for_user(&user_id),
-        // An export ignores traffic splits, so that all of its lists come from one version.
-        (None, ResponseDetail::IdsOnly) => live_version(context),
-    };
-    Ok(UserRoute { shard, user_id, model_version })
+    Ok(UserRoute { shard: context.backend.user_shard(&user_id)?, user_id })
 }
 
 /// Reads a user's state. If the user was merged into an account, moves `route` there and reads the account, or
@@ -188,10 +179,11 @@ async fn read_state_following_merges(
             user_id: route.user_id.clone(),
             max_history_sample: required_interaction_count(context),
             attribute_names: context.rules.user_attribute_names().into_iter().map(str::to_owned).collect(),
-            version: route.model_version,
+            version: context.model_version(),
             schema_revision: context.schema().revision,
             context: context.request.context.clone(),
             at_ms: context.at_ms(),
+            experiment: context.assignment.map(|assignment| assignment.experiment.id),
         };
         let response = context.backend.read_from_leader(route.shard, &request, deadline).await?;
         let ShardResponse::UserState(state) = response else { return Err(unexpected_shard_response(route.shard)) };

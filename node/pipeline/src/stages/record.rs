@@ -1,9 +1,10 @@
 //! Stage: gives the recommendation an id and queues it for the recommendation store, which is the basis of fatigue and
-//! of outcome reports. The response never waits for the write.
+//! of the ranker's training. The response never waits for the write.
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::report::QueryReport;
+use crate::stages::assign::credited_arm;
 use crate::stages::build_query::PreparedQuery;
 use docent_types::limits::MAX_STORED_ITEMS;
 use docent_types::query::RecommendedItem;
@@ -17,9 +18,10 @@ pub(crate) fn record_recommendation(
     items: &[RecommendedItem],
     report: &mut QueryReport,
 ) -> String {
-    let recommendation_id = context.backend.next_recommendation_id();
+    let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
+    let recommendation_id = context.backend.next_recommendation_id(experiment);
     let is_store_enabled = context.schema().recommendations.is_some();
-    let is_shown_to_user = context.is_recommendation() && context.preview_version.is_none();
+    let is_shown_to_user = context.is_recommendation() && !context.is_preview;
     if is_store_enabled && is_shown_to_user && !items.is_empty() {
         enqueue_if_user_consents(context, query, &recommendation_id, items, report);
     }
@@ -54,7 +56,7 @@ fn enqueue_if_user_consents(
         recommendation_id: recommendation_id.to_owned(),
         timestamp_ms: context.now_ms,
         version: query.user.model_version,
-        scenario: context.request.scenario.clone(),
+        scenario: context.scenario.map(|(name, _)| name.to_owned()),
         items: impressions,
         is_shown: context.rules.options.shown.unwrap_or(true),
     };

@@ -4,6 +4,7 @@ use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
+use crate::stages::assign::{ArmAssignment, credited_arm};
 use crate::stages::build_query::PreparedQuery;
 use docent_steering::cursor::PageCursor;
 use docent_steering::rules::CompiledRules;
@@ -28,7 +29,6 @@ pub(crate) fn build_response(
     let user_log_position = query.user.resolved.as_ref().map(|user| user.log_position);
     let activation_epoch = context.backend.metadata().live.map_or(0, |live| live.epoch);
     let session = context.session.advance(user_log_position, activation_epoch).encode();
-    let scenario_revision = context.scenario.map_or(0, |scenario| scenario.revision);
     let elapsed = context.backend.clock().monotonic().saturating_sub(context.started_at);
 
     RecommendResponse {
@@ -40,7 +40,8 @@ pub(crate) fn build_response(
         session,
         took_ms: elapsed.as_secs_f32() * 1_000.0,
         profile: report.stage_times_ms,
-        scenario: context.request.scenario.clone().map(|name| (name, scenario_revision)),
+        scenario: context.scenario.map(|(name, revision)| (name.to_owned(), revision)),
+        experiment: credited_arm(context, &query.user).map(ArmAssignment::to_ref),
         cursor,
         warnings: report.warnings,
     }

@@ -43,7 +43,11 @@ impl TestShard {
 
     fn merge(&mut self, visitor: u8, account: u8) {
         let link = MergeLink { visitor: user_id(visitor), account: user_id(account), merge_id: 1 };
-        for step in [MergeStep::Freeze, MergeStep::AcceptVisitor { profile: self.user(visitor) }, MergeStep::Commit] {
+        for step in [
+            MergeStep::Freeze,
+            MergeStep::AcceptVisitor { profile: self.user(visitor), enrollments: Vec::new() },
+            MergeStep::Commit,
+        ] {
             assert_eq!(
                 self.apply(UserCommand::Merge { tenant: tenant(), link: link.clone(), step }),
                 UserOutcome::Done

@@ -141,6 +141,9 @@ impl Model {
             UserCommand::StoreRecommendations { .. } | UserCommand::ExpireRecommendations { .. } => {
                 unreachable!("these commands are tested in recommendation_store.rs")
             }
+            UserCommand::Enroll { .. } | UserCommand::RemoveEnrollments { .. } => {
+                unreachable!("these commands are tested with experiments on a cluster")
+            }
             UserCommand::RestoreErasureList { .. } | UserCommand::Restore(_) | UserCommand::RestoreDone(_) => {
                 unreachable!("these commands are tested in restore.rs")
             }

@@ -10,6 +10,7 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::SnapshotStep;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
+use docent_types::experiment::Enrollment;
 use docent_types::merge::{
     MAX_REDIRECTS, MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
     too_many_redirects,
@@ -77,12 +78,14 @@ pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &
 
 async fn complete_own_merge(shards: &impl UserShards, link: &MergeLink) -> Result<MergeCounts> {
     let state = shards.merge_state(&link.visitor).await.map_err(merge_interrupted)?;
-    let profile = match state.visitor {
-        Some(VisitorState::Frozen { link: frozen, profile }) if frozen == *link => Some(profile),
+    let (profile, enrollments) = match state.visitor {
+        Some(VisitorState::Frozen { link: frozen, profile, enrollments }) if frozen == *link => {
+            (Some(profile), enrollments)
+        }
         // Another caller has already ended this merge. The account's shard still remembers the outcome.
-        _ => None,
+        _ => (None, Vec::new()),
     };
-    match complete_merge(shards, link, profile).await.map_err(merge_interrupted)? {
+    match complete_merge(shards, link, profile, enrollments).await.map_err(merge_interrupted)? {
         MergeResult::Merged(counts) => Ok(counts),
         MergeResult::Rejected(error) => Err(error),
     }
@@ -95,9 +98,14 @@ enum MergeResult {
 
 /// Completes a merge for which writes to the visitor have been stopped: the account accepts the visitor, the data is
 /// copied, and the visitor becomes an alias.
-async fn complete_merge(shards: &impl UserShards, link: &MergeLink, profile: Option<User>) -> Result<MergeResult> {
-    let accept_visitor =
-        UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step: MergeStep::AcceptVisitor { profile } };
+async fn complete_merge(
+    shards: &impl UserShards,
+    link: &MergeLink,
+    profile: Option<User>,
+    enrollments: Vec<Enrollment>,
+) -> Result<MergeResult> {
+    let step = MergeStep::AcceptVisitor { profile, enrollments };
+    let accept_visitor = UserCommand::Merge { tenant: shards.tenant(), link: link.clone(), step };
     if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, accept_visitor).await? {
         send_step(shards, link, MergeStep::Abort).await?;
         return Ok(MergeResult::Rejected(error));
@@ -131,8 +139,8 @@ pub(crate) async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) ->
     match shards.merge_state(user_id).await.map_err(waiting_for_merge)?.visitor {
         None => Ok(None),
         Some(VisitorState::Alias(link)) => Ok(Some(link)),
-        Some(VisitorState::Frozen { link, profile }) => {
-            match complete_merge(shards, &link, Some(profile)).await.map_err(waiting_for_merge)? {
+        Some(VisitorState::Frozen { link, profile, enrollments }) => {
+            match complete_merge(shards, &link, Some(profile), enrollments).await.map_err(waiting_for_merge)? {
                 MergeResult::Merged(_) => Ok(Some(link)),
                 MergeResult::Rejected(_) => Ok(None),
             }

@@ -139,7 +139,6 @@ pub(super) fn encode_model(listing: ModelListing) -> v1::Model {
     v1::Model {
         held_back: listing.held_back_reason.unwrap_or_default(),
         comparison: listing.live_comparison.unwrap_or_default(),
-        split_percent: listing.split_percent,
         ..(&listing.model).into()
     }
 }

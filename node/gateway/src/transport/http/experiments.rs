@@ -1,24 +1,36 @@
-//! Handlers for traffic splits, stored recommendations and outcomes.
+//! Handlers for experiments and stored recommendations.
 
 use super::body::{EmptyBody, StrictJson};
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use axum::extract::State;
 use docent_api::Empty;
-use docent_api::experiments::{Outcomes, RecommendationHistory, SetSplitRequest};
+use docent_api::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
+use docent_api::recommendation_store::RecommendationHistory;
 use docent_types::UserId;
 use serde::Deserialize;
 
-pub(super) async fn set_split(
+pub(super) async fn start(
     State(app): State<HttpState>,
-    StrictJson(split): StrictJson<SetSplitRequest>,
-) -> JsonResult<Empty> {
-    app.gateway.set_split(split.version, split.percent).await?;
-    Ok(axum::Json(Empty {}))
+    StrictJson(request): StrictJson<StartExperimentRequest>,
+) -> JsonResult<Experiment> {
+    Ok(axum::Json(app.gateway.start_experiment(request).await?))
 }
 
-pub(super) async fn end_split(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<Empty> {
-    app.gateway.end_split().await?;
+pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListExperimentsResponse> {
+    Ok(axum::Json(ListExperimentsResponse { experiments: app.gateway.list_experiments().await? }))
+}
+
+pub(super) async fn get(State(app): State<HttpState>, name: PathSegment) -> JsonResult<Experiment> {
+    Ok(axum::Json(app.gateway.get_experiment(decode_segment(name)?).await?))
+}
+
+pub(super) async fn end(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Experiment> {
+    Ok(axum::Json(app.gateway.end_experiment(decode_segment(name)?).await?))
+}
+
+pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
+    app.gateway.remove_experiment(decode_segment(name)?).await?;
     Ok(axum::Json(Empty {}))
 }
 
@@ -36,8 +48,4 @@ pub(super) async fn history(
 ) -> JsonResult<RecommendationHistory> {
     let history = app.gateway.recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
     Ok(axum::Json(RecommendationHistory { recommendations: history.into_iter().map(Into::into).collect() }))
-}
-
-pub(super) async fn outcomes(State(app): State<HttpState>) -> JsonResult<Outcomes> {
-    Ok(axum::Json(app.gateway.outcomes().await?.into()))
 }

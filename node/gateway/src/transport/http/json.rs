@@ -97,12 +97,7 @@ fn to_member(member: &ClusterMember, status: &ClusterStatus) -> Member {
 
 impl From<ModelListing> for Model {
     fn from(listing: ModelListing) -> Model {
-        Model {
-            held_back: listing.held_back_reason,
-            comparison: listing.live_comparison,
-            split_percent: listing.split_percent,
-            ..listing.model.into()
-        }
+        Model { held_back: listing.held_back_reason, comparison: listing.live_comparison, ..listing.model.into() }
     }
 }
 

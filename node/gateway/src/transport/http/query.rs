@@ -7,6 +7,7 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use docent_proto::convert::query;
 use docent_types::context::RequestContext;
+use docent_types::id::user_or_visitor;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::request_options::{OptionScope, REQUEST_OPTIONS, RequestOption};
 use docent_types::rules::BusinessRules;
@@ -93,6 +94,7 @@ struct PlainParams {
     explain: Option<bool>,
     profile: Option<bool>,
     user_id: Option<String>,
+    session_id: Option<String>,
     at: Option<String>,
     event_types: Option<String>,
     session: Option<String>,
@@ -163,11 +165,15 @@ impl RecommendParams {
             reject_given("items to buy again", &[("event_types", plain.event_types.is_some())])?;
         }
         let mut viewer = None;
-        if matches!(subject, QuerySubject::Similar(_) | QuerySubject::BoughtTogether(_)) {
-            viewer = plain.user_id.map(UserId::new).transpose()?;
-        } else if !matches!(subject, QuerySubject::Onboarding(_)) {
-            let purpose = "onboarding, similar items and items that are bought together";
-            reject_given(purpose, &[("user_id", plain.user_id.is_some())])?;
+        if matches!(subject, QuerySubject::Similar(_) | QuerySubject::BoughtTogether(_) | QuerySubject::Popular(_)) {
+            viewer = user_or_visitor(plain.user_id, plain.session_id.as_deref())?.map(UserId::new).transpose()?;
+        } else {
+            let has_second_user = plain.user_id.is_some() && !matches!(subject, QuerySubject::Onboarding(_));
+            let viewer_parameters = [("user_id", has_second_user), ("session_id", plain.session_id.is_some())];
+            reject_given(
+                "similar, popular and trending items, and items that are bought together",
+                &viewer_parameters,
+            )?;
         }
         let is_ranked_for_user_or_cart = viewer.is_some()
             || matches!(subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..) | QuerySubject::BoughtTogether(_));

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
+use docent_types::id::user_or_visitor;
 use docent_types::list_kind::SubjectFields;
 use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
 use docent_types::{ItemId, UserId};
@@ -32,7 +33,7 @@ pub(super) fn to_recommend_request(
     let rules = body.take_rules();
     let subject_fields = SubjectFields {
         list: body.list.unwrap_or_default(),
-        user_id: body.user_id.map(UserId::new).transpose()?,
+        user_id: user_or_visitor(body.user_id, body.session_id.as_deref())?.map(UserId::new).transpose()?,
         item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
         events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
         event_types: body.event_types,
@@ -79,10 +80,11 @@ pub(super) async fn recommend_rows(
     let mut rows = Vec::with_capacity(body.rows.len());
     for mut row in body.rows {
         row.user_id = row.user_id.or_else(|| body.user_id.clone());
+        row.session_id = row.session_id.or_else(|| body.session_id.clone());
         rows.push(to_recommend_request(row));
     }
     let page = RowsRequest {
-        user_id: body.user_id.map(UserId::new).transpose()?,
+        user_id: user_or_visitor(body.user_id, body.session_id.as_deref())?.map(UserId::new).transpose()?,
         rows,
         at_ms: body.at.map(|time| time.0),
         context: body.context,

@@ -1,8 +1,7 @@
-//! Converts the recommendation store's settings, stored recommendations and their outcomes.
+//! Converts the recommendation store's settings and stored recommendations.
 
 use super::rules::non_empty;
 use crate::v1;
-use docent_types::outcomes::{OutcomesByGroup, RateEstimate};
 use docent_types::recommendation_store::{AttributedEvent, Impression, RecommendationWithEvents};
 use docent_types::schema::recommendation_store::RecommendationStoreSettings;
 
@@ -51,26 +50,4 @@ fn impression_to_proto(impression: Impression, events: Vec<AttributedEvent>) -> 
 fn attributed_event_to_proto(event: AttributedEvent) -> v1::AttributedEvent {
     let AttributedEvent { event_id, event_type, value, timestamp_ms } = event;
     v1::AttributedEvent { event_id: event_id.into(), r#type: event_type, value, timestamp_ms }
-}
-
-impl From<(i64, OutcomesByGroup)> for v1::Outcomes {
-    fn from((since_ms, outcomes): (i64, OutcomesByGroup)) -> v1::Outcomes {
-        let mut groups = Vec::new();
-        for ((version, scenario), sums) in outcomes {
-            groups.push(v1::OutcomeGroup {
-                version,
-                scenario,
-                users: sums.users,
-                impressions: sums.impressions,
-                clicks: Some(rate_to_proto(sums.clicks())),
-                purchases: Some(rate_to_proto(sums.purchases())),
-            });
-        }
-        v1::Outcomes { since_ms, groups }
-    }
-}
-
-fn rate_to_proto(estimate: RateEstimate) -> v1::Rate {
-    let RateEstimate { count, rate, low, high } = estimate;
-    v1::Rate { count, rate, low, high }
 }

@@ -1,0 +1,389 @@
+//! Experiments: their definitions, their state in the cluster metadata, and the enrollment of users (decision 0076).
+//!
+//! [`results`] has the counts and what follows from them.
+
+pub mod results;
+
+use crate::error::{Error, Result};
+use crate::event;
+use crate::metadata::{ClusterMetadata, ModelState};
+use crate::rules::{check_range, validate_list};
+use crate::schedule::check_name;
+use crate::schema::MAX_TYPES;
+use results::{ArmCounts, ExperimentCounts, HistoryPoint};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The maximum number of experiments, including ended ones. Every member keeps all of them in memory.
+pub const MAX_EXPERIMENTS: usize = 50;
+/// The maximum number of experiments that run at the same time. Each one is counted separately.
+pub const MAX_RUNNING_EXPERIMENTS: usize = 10;
+/// The maximum number of arms, including the control. Each may keep a model version loaded on every node.
+pub const MAX_ARMS: usize = 6;
+/// The largest weight of an arm.
+pub const MAX_ARM_WEIGHT: u32 = 10_000;
+/// The longest attribution window.
+pub const MAX_ATTRIBUTION_WINDOW_HOURS: u32 = 90 * 24;
+/// The attribution window of an experiment that declares none.
+pub const DEFAULT_ATTRIBUTION_WINDOW_HOURS: u32 = 7 * 24;
+/// The event types that take a purchase back, unless an experiment names others.
+pub const DEFAULT_REFUND_TYPES: [&str; 3] = ["cancel", "refund", "return"];
+/// The index of the control among an experiment's arms.
+pub const CONTROL_ARM: usize = 0;
+
+/// Identifies an experiment, even after its name has been used again. Later experiments have higher ids.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ExperimentId(pub u64);
+
+/// A quantity that is measured for each enrolled user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ExperimentMetric {
+    /// Recommended items that received a positive event.
+    #[default]
+    Clicks,
+    /// Purchases of clicked items that were not refunded in full.
+    Purchases,
+    /// The value of the purchases of clicked items, less refunds.
+    Revenue,
+}
+
+impl ExperimentMetric {
+    /// All metrics, in the order in which they are reported.
+    pub const ALL: [ExperimentMetric; 3] =
+        [ExperimentMetric::Clicks, ExperimentMetric::Purchases, ExperimentMetric::Revenue];
+
+    /// Returns the metric's name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            ExperimentMetric::Clicks => "clicks",
+            ExperimentMetric::Purchases => "purchases",
+            ExperimentMetric::Revenue => "revenue",
+        }
+    }
+
+    /// Parses a metric's name.
+    ///
+    /// # Errors
+    /// `Invalid` for `field` if there is no such metric.
+    pub fn parse(field: &str, name: &str) -> Result<ExperimentMetric> {
+        let metric = ExperimentMetric::ALL.into_iter().find(|metric| metric.name() == name);
+        metric.ok_or_else(|| Error::invalid(field, format!("{field} must be clicks, purchases or revenue")))
+    }
+}
+
+/// The model that serves an arm.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArmModel {
+    /// Whichever version is live.
+    Live,
+    /// This version, whichever is live.
+    Version(u64),
+    /// The newest version of this training schedule that passed the quality gate.
+    Schedule(String),
+}
+
+/// What the users of one arm get.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArmDefinition {
+    pub name: String,
+    /// The arm gets this part of the sum of all weights. It is 1 to [`MAX_ARM_WEIGHT`].
+    pub weight: u32,
+    /// The scenario that replaces the experiment's. If the experiment has none, it is added to the request's.
+    pub scenario: Option<String>,
+    pub model: ArmModel,
+}
+
+/// How a user's events are credited to an experiment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttributionRules {
+    /// A purchase counts if it follows a click on the same item within this time.
+    pub window_hours: u32,
+    pub purchase_types: Vec<String>,
+    pub refund_types: Vec<String>,
+}
+
+/// An experiment as its author declared it. It never changes, because results would otherwise mix two experiments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExperimentDefinition {
+    pub name: String,
+    /// If set, only requests that name this scenario take part.
+    pub scenario: Option<String>,
+    /// The control, followed by the arms that are compared with it.
+    pub arms: Vec<ArmDefinition>,
+    /// The metric that decides the verdict.
+    pub metric: ExperimentMetric,
+    /// An arm that is clearly below the control on this metric is stopped.
+    pub guardrail: Option<ExperimentMetric>,
+    pub attribution: AttributionRules,
+}
+
+impl ExperimentDefinition {
+    /// Checks names, sizes and ranges, but not whether the scenarios and models exist.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the field, such as `arms[1].weight`.
+    pub fn validate(&self) -> Result<()> {
+        check_name(&self.name)?;
+        if self.arms.len() < 2 {
+            return Err(Error::invalid("arms", "an experiment needs a control and at least one more arm"));
+        }
+        validate_list("arms", Some(&self.arms), MAX_ARMS, |arm, earlier| {
+            check_name(&arm.name)?;
+            if earlier.iter().any(|other| other.name == arm.name) {
+                return Err(Error::invalid("name", format!("two arms are named {}", arm.name)));
+            }
+            check_range("weight", arm.weight, 1..=MAX_ARM_WEIGHT)
+        })?;
+
+        let AttributionRules { window_hours, purchase_types, refund_types } = &self.attribution;
+        if !(1..=MAX_ATTRIBUTION_WINDOW_HOURS).contains(window_hours) {
+            return Err(invalid_attribution_window());
+        }
+        validate_list("purchase_types", Some(purchase_types), MAX_TYPES, |name, _| event::validate_name("type", name))?;
+        validate_list("refund_types", Some(refund_types), MAX_TYPES, |name, _| {
+            if purchase_types.contains(name) {
+                return Err(Error::invalid("type", format!("{name} cannot be both a purchase and a refund")));
+            }
+            event::validate_name("type", name)
+        })
+    }
+
+    /// Returns true if some arm is not served by the live version.
+    pub fn varies_model(&self) -> bool {
+        self.arms.iter().any(|arm| arm.model != ArmModel::Live)
+    }
+
+    /// Returns true if the experiment is limited to this scenario, or if an arm applies it.
+    pub fn uses_scenario(&self, name: &str) -> bool {
+        self.scenario.as_deref() == Some(name) || self.arms.iter().any(|arm| arm.scenario.as_deref() == Some(name))
+    }
+
+    /// Returns the index of the arm for a uniformly distributed hash.
+    pub fn arm_for_hash(&self, hash: u64) -> usize {
+        let total_weight: u64 = self.arms.iter().map(|arm| u64::from(arm.weight)).sum();
+        let mut ticket = hash % total_weight.max(1);
+        for (index, arm) in self.arms.iter().enumerate() {
+            match ticket.checked_sub(u64::from(arm.weight)) {
+                Some(rest) => ticket = rest,
+                None => return index,
+            }
+        }
+        CONTROL_ARM
+    }
+}
+
+/// Returns the error for an attribution window that is malformed or out of range.
+pub fn invalid_attribution_window() -> Error {
+    let max_days = MAX_ATTRIBUTION_WINDOW_HOURS / 24;
+    let message = format!("attribution_window must be whole hours, days or weeks from 1h to {max_days}d, such as 7d");
+    Error::invalid("attribution_window", message)
+}
+
+/// An experiment and its results so far, as the cluster metadata stores it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ExperimentState {
+    pub id: ExperimentId,
+    pub definition: ExperimentDefinition,
+    /// The start, by the proposer's clock.
+    pub started_ms: i64,
+    /// `None` while the experiment is running.
+    pub end: Option<ExperimentEnd>,
+    /// One entry for each arm of the definition.
+    pub arms: Vec<ArmState>,
+    /// The experiment's scenarios that were edited while it ran.
+    pub changed_scenarios: BTreeSet<String>,
+    /// The counts that were recorded last.
+    pub counts: Option<ExperimentCounts>,
+    /// True once `counts` were taken after the end. Nothing is counted from then on.
+    pub is_final: bool,
+    /// At most [`results::MAX_HISTORY_POINTS`] earlier results, oldest first.
+    pub history: Vec<HistoryPoint>,
+}
+
+/// When and why an experiment ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExperimentEnd {
+    pub ended_ms: i64,
+    pub reason: String,
+}
+
+/// The part of an arm that changes while its experiment runs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ArmState {
+    /// The version that serves the arm, or `None` for the live one.
+    pub version: Option<u64>,
+    /// The version before it. It stays loaded for the nodes that have not learned of the change yet.
+    pub previous_version: Option<u64>,
+    /// Set once the guardrail has stopped the arm. Its users then get what the control gets.
+    pub stop: Option<ArmStop>,
+}
+
+/// The counts that made the guardrail stop an arm. They remain the arm's result, because later events of its users
+/// follow the control's lists.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ArmStop {
+    pub counted_at_ms: i64,
+    pub arm: ArmCounts,
+    pub control: ArmCounts,
+}
+
+impl ExperimentState {
+    /// Returns true until the experiment has ended.
+    pub fn is_running(&self) -> bool {
+        self.end.is_none()
+    }
+
+    /// Returns what a shard must know to count the experiment.
+    pub fn count_request(&self) -> CountRequest {
+        CountRequest {
+            id: self.id,
+            arm_count: self.arms.len(),
+            attribution: self.definition.attribution.clone(),
+            has_ended: !self.is_running(),
+        }
+    }
+}
+
+/// Asks a user shard for its part of an experiment's counts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountRequest {
+    pub id: ExperimentId,
+    pub arm_count: usize,
+    pub attribution: AttributionRules,
+    /// If true, a count that was cached while the experiment ran is too old.
+    pub has_ended: bool,
+}
+
+/// A change of the experiments in the cluster metadata. Times are by the proposer's clock.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ExperimentChange {
+    /// Starts an experiment. Repeating it while that experiment runs changes nothing.
+    Start { definition: ExperimentDefinition, now_ms: i64 },
+    /// Ends an experiment, unless it has ended already.
+    End { name: String, now_ms: i64 },
+    /// Deletes an ended experiment with its results.
+    Remove { name: String },
+    /// Stores counts and adds their point to the history. `is_final` says that they were taken after the end.
+    Record { id: ExperimentId, counts: ExperimentCounts, point: HistoryPoint, is_final: bool },
+    /// Stops the arms that the guardrail found to be harmful in `counts`, and records those counts.
+    StopArms { id: ExperimentId, arms: Vec<usize>, counts: ExperimentCounts, point: HistoryPoint, now_ms: i64 },
+}
+
+/// The record that a user was shown a list of an experiment. It is stored in the user's shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrollment {
+    pub experiment: ExperimentId,
+    /// The index of the user's arm.
+    pub arm: usize,
+    /// The time of the first list, in milliseconds since 1970.
+    pub enrolled_ms: i64,
+}
+
+/// A user's standing in one experiment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EnrollmentStatus {
+    /// The user is in the arm with this index.
+    Enrolled(usize),
+    /// The user is enrolled with their next list.
+    Eligible,
+    /// An opt-out, an erasure or a merge keeps the id from being enrolled.
+    #[default]
+    Ineligible,
+}
+
+/// The experiment and the arm that served a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExperimentRef {
+    pub name: String,
+    pub arm: String,
+}
+
+impl ClusterMetadata {
+    /// Iterates over the experiments that have not ended.
+    pub fn running_experiments(&self) -> impl Iterator<Item = &ExperimentState> {
+        self.experiments.values().map(|experiment| &**experiment).filter(|experiment| experiment.is_running())
+    }
+
+    /// Returns the experiment with this id, unless it was removed.
+    pub fn experiment_by_id(&self, id: ExperimentId) -> Option<&ExperimentState> {
+        self.experiments.values().map(|experiment| &**experiment).find(|experiment| experiment.id == id)
+    }
+
+    /// Returns the experiment in which a request with this scenario takes part. Running experiments never overlap.
+    pub fn experiment_for_scenario(&self, scenario: Option<&str>) -> Option<&ExperimentState> {
+        self.running_experiments().find(|experiment| {
+            let limited_to = experiment.definition.scenario.as_deref();
+            limited_to.is_none() || limited_to == scenario
+        })
+    }
+
+    /// Iterates over the arms that are serving users.
+    pub(crate) fn serving_arms(&self) -> impl Iterator<Item = &ArmState> {
+        self.running_experiments().flat_map(|experiment| &experiment.arms).filter(|arm| arm.stop.is_none())
+    }
+
+    /// Returns the versions that experiments keep loaded, whatever their state is.
+    pub fn experiment_versions(&self) -> BTreeSet<u64> {
+        self.serving_arms().flat_map(|arm| [arm.version, arm.previous_version]).flatten().collect()
+    }
+
+    /// Returns true if the nodes have loaded a version, so that it can serve requests.
+    pub fn is_version_loaded(&self, version: u64) -> bool {
+        match self.models.get(&version).map(|model| model.state) {
+            Some(ModelState::Live | ModelState::Staged) => true,
+            Some(ModelState::Retired) => {
+                let is_rollback_target = self.live.is_some_and(|live| live.previous == Some(version));
+                is_rollback_target || self.experiment_versions().contains(&version)
+            }
+            Some(ModelState::Validated | ModelState::Failed) | None => false,
+        }
+    }
+
+    /// Returns true if the enrollments of an experiment will never be read again. It is false for an experiment that is
+    /// newer than this copy of the metadata.
+    pub fn is_experiment_settled(&self, id: ExperimentId) -> bool {
+        id <= self.last_experiment_id && self.experiment_by_id(id).is_none_or(|experiment| experiment.is_final)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an experiment on clicks whose arms `a`, `b`, ... have these weights.
+    pub(super) fn definition(weights: &[u32]) -> ExperimentDefinition {
+        let arms = ('a'..).zip(weights).map(|(name, weight)| ArmDefinition {
+            name: name.to_string(),
+            weight: *weight,
+            scenario: None,
+            model: ArmModel::Live,
+        });
+        ExperimentDefinition {
+            name: "test".into(),
+            scenario: None,
+            arms: arms.collect(),
+            metric: ExperimentMetric::Clicks,
+            guardrail: None,
+            attribution: AttributionRules { window_hours: 1, purchase_types: Vec::new(), refund_types: Vec::new() },
+        }
+    }
+
+    #[test]
+    fn each_arm_gets_its_weight_of_the_hashes() {
+        let definition = definition(&[1, 3, 2]);
+        assert_eq!([0, 1, 2, 3, 4, 5, 6].map(|hash| definition.arm_for_hash(hash)), [0, 1, 1, 1, 2, 2, 0]);
+    }
+
+    #[test]
+    fn a_validation_error_names_the_invalid_field() {
+        let invalid_field = |definition: ExperimentDefinition| definition.validate().unwrap_err().field.unwrap();
+        assert_eq!(definition(&[1, 1]).validate(), Ok(()));
+        assert_eq!(invalid_field(definition(&[1])), "arms");
+        assert_eq!(invalid_field(definition(&[1; MAX_ARMS + 1])), "arms");
+        assert_eq!(invalid_field(definition(&[1, 0])), "arms[1].weight");
+        let mut twins = definition(&[1, 1]);
+        twins.arms[1].name = "a".into();
+        assert_eq!(invalid_field(twins), "arms[1].name");
+    }
+}

@@ -1,0 +1,276 @@
+//! The counts of an experiment, and what follows from them: comparisons, the verdict, the guardrail and the history.
+
+use super::{CONTROL_ARM, ExperimentMetric, ExperimentState};
+use crate::statistics::{ArmSize, Interval, MeanComparison, MetricSums, SampleRatioCheck, Verdict};
+use serde::{Deserialize, Serialize};
+use std::ops::AddAssign;
+
+/// The maximum number of points in an experiment's history.
+pub const MAX_HISTORY_POINTS: usize = 60;
+
+/// A value for each [`ExperimentMetric`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PerMetric<T> {
+    pub clicks: T,
+    pub purchases: T,
+    pub revenue: T,
+}
+
+impl<T> PerMetric<T> {
+    /// Computes the value of each metric.
+    pub fn from_fn(value: impl Fn(ExperimentMetric) -> T) -> PerMetric<T> {
+        PerMetric {
+            clicks: value(ExperimentMetric::Clicks),
+            purchases: value(ExperimentMetric::Purchases),
+            revenue: value(ExperimentMetric::Revenue),
+        }
+    }
+
+    /// Returns the value of one metric.
+    pub fn get(&self, metric: ExperimentMetric) -> &T {
+        match metric {
+            ExperimentMetric::Clicks => &self.clicks,
+            ExperimentMetric::Purchases => &self.purchases,
+            ExperimentMetric::Revenue => &self.revenue,
+        }
+    }
+}
+
+/// The sums over the enrolled users of one arm.
+pub type ArmCounts = PerMetric<MetricSums>;
+
+impl ArmCounts {
+    /// Returns the counts of a single user with these totals.
+    pub fn for_user(totals: PerMetric<f64>) -> ArmCounts {
+        PerMetric::from_fn(|metric| MetricSums::for_user(*totals.get(metric)))
+    }
+
+    /// Returns the number of users.
+    pub fn user_count(&self) -> u64 {
+        self.clicks.user_count()
+    }
+}
+
+impl AddAssign for ArmCounts {
+    fn add_assign(&mut self, other: ArmCounts) {
+        self.clicks += other.clicks;
+        self.purchases += other.purchases;
+        self.revenue += other.revenue;
+    }
+}
+
+/// The counts of all arms, over one shard or over the cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ExperimentCounts {
+    /// The counts include every event that was acknowledged before this time, in milliseconds since 1970.
+    pub counted_at_ms: i64,
+    pub arms: Vec<ArmCounts>,
+}
+
+impl ExperimentCounts {
+    /// Adds the counts of another shard. The sum is as old as its oldest part.
+    pub fn add_shard(&mut self, shard: ExperimentCounts) {
+        self.counted_at_ms = self.counted_at_ms.min(shard.counted_at_ms);
+        for (total, part) in self.arms.iter_mut().zip(shard.arms) {
+            *total += part;
+        }
+    }
+}
+
+/// The differences from the control at one time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HistoryPoint {
+    pub counted_at_ms: i64,
+    /// The number of users in all arms.
+    pub user_count: u64,
+    /// One entry for each arm after the control.
+    pub arms: Vec<PerMetric<DifferenceEstimate>>,
+}
+
+/// A difference per user, with the interval that is valid at every look.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DifferenceEstimate {
+    pub difference: f64,
+    pub interval: Option<Interval>,
+}
+
+/// Adds a point to a history. If that is full, removes the point that leaves the smallest gap, so that the points stay
+/// spread over the whole experiment.
+pub fn push_history_point(history: &mut Vec<HistoryPoint>, point: HistoryPoint) {
+    history.push(point);
+    if history.len() > MAX_HISTORY_POINTS {
+        let gap_without = |index: &usize| history[index + 1].counted_at_ms - history[index - 1].counted_at_ms;
+        if let Some(index) = (1..history.len() - 1).min_by_key(gap_without) {
+            history.remove(index);
+        }
+    }
+}
+
+/// What can be said about an experiment on its deciding metric.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExperimentVerdict {
+    Undecided,
+    /// The arms at these indexes beat the control. The one with the largest difference is first.
+    Improved(Vec<usize>),
+    /// Every other arm is worse than the control, or was stopped.
+    ControlWins,
+    /// The arms do not have their planned shares of the users, so no comparison can be trusted.
+    SampleRatioMismatch,
+}
+
+/// The figures of one arm.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ArmResult {
+    pub counts: ArmCounts,
+    /// `None` for the control.
+    pub comparisons: Option<PerMetric<MeanComparison>>,
+}
+
+/// An experiment's figures for one set of counts.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ExperimentResults {
+    pub arms: Vec<ArmResult>,
+    pub sample_ratio: SampleRatioCheck,
+    pub verdict: ExperimentVerdict,
+    /// The arms that the guardrail should stop now.
+    pub harmful_arms: Vec<usize>,
+}
+
+impl ExperimentResults {
+    /// Evaluates `counts`. Without any, every arm is empty.
+    pub fn new(experiment: &ExperimentState, counts: Option<&ExperimentCounts>) -> ExperimentResults {
+        let current = |index: usize| counts.and_then(|counts| counts.arms.get(index)).copied().unwrap_or_default();
+        let comparison_count = experiment.arms.len() - 1;
+
+        let mut arms = Vec::with_capacity(experiment.arms.len());
+        let mut sizes = Vec::with_capacity(experiment.arms.len());
+        for (index, (state, definition)) in experiment.arms.iter().zip(&experiment.definition.arms).enumerate() {
+            let (control, arm) = match &state.stop {
+                Some(stop) => (stop.control, stop.arm),
+                None => (current(CONTROL_ARM), current(index)),
+            };
+            let compare = |metric| MeanComparison::new(control.get(metric), arm.get(metric), comparison_count);
+            let comparisons = (index != CONTROL_ARM).then(|| PerMetric::from_fn(compare));
+            arms.push(ArmResult { counts: arm, comparisons });
+            // An arm that was stopped earlier has missed the users who came since.
+            if control == current(CONTROL_ARM) {
+                sizes.push(ArmSize { user_count: arm.user_count(), weight: f64::from(definition.weight) });
+            }
+        }
+
+        let sample_ratio = SampleRatioCheck::new(&sizes);
+        let verdict =
+            if sample_ratio.is_mismatch() { ExperimentVerdict::SampleRatioMismatch } else { decide(experiment, &arms) };
+        let mut harmful_arms = Vec::new();
+        if let Some(guardrail) = experiment.definition.guardrail {
+            let comparisons = active_comparisons(experiment, &arms, guardrail);
+            let harmful = comparisons.into_iter().filter(|(_, comparison)| comparison.verdict() == Verdict::Lower);
+            harmful_arms.extend(harmful.map(|(index, _)| index));
+        }
+        ExperimentResults { arms, sample_ratio, verdict, harmful_arms }
+    }
+
+    /// Returns the point of the history for these results.
+    pub fn history_point(&self, counted_at_ms: i64) -> HistoryPoint {
+        let arms = self.arms.iter().filter_map(|arm| arm.comparisons).map(|comparisons| {
+            PerMetric::from_fn(|metric| {
+                let comparison = comparisons.get(metric);
+                DifferenceEstimate { difference: comparison.difference, interval: comparison.sequential_interval }
+            })
+        });
+        let user_count = self.arms.iter().map(|arm| arm.counts.user_count()).sum();
+        HistoryPoint { counted_at_ms, user_count, arms: arms.collect() }
+    }
+}
+
+/// Returns the comparison on `metric` of each arm that is neither the control nor stopped, with the arm's index.
+fn active_comparisons(
+    experiment: &ExperimentState,
+    arms: &[ArmResult],
+    metric: ExperimentMetric,
+) -> Vec<(usize, MeanComparison)> {
+    let active = arms.iter().enumerate().filter(|(index, _)| experiment.arms[*index].stop.is_none());
+    active.filter_map(|(index, arm)| Some((index, *arm.comparisons?.get(metric)))).collect()
+}
+
+fn decide(experiment: &ExperimentState, arms: &[ArmResult]) -> ExperimentVerdict {
+    let mut comparisons = active_comparisons(experiment, arms, experiment.definition.metric);
+    if comparisons.iter().all(|(_, comparison)| comparison.verdict() == Verdict::Lower) {
+        return ExperimentVerdict::ControlWins;
+    }
+    comparisons.retain(|(_, comparison)| comparison.verdict() == Verdict::Higher);
+    if comparisons.is_empty() {
+        return ExperimentVerdict::Undecided;
+    }
+    comparisons.sort_by(|(_, a), (_, b)| b.difference.total_cmp(&a.difference));
+    ExperimentVerdict::Improved(comparisons.into_iter().map(|(index, _)| index).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::experiment::tests::definition;
+    use crate::experiment::{ArmState, ArmStop, ExperimentId};
+
+    fn experiment(arm_count: usize) -> ExperimentState {
+        ExperimentState {
+            id: ExperimentId(1),
+            definition: definition(&vec![1; arm_count]),
+            started_ms: 0,
+            end: None,
+            arms: vec![ArmState::default(); arm_count],
+            changed_scenarios: Default::default(),
+            counts: None,
+            is_final: false,
+            history: Vec::new(),
+        }
+    }
+
+    /// Returns the counts of an arm in which `click_count` of the users have clicked once.
+    fn arm(user_count: u32, click_count: u32) -> ArmCounts {
+        let mut counts = ArmCounts::default();
+        for user in 0..user_count {
+            counts += ArmCounts::for_user(PerMetric { clicks: f64::from(user < click_count), ..Default::default() });
+        }
+        counts
+    }
+
+    fn evaluate(experiment: &ExperimentState, arms: &[ArmCounts]) -> ExperimentResults {
+        ExperimentResults::new(experiment, Some(&ExperimentCounts { counted_at_ms: 0, arms: arms.to_vec() }))
+    }
+
+    #[test]
+    fn the_verdict_names_a_winner_only_if_it_is_clear_and_the_shares_are_right() {
+        let verdict = |arms: &[ArmCounts]| evaluate(&experiment(arms.len()), arms).verdict;
+        assert_eq!(ExperimentResults::new(&experiment(2), None).verdict, ExperimentVerdict::Undecided);
+        assert_eq!(verdict(&[arm(1000, 300), arm(1000, 310)]), ExperimentVerdict::Undecided);
+        assert_eq!(verdict(&[arm(1000, 300), arm(1000, 100)]), ExperimentVerdict::ControlWins);
+        assert_eq!(verdict(&[arm(1000, 300), arm(1000, 100), arm(1000, 300)]), ExperimentVerdict::Undecided);
+        assert_eq!(verdict(&[arm(1000, 300), arm(1000, 500), arm(1000, 600)]), ExperimentVerdict::Improved(vec![2, 1]));
+        assert_eq!(verdict(&[arm(1000, 300), arm(600, 500)]), ExperimentVerdict::SampleRatioMismatch);
+    }
+
+    #[test]
+    fn a_stopped_arm_keeps_its_result_and_is_no_mismatch() {
+        let mut experiment = experiment(3);
+        experiment.definition.guardrail = Some(ExperimentMetric::Clicks);
+        let at_stop = evaluate(&experiment, &[arm(500, 200), arm(500, 20), arm(500, 200)]);
+        assert_eq!(at_stop.harmful_arms, [1]);
+
+        experiment.arms[1].stop = Some(ArmStop { counted_at_ms: 0, arm: arm(500, 20), control: arm(500, 200) });
+        let later = evaluate(&experiment, &[arm(2000, 800), arm(500, 400), arm(2000, 800)]);
+        assert_eq!(later.arms[1], at_stop.arms[1]);
+        assert_eq!((later.verdict, later.harmful_arms), (ExperimentVerdict::Undecided, Vec::new()));
+    }
+
+    #[test]
+    fn a_full_history_stays_spread_over_the_experiment() {
+        let mut history = Vec::new();
+        for counted_at_ms in 0..=6_000 {
+            push_history_point(&mut history, HistoryPoint { counted_at_ms, user_count: 0, arms: Vec::new() });
+        }
+        let times: Vec<i64> = history.iter().map(|point| point.counted_at_ms).collect();
+        assert_eq!((times.len(), times[0], times[MAX_HISTORY_POINTS - 1]), (MAX_HISTORY_POINTS, 0, 6_000));
+        assert!(times.windows(2).all(|pair| pair[1] - pair[0] <= 250), "{times:?}");
+    }
+}

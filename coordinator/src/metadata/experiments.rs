@@ -1,0 +1,326 @@
+//! The lifecycle of an experiment: running, ended, final and removed (decision 0076).
+//!
+//! A node computes the counts, the points of the history and the guardrail's decisions. This module only stores them.
+
+use super::models::model_state_name;
+use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict, not_bootstrapped, not_found};
+use docent_types::experiment::results::{ExperimentCounts, HistoryPoint, push_history_point};
+use docent_types::experiment::{
+    ArmDefinition, ArmModel, ArmState, ArmStop, CONTROL_ARM, ExperimentChange, ExperimentDefinition, ExperimentEnd,
+    ExperimentId, ExperimentState, MAX_EXPERIMENTS, MAX_RUNNING_EXPERIMENTS,
+};
+use docent_types::schedule::TrainingSchedule;
+use docent_types::{Error, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const CHANGED: ApplyResult = Ok(CommandEffect::Changed(CommandOutput::Done));
+const UNCHANGED: ApplyResult = Ok(CommandEffect::Unchanged(CommandOutput::Done));
+
+impl CoordinatorState {
+    pub(super) fn change_experiment(&mut self, change: ExperimentChange) -> ApplyResult {
+        match change {
+            ExperimentChange::Start { definition, now_ms } => self.start_experiment(definition, now_ms),
+            ExperimentChange::End { name, now_ms } => {
+                let experiment = self.experiment(&name)?;
+                if !experiment.is_running() {
+                    return UNCHANGED;
+                }
+                self.end_experiment(experiment.id, now_ms, "it was ended on request".to_owned());
+                CHANGED
+            }
+            ExperimentChange::Remove { name } => {
+                if self.experiment(&name)?.is_running() {
+                    return Err(conflict(format!("experiment {name} is running; end it first")));
+                }
+                self.metadata_mut().experiments.remove(&name);
+                CHANGED
+            }
+            ExperimentChange::Record { id, counts, point, is_final } => self.record_counts(id, counts, point, is_final),
+            ExperimentChange::StopArms { id, arms, counts, point, now_ms } => {
+                self.stop_arms(id, &arms, counts, point, now_ms)
+            }
+        }
+    }
+
+    fn start_experiment(&mut self, definition: ExperimentDefinition, now_ms: i64) -> ApplyResult {
+        definition.validate()?;
+        self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
+        if let Some(existing) = self.metadata.experiments.get(&definition.name) {
+            if existing.is_running() && existing.definition == definition {
+                return UNCHANGED;
+            }
+            let message = format!("experiment {} exists already; choose another name", definition.name);
+            return Err(conflict(message).with_field_prefix("name"));
+        }
+        self.check_room_for(&definition)?;
+        self.check_scenario_exists(definition.scenario.as_deref())?;
+        let mut arms = Vec::with_capacity(definition.arms.len());
+        for (index, arm) in definition.arms.iter().enumerate() {
+            let state = self.initial_arm_state(&definition, arm);
+            arms.push(state.map_err(|error| error.with_field_prefix(&format!("arms[{index}]")))?);
+        }
+
+        for arm in &definition.arms {
+            // A version that loses its experiment must not go live automatically, now or afterwards.
+            if let ArmModel::Version(version) = arm.model {
+                self.model_mut(version)?.activate = false;
+            }
+        }
+        // The id follows the clock, so that it is new even if the coordinators were recovered from an older state.
+        let id = ExperimentId((self.metadata.last_experiment_id.0 + 1).max(u64::try_from(now_ms).unwrap_or(0)));
+        let experiment = ExperimentState {
+            id,
+            definition,
+            started_ms: now_ms,
+            end: None,
+            arms,
+            changed_scenarios: BTreeSet::new(),
+            counts: None,
+            is_final: false,
+            history: Vec::new(),
+        };
+        let metadata = self.metadata_mut();
+        metadata.last_experiment_id = id;
+        metadata.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
+        self.advance_activation_epoch();
+        CHANGED
+    }
+
+    /// Checks the limits, and that no request would take part in two experiments.
+    fn check_room_for(&self, definition: &ExperimentDefinition) -> Result<()> {
+        if self.metadata.experiments.len() >= MAX_EXPERIMENTS {
+            return Err(conflict(format!("there are {MAX_EXPERIMENTS} experiments already; remove an ended one")));
+        }
+        if self.metadata.running_experiments().count() >= MAX_RUNNING_EXPERIMENTS {
+            return Err(conflict(format!("{MAX_RUNNING_EXPERIMENTS} experiments are running already; end one first")));
+        }
+        for other in self.metadata.running_experiments().map(|other| &other.definition) {
+            if definition.scenario.is_none() || other.scenario.is_none() || definition.scenario == other.scenario {
+                return Err(conflict(format!(
+                    "experiment {} is running on some of the same requests; end it first. Experiments can run side \
+                     by side if each is limited to a scenario of its own",
+                    other.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_scenario_exists(&self, name: Option<&str>) -> Result<()> {
+        match name {
+            Some(name) if !self.metadata.scenarios.contains_key(name) => {
+                Err(not_found(format!("there is no scenario {name:?}")).with_field_prefix("scenario"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn initial_arm_state(&self, definition: &ExperimentDefinition, arm: &ArmDefinition) -> Result<ArmState> {
+        self.check_scenario_exists(arm.scenario.as_deref())?;
+        let version = match &arm.model {
+            ArmModel::Live => None,
+            ArmModel::Version(version) => {
+                self.check_version_is_loaded(*version).map_err(|error| error.with_field_prefix("version"))?;
+                Some(*version)
+            }
+            ArmModel::Schedule(name) => {
+                let version = self.first_scheduled_version(definition, name);
+                Some(version.map_err(|error| error.with_field_prefix("schedule"))?)
+            }
+        };
+        Ok(ArmState { version, ..ArmState::default() })
+    }
+
+    fn check_version_is_loaded(&self, version: u64) -> Result<()> {
+        let state = model_state_name(self.model(version)?.state);
+        if !self.metadata.is_version_loaded(version) {
+            let needs = "an arm needs a staged version, the live one or the previous live one";
+            return Err(conflict(format!("version {version} is {state}; {needs}")));
+        }
+        Ok(())
+    }
+
+    /// Returns the version with which an arm that follows the schedule `name` starts.
+    fn first_scheduled_version(&self, definition: &ExperimentDefinition, name: &str) -> Result<u64> {
+        let scheduled = self.metadata.schedules.get(name);
+        let scheduled = scheduled.ok_or_else(|| not_found(format!("there is no schedule {name:?}")))?;
+        check_schedule_stays_apart(definition, &scheduled.schedule)?;
+        let newest_first = self.bookkeeping.version_schedules.iter().rev();
+        let mut versions = newest_first.filter(|(_, schedule)| *schedule == name).map(|(version, _)| *version);
+        versions.find(|version| self.can_serve_arm(*version)).ok_or_else(|| {
+            conflict(format!(
+                "schedule {name} has no loaded version that passed the quality gate; wait for its next job, and see \
+                 `docent models list`"
+            ))
+        })
+    }
+
+    fn can_serve_arm(&self, version: u64) -> bool {
+        let Some(model) = self.metadata.models.get(&version) else { return false };
+        let is_held_back = model.below_baseline_reason().is_some() || self.metadata.held_back_reason(model).is_some();
+        self.metadata.is_version_loaded(version) && !is_held_back
+    }
+
+    /// Gives a version that has just been staged to the arms that follow its schedule.
+    pub(super) fn advance_scheduled_arms(&mut self, version: u64) {
+        let Some(schedule) = self.bookkeeping.version_schedules.get(&version) else { return };
+        let followed = ArmModel::Schedule(schedule.clone());
+        if !self.can_serve_arm(version) {
+            return;
+        }
+        for experiment in self.running_experiments_mut() {
+            for (state, arm) in experiment.arms.iter_mut().zip(&experiment.definition.arms) {
+                if arm.model == followed && state.version < Some(version) {
+                    state.previous_version = state.version.replace(version);
+                }
+            }
+        }
+    }
+
+    /// Ends the experiments that have an arm with a version that can no longer serve.
+    pub(super) fn end_experiments_with_version(&mut self, version: u64) {
+        let metadata = self.metadata.clone();
+        for experiment in metadata.running_experiments() {
+            if experiment.arms.iter().any(|arm| arm.stop.is_none() && arm.version == Some(version)) {
+                // The command has no time of its own, so the latest one that the experiment knows stands in.
+                let ended_ms = experiment.counts.as_ref().map_or(experiment.started_ms, |counts| counts.counted_at_ms);
+                self.end_experiment(experiment.id, ended_ms, format!("version {version} failed"));
+            }
+        }
+    }
+
+    /// Checks that no running experiment depends on a schedule that is to be removed.
+    pub(super) fn check_schedule_is_unused(&self, name: &str) -> Result<()> {
+        match self.metadata.running_experiments().find(|experiment| follows_schedule(&experiment.definition, name)) {
+            Some(experiment) => Err(in_use_error("schedule", name, experiment)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that no running experiment depends on a scenario that is to be removed.
+    pub(super) fn check_scenario_is_unused(&self, name: &str) -> Result<()> {
+        match self.metadata.running_experiments().find(|experiment| experiment.definition.uses_scenario(name)) {
+            Some(experiment) => Err(in_use_error("scenario", name, experiment)),
+            None => Ok(()),
+        }
+    }
+
+    /// Notes the edit of a scenario in the running experiments that use it, so that their results can say so.
+    pub(super) fn record_scenario_edit(&mut self, name: &str) {
+        for experiment in self.running_experiments_mut() {
+            if experiment.definition.uses_scenario(name) {
+                experiment.changed_scenarios.insert(name.to_owned());
+            }
+        }
+    }
+
+    fn end_experiment(&mut self, id: ExperimentId, ended_ms: i64, reason: String) {
+        if let Some(experiment) = self.experiment_mut(id) {
+            experiment.end = Some(ExperimentEnd { ended_ms, reason });
+        }
+        self.advance_activation_epoch();
+    }
+
+    /// Stores counts, unless newer or final ones are stored already.
+    fn record_counts(
+        &mut self,
+        id: ExperimentId,
+        counts: ExperimentCounts,
+        point: HistoryPoint,
+        is_final: bool,
+    ) -> ApplyResult {
+        let Some(experiment) = self.metadata.experiment_by_id(id) else { return UNCHANGED };
+        let is_newer = experiment.counts.as_ref().is_none_or(|stored| stored.counted_at_ms < counts.counted_at_ms);
+        let is_wanted = if is_final { !experiment.is_running() } else { is_newer };
+        if experiment.is_final || !is_wanted {
+            return UNCHANGED;
+        }
+        self.store_counts(id, counts, point, is_final);
+        CHANGED
+    }
+
+    fn store_counts(&mut self, id: ExperimentId, counts: ExperimentCounts, point: HistoryPoint, is_final: bool) {
+        if let Some(experiment) = self.experiment_mut(id) {
+            experiment.counts = Some(counts);
+            experiment.is_final = is_final;
+            push_history_point(&mut experiment.history, point);
+        }
+    }
+
+    /// Stops arms, and ends the experiment if only the control is left.
+    fn stop_arms(
+        &mut self,
+        id: ExperimentId,
+        arms: &[usize],
+        counts: ExperimentCounts,
+        point: HistoryPoint,
+        now_ms: i64,
+    ) -> ApplyResult {
+        let Some(experiment) = self.metadata.experiment_by_id(id) else { return UNCHANGED };
+        let is_active = |index: &usize| *index != CONTROL_ARM && experiment.arms[*index].stop.is_none();
+        let active_arms = (0..experiment.arms.len()).filter(is_active);
+        let (stopped, remaining): (Vec<usize>, Vec<usize>) = active_arms.partition(|index| arms.contains(index));
+        if !experiment.is_running() || stopped.is_empty() || counts.arms.len() != experiment.arms.len() {
+            return UNCHANGED;
+        }
+
+        if let Some(experiment) = self.experiment_mut(id) {
+            for index in stopped {
+                experiment.arms[index].stop = Some(ArmStop {
+                    counted_at_ms: counts.counted_at_ms,
+                    arm: counts.arms[index],
+                    control: counts.arms[CONTROL_ARM],
+                });
+            }
+        }
+        self.store_counts(id, counts, point, remaining.is_empty());
+        if remaining.is_empty() {
+            self.end_experiment(id, now_ms, "the guardrail stopped every arm but the control".to_owned());
+        } else {
+            self.advance_activation_epoch();
+        }
+        CHANGED
+    }
+
+    /// Session tokens carry the activation epoch, so a lagging node waits for the change before it serves their users.
+    fn advance_activation_epoch(&mut self) {
+        if let Some(live) = &mut self.metadata_mut().live {
+            live.epoch += 1;
+        }
+    }
+
+    fn experiment(&self, name: &str) -> Result<&ExperimentState> {
+        let experiment = self.metadata.experiments.get(name).map(Arc::as_ref);
+        experiment.ok_or_else(|| not_found(format!("there is no experiment {name:?}")))
+    }
+
+    fn experiment_mut(&mut self, id: ExperimentId) -> Option<&mut ExperimentState> {
+        self.metadata_mut().experiments.values_mut().find(|experiment| experiment.id == id).map(Arc::make_mut)
+    }
+
+    fn running_experiments_mut(&mut self) -> impl Iterator<Item = &mut ExperimentState> {
+        self.metadata_mut().experiments.values_mut().filter(|experiment| experiment.is_running()).map(Arc::make_mut)
+    }
+}
+
+fn follows_schedule(definition: &ExperimentDefinition, name: &str) -> bool {
+    definition.arms.iter().any(|arm| matches!(&arm.model, ArmModel::Schedule(followed) if followed == name))
+}
+
+/// Checks that the versions of an arm's schedule do not go live while another arm is served by the live version.
+pub(super) fn check_schedule_stays_apart(definition: &ExperimentDefinition, schedule: &TrainingSchedule) -> Result<()> {
+    let has_live_arm = definition.arms.iter().any(|arm| arm.model == ArmModel::Live);
+    if schedule.settings.activate && has_live_arm && follows_schedule(definition, &schedule.name) {
+        return Err(conflict(format!(
+            "schedule {} activates its versions, so two arms of experiment {} would get the same model; set the \
+             schedule with --no-activate",
+            schedule.name, definition.name
+        )));
+    }
+    Ok(())
+}
+
+fn in_use_error(kind: &str, name: &str, experiment: &ExperimentState) -> Error {
+    conflict(format!("experiment {} uses {kind} {name}; end the experiment first", experiment.definition.name))
+}

@@ -1,0 +1,147 @@
+//! Turns one user's events into their clicks, purchases and revenue in an experiment.
+//!
+//! The result depends only on the set of events, so it is the same in whichever order they arrived.
+
+use docent_types::ItemId;
+use docent_types::experiment::results::PerMetric;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A refund that leaves less than this part of a price is a full one. Values are stored as `f32`, so they are rounded.
+const FULL_REFUND_TOLERANCE: f64 = 1e-6;
+
+/// The role of an event. Events with the same time take effect in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EventRole {
+    Click,
+    Purchase,
+    Refund,
+}
+
+/// An event that may matter to an experiment.
+#[derive(Clone, Debug)]
+pub(crate) struct AttributableEvent {
+    pub(crate) timestamp_ms: i64,
+    pub(crate) role: EventRole,
+    /// The event's item or, if that is a variant, its product. People often click on one size and buy another.
+    pub(crate) product_id: ItemId,
+    /// The recommendation id, if it is that of one of the experiment's lists.
+    pub(crate) recommendation_id: Option<String>,
+    pub(crate) value: Option<f32>,
+}
+
+/// A purchase that has not been refunded in full.
+struct OpenPurchase {
+    price: f64,
+    refunded: f64,
+    is_credited: bool,
+}
+
+/// Returns a user's totals.
+///
+/// - Each item of a list counts as at most one click. A purchase that names a list is its own click, if there was none.
+/// - A purchase is credited if the latest click on its product is at most `window_ms` old.
+/// - A refund applies to the latest earlier purchase of its product, whether or not that was credited. Without a value,
+///   it refunds all of it.
+pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) -> PerMetric<f64> {
+    events.sort_by_key(|event| (event.timestamp_ms, event.role));
+
+    let mut clicked_items = BTreeSet::new();
+    let mut latest_click_ms: BTreeMap<&ItemId, i64> = BTreeMap::new();
+    let mut purchases: BTreeMap<&ItemId, Vec<OpenPurchase>> = BTreeMap::new();
+    for event in &events {
+        let product_id = &event.product_id;
+        if event.role == EventRole::Refund {
+            refund_latest(purchases.entry(product_id).or_default(), event.value);
+            continue;
+        }
+        if let Some(recommendation_id) = &event.recommendation_id {
+            let is_first = clicked_items.insert((recommendation_id, product_id));
+            if is_first || event.role == EventRole::Click {
+                latest_click_ms.insert(product_id, event.timestamp_ms);
+            }
+        }
+        if event.role == EventRole::Purchase {
+            let click_ms = latest_click_ms.get(product_id);
+            let is_credited = click_ms.is_some_and(|click_ms| event.timestamp_ms - click_ms <= window_ms);
+            let price = f64::from(event.value.unwrap_or(0.0).max(0.0));
+            purchases.entry(product_id).or_default().push(OpenPurchase { price, refunded: 0.0, is_credited });
+        }
+    }
+
+    let mut totals = PerMetric { clicks: clicked_items.len() as f64, purchases: 0.0, revenue: 0.0 };
+    for purchase in purchases.values().flatten().filter(|purchase| purchase.is_credited) {
+        totals.purchases += 1.0;
+        totals.revenue += purchase.price - purchase.refunded;
+    }
+    totals
+}
+
+fn refund_latest(purchases: &mut Vec<OpenPurchase>, value: Option<f32>) {
+    let Some(purchase) = purchases.last_mut() else { return };
+    // Shops write the amount of a refund with either sign.
+    purchase.refunded += value.map_or(purchase.price, |value| f64::from(value.abs()));
+    if purchase.refunded >= purchase.price * (1.0 - FULL_REFUND_TOLERANCE) {
+        purchases.pop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::EventRole::{Click, Purchase, Refund};
+    use super::*;
+
+    const WINDOW_MS: i64 = 10;
+
+    /// An event as its time, role, item, list and value.
+    type Row = (i64, EventRole, &'static str, Option<&'static str>, Option<f32>);
+
+    /// Returns the clicks, purchases and revenue, after checking that the order of arrival does not matter.
+    fn totals(rows: &[Row]) -> [f64; 3] {
+        let mut events = Vec::new();
+        for &(timestamp_ms, role, item, list, value) in rows {
+            let product_id = ItemId::new(item).unwrap();
+            let recommendation_id = list.map(str::to_owned);
+            events.push(AttributableEvent { timestamp_ms, role, product_id, recommendation_id, value });
+        }
+        let totals = user_totals(events.clone(), WINDOW_MS);
+        events.reverse();
+        assert_eq!(user_totals(events, WINDOW_MS), totals);
+        [totals.clicks, totals.purchases, totals.revenue]
+    }
+
+    const CLICK: Row = (0, Click, "lamp", Some("r1"), None);
+    const PURCHASE: Row = (5, Purchase, "lamp", None, Some(40.0));
+
+    #[test]
+    fn an_item_of_a_list_is_clicked_at_most_once() {
+        let others = [(1, Click, "lamp", Some("r1"), None), (2, Click, "lamp", Some("r2"), None)];
+        assert_eq!(totals(&[CLICK, others[0], others[1]]), [2.0, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn a_purchase_is_credited_only_within_the_window_after_a_click_on_its_item() {
+        let purchase_at = |timestamp_ms| (timestamp_ms, Purchase, "lamp", None, Some(40.0));
+        assert_eq!(totals(&[CLICK, purchase_at(0)]), [1.0, 1.0, 40.0]);
+        assert_eq!(totals(&[CLICK, purchase_at(10)]), [1.0, 1.0, 40.0]);
+        assert_eq!(totals(&[CLICK, purchase_at(11)]), [1.0, 0.0, 0.0]);
+        assert_eq!(totals(&[CLICK, purchase_at(-1)]), [1.0, 0.0, 0.0]);
+        assert_eq!(totals(&[CLICK, (5, Purchase, "desk", None, Some(40.0))]), [1.0, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn a_purchase_that_names_a_list_needs_no_click_but_cannot_outlast_the_window() {
+        let named = (20, Purchase, "lamp", Some("r1"), Some(40.0));
+        assert_eq!(totals(&[named]), [1.0, 1.0, 40.0]);
+        assert_eq!(totals(&[CLICK, named]), [1.0, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn a_refund_reduces_the_latest_purchase_and_never_goes_below_zero() {
+        let refund = |value| (100, Refund, "lamp", None, value);
+        assert_eq!(totals(&[CLICK, PURCHASE, refund(None)]), [1.0, 0.0, 0.0]);
+        assert_eq!(totals(&[CLICK, PURCHASE, refund(Some(-15.0))]), [1.0, 1.0, 25.0]);
+        assert_eq!(totals(&[CLICK, PURCHASE, refund(Some(90.0)), refund(None)]), [1.0, 0.0, 0.0]);
+        let uncredited = (50, Purchase, "lamp", None, Some(40.0));
+        assert_eq!(totals(&[CLICK, PURCHASE, uncredited, refund(None)]), [1.0, 1.0, 40.0]);
+    }
+}

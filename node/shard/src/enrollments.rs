@@ -1,0 +1,207 @@
+//! Stores the arm of each user in each experiment, and counts experiments from these records and the events (decision
+//! 0076).
+//!
+//! Nothing is accumulated, so erasures, retries, late events and shard splits need no correction. An enrollment does
+//! not make its user *known*, so it changes nothing about the user's lists.
+
+use crate::attribution::{AttributableEvent, EventRole, user_totals};
+use crate::key::{self, RecordKind};
+use crate::record::{EventRecord, check_stored_id, decode, encode};
+use crate::user::UserShard;
+use crate::view::{StateView, Transaction};
+use docent_placement::ExperimentHasher;
+use docent_types::experiment::results::ArmCounts;
+use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, EnrollmentStatus, ExperimentId};
+use docent_types::schema::Schema;
+use docent_types::user::Consent;
+use docent_types::{ItemId, Result, Slot, SlotRange, TenantId, UserId};
+use std::ops::ControlFlow;
+
+const HOUR_MS: i64 = 3_600_000;
+/// Only users without any opt-out are enrolled and counted.
+const FULL_CONSENT: Consent = Consent { collect: true, recommend: true, train: true };
+
+/// What gives events their meaning in a count.
+#[derive(Clone, Copy)]
+pub struct CountContext<'a> {
+    pub request: &'a CountRequest,
+    pub schema: &'a Schema,
+    /// Returns the product of a variant, and any other item unchanged.
+    pub product_id: &'a dyn Fn(ItemId) -> ItemId,
+}
+
+impl UserShard {
+    /// Returns a user's enrollments, in the order in which they were stored.
+    pub(crate) fn enrollments(
+        &self,
+        view: &dyn StateView,
+        tenant: &TenantId,
+        user_id: &UserId,
+    ) -> Result<Vec<Enrollment>> {
+        match view.get(&self.key(tenant, RecordKind::Enrollments, user_id))? {
+            Some(bytes) => decode("list of enrollments", &bytes),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns a user's standing in an experiment for a list that is served at `now_ms`.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn enrollment_status(
+        &self,
+        view: &dyn StateView,
+        tenant: &TenantId,
+        user_id: &UserId,
+        experiment: ExperimentId,
+        now_ms: i64,
+    ) -> Result<EnrollmentStatus> {
+        let enrollments = self.enrollments(view, tenant, user_id)?;
+        if let Some(enrollment) = enrollments.iter().find(|enrollment| enrollment.experiment == experiment) {
+            return Ok(EnrollmentStatus::Enrolled(enrollment.arm));
+        }
+        let user = match self.user_record(view, tenant, user_id)? {
+            Some(user) => user,
+            None => self.erasures(view, tenant, user_id)?.initial_record(),
+        };
+        let is_erased = self.last_erased_ms(view, tenant, user_id, &user)?.is_some_and(|erased_ms| now_ms <= erased_ms);
+        let is_eligible = user.consent == FULL_CONSENT && !user.redirects_writes() && !is_erased;
+        Ok(if is_eligible { EnrollmentStatus::Eligible } else { EnrollmentStatus::Ineligible })
+    }
+
+    /// Stores an enrollment, unless the user has an arm in that experiment already or may not be enrolled.
+    pub(crate) fn enroll(
+        &self,
+        tx: &mut Transaction<'_>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        enrollment: Enrollment,
+    ) -> Result<()> {
+        let status = self.enrollment_status(tx, tenant, user_id, enrollment.experiment, enrollment.enrolled_ms)?;
+        if status == EnrollmentStatus::Eligible {
+            let mut enrollments = self.enrollments(tx, tenant, user_id)?;
+            enrollments.push(enrollment);
+            tx.put(self.key(tenant, RecordKind::Enrollments, user_id), encode(&enrollments));
+        }
+        Ok(())
+    }
+
+    /// Removes a user's enrollments in `experiments`.
+    pub(crate) fn remove_enrollments(
+        &self,
+        tx: &mut Transaction<'_>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        experiments: &[ExperimentId],
+    ) -> Result<()> {
+        let mut enrollments = self.enrollments(tx, tenant, user_id)?;
+        enrollments.retain(|enrollment| !experiments.contains(&enrollment.experiment));
+        let key = self.key(tenant, RecordKind::Enrollments, user_id);
+        if enrollments.is_empty() {
+            tx.delete(key);
+        } else {
+            tx.put(key, encode(&enrollments));
+        }
+        Ok(())
+    }
+
+    /// Removes all of a user's enrollments.
+    pub(crate) fn clear_enrollments(
+        &self,
+        tx: &mut Transaction<'_>,
+        tenant: &TenantId,
+        user_id: &UserId,
+    ) -> Result<()> {
+        let key = self.key(tenant, RecordKind::Enrollments, user_id);
+        if tx.contains(&key)? {
+            tx.delete(key);
+        }
+        Ok(())
+    }
+
+    /// Counts an experiment over the users of `slots`, and returns the counts of each arm. It reads all events of the
+    /// enrolled users, and nothing of other users or of items.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn count_experiment(
+        &self,
+        view: &dyn StateView,
+        tenant: &TenantId,
+        slots: SlotRange,
+        context: CountContext<'_>,
+    ) -> Result<Vec<ArmCounts>> {
+        let request = context.request;
+        let window_ms = i64::from(request.attribution.window_hours) * HOUR_MS;
+        let mut arms = vec![ArmCounts::default(); request.arm_count];
+        scan_enrollments(view, tenant, slots, |user_id, enrollments| {
+            let enrollment = enrollments.iter().find(|enrollment| enrollment.experiment == request.id);
+            let Some(counts) = enrollment.and_then(|enrollment| arms.get_mut(enrollment.arm)) else { return Ok(()) };
+            let events = match self.user_record(view, tenant, &user_id)? {
+                None => Vec::new(),
+                // A visitor who is being merged is counted with the account.
+                Some(user) if user.consent != FULL_CONSENT || user.redirects_writes() => return Ok(()),
+                Some(_) => self.attributable_events(view, tenant, &user_id, context)?,
+            };
+            *counts += ArmCounts::for_user(user_totals(events, window_ms));
+            Ok(())
+        })?;
+        Ok(arms)
+    }
+
+    /// Reads a user's purchases and refunds, and their positive events on the experiment's lists.
+    fn attributable_events(
+        &self,
+        view: &dyn StateView,
+        tenant: &TenantId,
+        user_id: &UserId,
+        CountContext { request, schema, product_id }: CountContext<'_>,
+    ) -> Result<Vec<AttributableEvent>> {
+        let hasher = ExperimentHasher::new(&self.hasher, request.id);
+        let AttributionRules { purchase_types, refund_types, .. } = &request.attribution;
+        let mut events = Vec::new();
+        view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
+            let event: EventRecord<'_> = decode("event", value)?;
+            let recommendation_id = event.recommendation_id.filter(|id| hasher.has_mark(id));
+            let role = if purchase_types.iter().any(|name| name == event.event_type) {
+                EventRole::Purchase
+            } else if refund_types.iter().any(|name| name == event.event_type) {
+                EventRole::Refund
+            } else if recommendation_id.is_some() && schema.signal(event.event_type, event.value) > 0.0 {
+                EventRole::Click
+            } else {
+                return Ok(ControlFlow::Continue(()));
+            };
+            events.push(AttributableEvent {
+                timestamp_ms: event.timestamp_ms,
+                role,
+                product_id: product_id(check_stored_id(ItemId::new(event.item_id))?),
+                recommendation_id: recommendation_id.map(str::to_owned),
+                value: event.value,
+            });
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(events)
+    }
+}
+
+/// Visits the users of `slots` who are enrolled in any experiment.
+///
+/// # Errors
+/// Fails if the store cannot be read, a record is corrupt, or `visit` fails.
+pub fn scan_enrollments(
+    view: &dyn StateView,
+    tenant: &TenantId,
+    slots: SlotRange,
+    mut visit: impl FnMut(UserId, Vec<Enrollment>) -> Result<()>,
+) -> Result<()> {
+    for slot in slots.first..slots.end {
+        let prefix = key::prefix(Slot(slot), tenant, RecordKind::Enrollments);
+        view.scan_prefix(&prefix, &mut |key, value| {
+            let (user_id, _) = key::split_id(&key[prefix.len()..])?;
+            visit(check_stored_id(UserId::new(user_id))?, decode("list of enrollments", value)?)?;
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    Ok(())
+}

@@ -140,6 +140,7 @@ fn layouts_change_with_the_number() {
         layout::<shard::ShardRequest>(),
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
         layout::<docent_proto::internal::audience::AudienceScanPage>(),
+        layout::<docent_proto::internal::statistics::NodeStatistics>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

@@ -97,7 +97,8 @@ impl TestShard {
             products: &CountedProducts::default(),
         };
         let method = self.popularity.count(current, self.input(), &rules, ALL_SLOTS).unwrap();
-        let (scanned, _) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
+        let (scanned, user_count) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
+        assert_eq!(self.popularity.latest.lock().user_count, user_count, "at log index {}", self.log_index);
         assert!(sums(&self.popularity.latest.lock().counts) == sums(&scanned), "at log index {}", self.log_index);
         method
     }

@@ -23,10 +23,11 @@ fn the_export_has_probabilities_and_outcomes_and_respects_consent_erasure_merges
     assert_eq!(export(&cluster, "empty.csv", &[]).unwrap().len(), 1);
 
     let (response, _) = recommend_and_store(&client, json!({ "user_id": "u0", "n": 2, "exploration": 0.5 }));
+    must(client.post("/v1/users/Lovelace,%20Ada/merge", &json!({ "from": "u0" })));
     let bought = &response["items"][1];
     let purchase = json!({
         "event_id": "order 17",
-        "user_id": "u0",
+        "user_id": "Lovelace, Ada",
         "item_id": bought["id"],
         "type": "purchase",
         "recommendation_id": response["recommendation_id"],
@@ -37,7 +38,6 @@ fn the_export_has_probabilities_and_outcomes_and_respects_consent_erasure_merges
     }
     must(client.patch("/v1/users/u1", &json!({ "consent": { "train": false } })));
     must(client.delete("/v1/users/u2"));
-    must(client.post("/v1/users/Lovelace,%20Ada/merge", &json!({ "from": "u0" })));
 
     let lines = export(&cluster, "lists.jsonl", &[]).unwrap();
     let [line] = &lines[..] else { panic!("expected one list: {lines:?}") };

@@ -1,14 +1,14 @@
 // Runs `docent up` in a temporary directory, for the generator of the types and for the tests of client and console.
 
-import { spawn } from 'node:child_process';
-import { randomInt } from 'node:crypto';
-import { once } from 'node:events';
-import { mkdtemp, readFile, rm } from 'node:fs/promises';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { once } from "node:events";
+import { mkdtemp, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 
-const BINARY = process.env.DOCENT_BINARY ?? fileURLToPath(new URL('../../../target/debug/docent', import.meta.url));
+const BINARY = process.env.DOCENT_BINARY ?? fileURLToPath(new URL("../../../target/debug/docent", import.meta.url));
 
 /** Another process may hold one of the ports that were drawn, so a start is tried with several sets of ports. */
 const MAX_START_ATTEMPTS = 5;
@@ -19,7 +19,7 @@ export class LocalCluster {
   #exited;
   #directory;
   #members;
-  #log = '';
+  #log = "";
 
   /** The URL of each node, in the order of their names `node-1`, `node-2` and so on. */
   nodeUrls;
@@ -27,16 +27,19 @@ export class LocalCluster {
   adminKey;
   caCertificate;
 
-  /** Starts a cluster and waits until it is ready. With `isSecure` it requires TLS and API keys. */
-  static async start({ nodeCount, isSecure = false }) {
+  /**
+   * Starts a cluster and waits until it is ready. With `isSecure` it requires TLS and API keys. `environment` has
+   * further variables, such as settings.
+   */
+  static async start({ nodeCount, isSecure = false, environment = {} }) {
     for (let attempt = 1; ; attempt++) {
       const cluster = new LocalCluster();
       try {
-        await cluster.#launch(nodeCount, isSecure);
+        await cluster.#launch(nodeCount, isSecure, environment);
         return cluster;
       } catch (error) {
         await cluster.stop();
-        if (attempt === MAX_START_ATTEMPTS || !error.message.includes('Address already in use')) {
+        if (attempt === MAX_START_ATTEMPTS || !error.message.includes("Address already in use")) {
           throw error;
         }
       }
@@ -50,50 +53,51 @@ export class LocalCluster {
 
   /** Kills a member, such as `node-3` or `coordinator-1`, with SIGKILL. */
   kill(name) {
-    process.kill(this.#members.find((member) => member.name === name).pid, 'SIGKILL');
+    process.kill(this.#members.find((member) => member.name === name).pid, "SIGKILL");
   }
 
   /** Stops all members and deletes their data. */
   async stop() {
-    this.#process?.kill('SIGTERM');
+    this.#process?.kill("SIGTERM");
     // The promise is rejected if the binary could not be started, which `start` reports.
     await this.#exited?.catch(() => {});
     await rm(this.#directory, { recursive: true, force: true });
   }
 
-  async #launch(nodeCount, isSecure) {
-    this.#directory = await mkdtemp(join(tmpdir(), 'docent-'));
+  async #launch(nodeCount, isSecure, environment) {
+    this.#directory = await mkdtemp(join(tmpdir(), "docent-"));
     // Linux gives outgoing connections ports from 32768 upwards.
     const basePort = randomInt(10_000, 32_000);
     const flags = [
       `--nodes=${nodeCount}`,
-      '--coordinators=1',
+      "--coordinators=1",
       `--base-port=${basePort}`,
-      `--data-dir=${join(this.#directory, 'data')}`,
-      '--wait-timeout=300',
-      '--output=json',
-      ...(isSecure ? ['--secure'] : []),
+      `--data-dir=${join(this.#directory, "data")}`,
+      "--wait-timeout=300",
+      "--output=json",
+      ...(isSecure ? ["--secure"] : []),
     ];
-    this.#process = spawn(BINARY, ['up', ...flags], { stdio: ['ignore', 'pipe', 'pipe'] });
-    this.#exited = once(this.#process, 'close');
-    this.#process.stderr.on('data', (chunk) => (this.#log += chunk));
-    process.once('exit', () => this.#process.kill('SIGTERM'));
+    const env = { ...process.env, ...environment };
+    this.#process = spawn(BINARY, ["up", ...flags], { env, stdio: ["ignore", "pipe", "pipe"] });
+    this.#exited = once(this.#process, "close");
+    this.#process.stderr.on("data", (chunk) => (this.#log += chunk));
+    process.once("exit", () => this.#process.kill("SIGTERM"));
 
     const description = await this.#readDescription();
     this.#members = description.members;
     const nodes = this.#members.filter((member) => member.query);
-    this.nodeUrls = nodes.map((node) => `${isSecure ? 'https' : 'http'}://${node.query}`);
+    this.nodeUrls = nodes.map((node) => `${isSecure ? "https" : "http"}://${node.query}`);
     if (isSecure) {
-      this.adminKey = (await readFile(description.key_file, 'utf8')).trim();
-      this.caCertificate = await readFile(description.ca_file, 'utf8');
+      this.adminKey = (await readFile(description.key_file, "utf8")).trim();
+      this.caCertificate = await readFile(description.ca_file, "utf8");
     }
   }
 
   /** Waits for the JSON document that `docent up` prints when the cluster is ready. */
   #readDescription() {
     return new Promise((resolve, reject) => {
-      let output = '';
-      this.#process.stdout.on('data', (chunk) => {
+      let output = "";
+      this.#process.stdout.on("data", (chunk) => {
         output += chunk;
         try {
           const description = JSON.parse(output);

@@ -1,13 +1,13 @@
 // Calls a route by its method and path template. The generated types check the parameters, the body and the response.
 
-import { DocentError } from './errors.js';
-import type { components, paths } from './generated/openapi.js';
-import type { CallOptions, EncodedRequest, Transport } from './transport.js';
+import { DocentError } from "./errors.js";
+import type { components, paths } from "./generated/openapi.js";
+import type { CallOptions, EncodedRequest, Transport } from "./transport.js";
 
 /** Every type of the API, by its name in the OpenAPI document. */
-export type Schemas = components['schemas'];
+export type Schemas = components["schemas"];
 
-export type HttpMethod = 'get' | 'put' | 'post' | 'patch' | 'delete';
+export type HttpMethod = "get" | "put" | "post" | "patch" | "delete";
 
 /** The path templates that accept a method. */
 export type PathFor<Method extends HttpMethod> = {
@@ -16,27 +16,27 @@ export type PathFor<Method extends HttpMethod> = {
 
 type Operation<Method extends HttpMethod, Path extends keyof paths> = NonNullable<paths[Path][Method]>;
 
-type BodyPart<Op> = Op extends { requestBody: { content: infer Content } }
-  ? { body: Content extends { 'application/json': infer Json } ? Json : Blob }
-  : Op extends { requestBody?: { content: { 'application/json': infer Json } } }
+type BodyPart<Op> = Op extends { requestBody: { content: { "application/json": infer Json } } }
+  ? { body: Json }
+  : Op extends { requestBody?: { content: { "application/json": infer Json } } }
     ? { body?: Json }
     : { body?: never };
 
 /** The path parameters, the query parameters and the body of a route. */
 export type RequestParts<Method extends HttpMethod, Path extends keyof paths> = Pick<
-  Operation<Method, Path>['parameters'],
-  'path' | 'query'
+  Operation<Method, Path>["parameters"],
+  "path" | "query"
 > &
   BodyPart<Operation<Method, Path>>;
 
 /** The query parameters of a route. */
 export type QueryOf<Method extends HttpMethod, Path extends keyof paths> = NonNullable<
-  Operation<Method, Path>['parameters']['query']
+  Operation<Method, Path>["parameters"]["query"]
 >;
 
 /** The JSON body of a route's successful response. */
 export type ResponseOf<Method extends HttpMethod, Path extends keyof paths> =
-  Operation<Method, Path> extends { responses: { 200: { content: { 'application/json': infer Json } } } }
+  Operation<Method, Path> extends { responses: { 200: { content: { "application/json": infer Json } } } }
     ? Json
     : never;
 
@@ -71,8 +71,8 @@ export class RouteCaller {
   }
 
   /** Reads a route that responds with text. */
-  text(template: PathFor<'get'>, options: CallOptions = {}): Promise<string> {
-    return this.#transport.send(encodeRequest('get', template, {}), options);
+  text(template: PathFor<"get">, options: CallOptions = {}): Promise<string> {
+    return this.#transport.send(encodeRequest("get", template, {}), options);
   }
 }
 
@@ -87,12 +87,13 @@ export abstract class Resource {
 
 function encodeRequest(method: HttpMethod, template: string, parts: UntypedParts): EncodedRequest {
   const path = template.replace(/\{(\w+)\}/g, (_, name: string) => encodePathSegment(name, parts.path?.[name]));
-  return { method: method.toUpperCase(), target: path + encodeQuery(parts.query), body: encodeBody(parts.body) };
+  const body = parts.body === undefined ? undefined : JSON.stringify(parts.body);
+  return { method: method.toUpperCase(), target: path + encodeQuery(parts.query), body };
 }
 
 function encodePathSegment(name: string, value: string | number | undefined): string {
   // URL parsers remove the segments `.` and `..` even if they are percent-encoded, so another route would be called.
-  if (value === undefined || value === '' || value === '.' || value === '..') {
+  if (value === undefined || value === "" || value === "." || value === "..") {
     throw new TypeError(`the path parameter ${name} must not be empty, "." or ".."`);
   }
   return encodeURIComponent(value);
@@ -106,15 +107,5 @@ function encodeQuery(query: Record<string, unknown> = {}): string {
       pairs.push(`${name}=${encodeURIComponent(String(element))}`);
     }
   }
-  return pairs.length === 0 ? '' : `?${pairs.join('&')}`;
-}
-
-function encodeBody(body: unknown): EncodedRequest['body'] {
-  if (body === undefined) {
-    return undefined;
-  }
-  if (body instanceof Blob) {
-    return { contentType: 'application/octet-stream', content: body };
-  }
-  return { contentType: 'application/json', content: JSON.stringify(body) };
+  return pairs.length === 0 ? "" : `?${pairs.join("&")}`;
 }

@@ -1,7 +1,7 @@
 // Carries an encoded request to one node and returns the response's body. It knows no routes and no JSON types, so
 // behaviour that applies to all calls, such as retries, belongs in a `Transport` that wraps others.
 
-import { ConnectionError, errorFromResponse, TimeoutError } from './errors.js';
+import { ConnectionError, errorFromResponse, TimeoutError } from "./errors.js";
 
 const DEFAULT_TIMEOUT_MS = 30_000;
 
@@ -18,7 +18,8 @@ export interface EncodedRequest {
   method: string;
   /** The percent-encoded path and query string, such as `/v1/items/a%2Fb?n=3`. */
   target: string;
-  body?: { contentType: string; content: string | Blob } | undefined;
+  /** JSON text. */
+  body?: string | undefined;
 }
 
 /** Delivers requests to a cluster. */
@@ -48,10 +49,10 @@ export class HttpTransport implements Transport {
   /** Throws a `TypeError` if the base URL is not an absolute HTTP or HTTPS URL. */
   constructor(options: HttpOptions) {
     const url = new URL(options.baseUrl);
-    if (url.protocol !== 'http:' && url.protocol !== 'https:') {
-      throw new TypeError('the base URL must start with http:// or https://');
+    if (url.protocol !== "http:" && url.protocol !== "https:") {
+      throw new TypeError("the base URL must start with http:// or https://");
     }
-    this.baseUrl = url.origin + url.pathname.replace(/\/$/, '');
+    this.baseUrl = url.origin + url.pathname.replace(/\/$/, "");
     this.#options = options;
   }
 
@@ -64,7 +65,7 @@ export class HttpTransport implements Transport {
     const controller = new AbortController();
     const forwardAbort = () => controller.abort(signal?.reason);
     const timeOut = () => controller.abort(new TimeoutError(`${this.baseUrl} did not respond within ${limitMs} ms`));
-    signal?.addEventListener('abort', forwardAbort);
+    signal?.addEventListener("abort", forwardAbort);
     const timer = setTimeout(timeOut, limitMs);
 
     const fetchResponse = this.#options.fetch ?? fetch;
@@ -74,7 +75,7 @@ export class HttpTransport implements Transport {
       response = await fetchResponse(this.baseUrl + request.target, {
         method: request.method,
         headers,
-        body: request.body?.content ?? null,
+        body: request.body ?? null,
         signal: controller.signal,
       });
       body = await response.text();
@@ -83,7 +84,7 @@ export class HttpTransport implements Transport {
       throw new ConnectionError(`cannot reach ${this.baseUrl}`, { cause });
     } finally {
       clearTimeout(timer);
-      signal?.removeEventListener('abort', forwardAbort);
+      signal?.removeEventListener("abort", forwardAbort);
     }
     if (!response.ok) {
       throw errorFromResponse(response.status, body);
@@ -94,16 +95,16 @@ export class HttpTransport implements Transport {
   #headersFor(request: EncodedRequest): Record<string, string> {
     const headers: Record<string, string> = {};
     const { apiKey } = this.#options;
-    const key = typeof apiKey === 'function' ? apiKey() : apiKey;
+    const key = typeof apiKey === "function" ? apiKey() : apiKey;
     if (key) {
       // `fetch` would quote the whole key in its own error.
       if (/[^\x21-\x7e]/.test(key)) {
-        throw new TypeError('the API key contains a space or a character that is not ASCII');
+        throw new TypeError("the API key contains a space or a character that is not ASCII");
       }
-      headers['Authorization'] = `Bearer ${key}`;
+      headers["Authorization"] = `Bearer ${key}`;
     }
     if (request.body) {
-      headers['Content-Type'] = request.body.contentType;
+      headers["Content-Type"] = "application/json";
     }
     return headers;
   }

@@ -53,6 +53,23 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/caller": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** Read the caller's roles */
+    get: operations["get_caller"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/cluster": {
     parameters: {
       query?: never;
@@ -62,6 +79,26 @@ export interface paths {
     };
     /** Read the state of the cluster */
     get: operations["get_cluster"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/data-quality": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /**
+     * List warnings about the stored data
+     * @description Each call reads up to 1,000 items, and up to 100 events of each of up to 1,000 users.
+     */
+    get: operations["get_data_quality"];
     put?: never;
     post?: never;
     delete?: never;
@@ -84,6 +121,82 @@ export interface paths {
      * @description Each event has its own result, and the status is 200 even if some or all are rejected. If all of them fail with the same overload or outage, the response has that error's status and nothing was stored. An accepted event is reflected in its user's next recommendations, on any node. A publishable key or a user token gets no results, and one invalid event fails its whole batch.
      */
     post: operations["post_events"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/experiments": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** List the experiments */
+    get: operations["get_experiments"];
+    put?: never;
+    /**
+     * Start an experiment
+     * @description Repeating the request while the experiment runs changes nothing.
+     */
+    post: operations["post_experiments"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/experiments/{name}": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /**
+     * Read an experiment
+     * @description If a shard cannot count, the response has the last recorded figures and a warning.
+     */
+    get: operations["get_experiment"];
+    put?: never;
+    post?: never;
+    /** Remove an experiment */
+    delete: operations["delete_experiment"];
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/experiments/{name}/end": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /** End an experiment */
+    post: operations["end_experiment"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/explain": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /** Explain why an item is or is not in a preview */
+    post: operations["explain_preview"];
     delete?: never;
     options?: never;
     head?: never;
@@ -118,6 +231,66 @@ export interface paths {
     get: operations["get_imports"];
     put?: never;
     post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/imports:preview": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Preview the import of a CSV or JSON Lines file
+     * @description Reads the first rows as `docent import` does, and stores nothing. Compressed files and Parquet are rejected; `docent import` reads them.
+     */
+    post: operations["preview_import"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/imports:start": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Start to import a CSV or JSON Lines file
+     * @description Adds the import to the list, and declares an inferred rating scale if the caller may change the schema. It stores no rows: pass the chunks that `next` asks for to `POST /v1/imports:upload`.
+     */
+    post: operations["start_upload"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/imports:upload": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Import the next chunk of a file
+     * @description After a network error or the status 429, 503 or 504, send the same request again, to any node. Events that the failed request has stored then count as duplicates.
+     */
+    post: operations["upload_chunk"];
     delete?: never;
     options?: never;
     head?: never;
@@ -511,15 +684,15 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
-  "/v1/outcomes": {
+  "/v1/overview": {
     parameters: {
       query?: never;
       header?: never;
       path?: never;
       cookie?: never;
     };
-    /** Read clicks and purchases per impression */
-    get: operations["get_outcomes"];
+    /** Read the health, size and traffic of the cluster */
+    get: operations["get_overview"];
     put?: never;
     post?: never;
     delete?: never;
@@ -650,6 +823,23 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/recommend:preview": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /** Preview a list, also from a version that is not live */
+    post: operations["preview_recommendations"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/recommend:rows": {
     parameters: {
       query?: never;
@@ -763,27 +953,6 @@ export interface paths {
     put: operations["put_schema"];
     post?: never;
     delete?: never;
-    options?: never;
-    head?: never;
-    patch?: never;
-    trace?: never;
-  };
-  "/v1/split": {
-    parameters: {
-      query?: never;
-      header?: never;
-      path?: never;
-      cookie?: never;
-    };
-    get?: never;
-    /**
-     * Assign a percentage of the users to a version
-     * @description A user always gets the same version. Changing the live version ends the split.
-     */
-    put: operations["put_split"];
-    post?: never;
-    /** End the split */
-    delete: operations["delete_split"];
     options?: never;
     head?: never;
     patch?: never;
@@ -1123,6 +1292,64 @@ export interface components {
       /** @description One of `active`, `expired` and `revoked`. */
       state: string;
     };
+    /** @description Comparison of an arm with the control. An interval is null while there are too few users or no variation. */
+    ArmComparison: {
+      /**
+       * Format: double
+       * @description The arm's mean per user minus the control's.
+       */
+      difference: number;
+      direction: components["schemas"]["DifferenceDirection"];
+      fixed_interval?: null | components["schemas"]["ConfidenceInterval"];
+      interval?: null | components["schemas"]["ConfidenceInterval"];
+      /**
+       * Format: double
+       * @description `difference` as a fraction of the control's mean. Null unless that is positive.
+       */
+      lift?: number | null;
+      lift_interval?: null | components["schemas"]["ConfidenceInterval"];
+    };
+    /** @description One arm's differences from the control at one time. */
+    ArmDifferences: {
+      clicks: components["schemas"]["MetricDifference"];
+      /** @description Name of the arm. */
+      name: string;
+      purchases: components["schemas"]["MetricDifference"];
+      revenue: components["schemas"]["MetricDifference"];
+    };
+    /** @description One metric of one arm. */
+    ArmMetric: {
+      comparison?: null | components["schemas"]["ArmComparison"];
+      /**
+       * Format: double
+       * @description Mean over the arm's users, including those who did nothing.
+       */
+      per_user: number;
+      /**
+       * Format: double
+       * @description Sum over the arm's users.
+       */
+      total: number;
+    };
+    /** @description What the users of one arm get. With only a name, they get what they would get without the experiment. */
+    ArmRequest: {
+      /** @description Name: 1 to 64 characters from `a-z`, `0-9`, `-` and `_`. */
+      name: string;
+      /** @description Scenario that replaces the experiment's. If the experiment has none, it is added to that of each request. */
+      scenario?: string | null;
+      /** @description Instead of `version`: a training schedule, whose newest good version serves the arm. */
+      schedule?: string | null;
+      /**
+       * Format: int64
+       * @description Model version that serves the arm. Default: whichever is live.
+       */
+      version?: number | null;
+      /**
+       * Format: int32
+       * @description The arm gets this part of the sum of all weights. Default: 1.
+       */
+      weight?: number | null;
+    };
     /** @description A new value, or `null` to remove the attribute. */
     AttributeChange: string | number | boolean | string[] | number[] | null;
     /** @description A string, a number, true or false, or a list of strings or of numbers. It is stored as text (`9.5`, `true`, `red|blue`, `52.5,13.4`) of at most 2048 bytes, 38400 for an item's list of numbers, or 32768 for a user's list of strings. Responses give an attribute in the type that the schema declares. They give the stored text for a context, an undeclared attribute, a value that does not match its type, and an integer that has leading zeros or exceeds 64 bits. */
@@ -1144,8 +1371,19 @@ export interface components {
        */
       value?: number | null;
     };
+    /** @description A user in an item's audience. */
+    AudienceMember: {
+      /**
+       * Format: float
+       * @description The item's score for this user, minus the score of the user's 50th best item. It can be compared between users
+       *     under the same model version.
+       */
+      score: number;
+      /** @description Id of the user. */
+      user_id: string;
+    };
     /** @description The best users for an item among those that one request has scanned. */
-    Audience: {
+    AudienceResponse: {
       /** @description Value of `cursor` that continues the scan. It is absent once all users have been read, and only then. */
       next_cursor?: string | null;
       /**
@@ -1172,30 +1410,6 @@ export interface components {
       version: number;
       /** @description Why the result is incomplete or empty. */
       warnings: string[];
-    };
-    /** @description A user in an item's audience. */
-    AudienceMember: {
-      /**
-       * Format: float
-       * @description The item's score for this user, minus the score of the user's 50th best item. It can be compared between users
-       *     under the same model version.
-       */
-      score: number;
-      /** @description Id of the user. */
-      user_id: string;
-    };
-    /**
-     * @description Users whose eligibility for an item's audience is checked, or who have passed that check.
-     * @example {
-     *       "user_ids": [
-     *         "ada",
-     *         "ben"
-     *       ]
-     *     }
-     */
-    AudienceUserIds: {
-      /** @description Ids of the users, at most 10,000. */
-      user_ids: components["schemas"]["Id"][];
     };
     /** @description An event of an anonymous session. */
     BasketEvent: {
@@ -1232,6 +1446,23 @@ export interface components {
       factor: number;
       /** @description Expression in the language of `filter`. */
       filter: string;
+    };
+    /** @description The caller of a request, and what it may do. */
+    Caller: {
+      /** @description Whether this port refuses requests without a key. If it does not, such requests have all roles. */
+      are_keys_required: boolean;
+      /** @description Origins from which the console may load item pictures (`gateway.console_image_origins`). */
+      image_origins: string[];
+      key?: null | components["schemas"]["CallerKey"];
+      /** @description Names of the operations that these roles allow, such as `start_training`. */
+      operations: string[];
+      /** @description Names of the caller's roles. `admin` includes all others. */
+      roles: string[];
+    };
+    /** @description The id and name of the caller's API key. */
+    CallerKey: {
+      id: string;
+      name: string;
     };
     /** @description Limits the number of items that have the same value of an attribute. */
     Cap: {
@@ -1376,6 +1607,24 @@ export interface components {
       shards: components["schemas"]["Shard"][];
     };
     /**
+     * @description What becomes of a column: a `field`, an `attribute` of an item or a user, `context` of an event, or nothing.
+     * @enum {string}
+     */
+    ColumnUsage: "field" | "attribute" | "context" | "ignored";
+    /** @description The ends of a confidence interval. */
+    ConfidenceInterval: {
+      /**
+       * Format: double
+       * @description Upper end.
+       */
+      high: number;
+      /**
+       * Format: double
+       * @description Lower end.
+       */
+      low: number;
+    };
+    /**
      * @description A user's consent flags. A new user allows everything. All three are required, so that none is set by omission.
      * @example {
      *       "collect": true,
@@ -1465,6 +1714,77 @@ export interface components {
        */
       secret: string;
     };
+    /** @description The amount of stored data. It follows writes within seconds, and more slowly during a large import. */
+    DataCounts: {
+      /**
+       * Format: int64
+       * @description Time of the oldest count of a shard, in milliseconds since 1970, or `null` if all shards are missing.
+       */
+      counted_at_ms?: number | null;
+      /**
+       * Format: int64
+       * @description Number of stored events.
+       */
+      events: number;
+      /**
+       * Format: int64
+       * @description Number of items that are neither deleted nor taken down.
+       */
+      items: number;
+      /** @description Shards that the numbers leave out, because their leader did not respond or has not counted them yet. */
+      missing_shards: string[];
+      /**
+       * Format: int64
+       * @description Number of users who have events.
+       */
+      users: number;
+    };
+    /** @description What a sample of the stored data shows. */
+    DataQualityReport: {
+      /**
+       * Format: int64
+       * @description Time at which the sample was read, in milliseconds since 1970.
+       */
+      measured_at_ms: number;
+      sample: components["schemas"]["DataSampleSize"];
+      /** @description The problems that were found. */
+      warnings: components["schemas"]["DataQualityWarning"][];
+    };
+    /** @description A property of the data that makes recommendations worse. */
+    DataQualityWarning: {
+      /** @description What to do about it, with commands in backticks. */
+      fix: string;
+      /**
+       * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `timestamp_in_seconds`,
+       *     `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`, `single_event_users`, `dominant_user`,
+       *     `dominant_item`, `items_without_metadata` and `items_without_title`. More may be added.
+       */
+      kind: string;
+      /** @description What was found. */
+      message: string;
+    };
+    /** @description How much of the stored data the warnings are based on. */
+    DataSampleSize: {
+      /**
+       * Format: int64
+       * @description Number of sampled events, of which a user has up to 100.
+       */
+      events: number;
+      /** @description Whether every stored event is in the sample. */
+      has_all_events: boolean;
+      /** @description Whether every item is in the sample. */
+      has_all_items: boolean;
+      /**
+       * Format: int64
+       * @description Number of sampled items.
+       */
+      items: number;
+      /**
+       * Format: int64
+       * @description Number of sampled users. Users without events are not sampled.
+       */
+      users: number;
+    };
     /** @description A ranker feature that summarizes the likes in the days before a request. */
     DeclaredFeature: {
       /**
@@ -1515,6 +1835,33 @@ export interface components {
       receipt_id: string;
       /** @description False if nothing was stored under the id, because it is unknown or was erased before. */
       was_stored: boolean;
+    };
+    /**
+     * @description The side of 0 on which the whole `interval` lies.
+     * @enum {string}
+     */
+    DifferenceDirection: "higher" | "lower" | "undecided";
+    /** @description The median and the 95th and 99th percentiles in milliseconds, each accurate to 5 %. */
+    DurationQuantiles: {
+      /** Format: double */
+      p50_ms: number;
+      /** Format: double */
+      p95_ms: number;
+      /** Format: double */
+      p99_ms: number;
+    };
+    /**
+     * @description Users whose eligibility for an item's audience is checked, or who have passed that check.
+     * @example {
+     *       "user_ids": [
+     *         "ada",
+     *         "ben"
+     *       ]
+     *     }
+     */
+    EligibilityCheckUsers: {
+      /** @description Ids of the users, at most 10,000. */
+      user_ids: components["schemas"]["Id"][];
     };
     /**
      * @description The empty object `{}`. It is the response to a write that returns no data, and a valid body for a request that needs
@@ -1610,8 +1957,8 @@ export interface components {
       timestamp?: null | components["schemas"]["Timestamp"];
       /** @description Event type, 1 to 64 bytes. The schema defines its meaning. Default: `view`. */
       type?: string | null;
-      /** @description Id of the user. */
-      user_id: components["schemas"]["Id"];
+      /** @description Id of the user. A visitor's event may have only a `session_id`, and is then that of the user `session:ID`. */
+      user_id?: components["schemas"]["Id"];
       /**
        * Format: float
        * @description A number that qualifies the event, such as a rating, a price or the seconds watched.
@@ -1661,6 +2008,156 @@ export interface components {
       /** @description Type of the events. */
       type: string;
     };
+    /** @description An experiment with its results. */
+    Experiment: {
+      /** @description The control, followed by the other arms. */
+      arms: components["schemas"]["ExperimentArm"][];
+      /** @description Time after a click within which a purchase of that item counts, such as `7d`. */
+      attribution_window: string;
+      /**
+       * Format: int64
+       * @description The figures include every event that was acknowledged before this time. Null if nothing was counted yet.
+       */
+      counted_at_ms?: number | null;
+      /** @description Why the experiment ended. */
+      end_reason?: string | null;
+      /**
+       * Format: int64
+       * @description End, in milliseconds since 1970.
+       */
+      ended_ms?: number | null;
+      guardrail?: null | components["schemas"]["ExperimentMetric"];
+      /** @description Differences from the control over time, oldest first. The last entry has the current figures. */
+      history: components["schemas"]["ExperimentHistoryPoint"][];
+      /** @description True if the figures were counted after the end. They never change again. */
+      is_final: boolean;
+      metric: components["schemas"]["ExperimentMetric"];
+      /** @description Name of the experiment. */
+      name: string;
+      /** @description Event types that are purchases. */
+      purchase_types: string[];
+      /** @description Event types that take a purchase back. */
+      refund_types: string[];
+      sample_ratio: components["schemas"]["SampleRatio"];
+      /** @description The scenario to whose requests the experiment is limited. */
+      scenario?: string | null;
+      /**
+       * Format: int64
+       * @description Start, in milliseconds since 1970.
+       */
+      started_ms: number;
+      state: components["schemas"]["ExperimentPhase"];
+      verdict: components["schemas"]["ExperimentConclusion"];
+      /** @description What a reader of the figures should know. */
+      warnings: string[];
+    };
+    /** @description An arm with its results. */
+    ExperimentArm: {
+      clicks: components["schemas"]["ArmMetric"];
+      /** @description Name of the arm. */
+      name: string;
+      purchases: components["schemas"]["ArmMetric"];
+      revenue: components["schemas"]["ArmMetric"];
+      /** @description The arm's scenario. */
+      scenario?: string | null;
+      /** @description The training schedule that the arm follows. */
+      schedule?: string | null;
+      /**
+       * Format: int64
+       * @description The version that serves the arm now. Null if none does.
+       */
+      serving_version?: number | null;
+      /**
+       * Format: double
+       * @description Planned share of the users, 0 to 1.
+       */
+      share: number;
+      /**
+       * Format: int64
+       * @description Time of the counts on which the guardrail stopped the arm. Its figures are those of that time.
+       */
+      stopped_ms?: number | null;
+      /**
+       * Format: int64
+       * @description Number of users who were shown a list.
+       */
+      users: number;
+      /**
+       * Format: int64
+       * @description The arm's fixed model version.
+       */
+      version?: number | null;
+      /**
+       * Format: int32
+       * @description Weight of the arm.
+       */
+      weight: number;
+    };
+    /** @description What can be said about an experiment on its `metric`. It may be read at any time and any number of times. */
+    ExperimentConclusion: {
+      /** @description The verdict in words. */
+      message: string;
+      outcome: components["schemas"]["ExperimentOutcome"];
+      /** @description Name of the winning arm, which may be the control. */
+      winner?: string | null;
+    };
+    /** @description The differences from the control at one time. */
+    ExperimentHistoryPoint: {
+      /** @description Every arm but the control. */
+      arms: components["schemas"]["ArmDifferences"][];
+      /**
+       * Format: int64
+       * @description Time of the count, in milliseconds since 1970.
+       */
+      counted_at_ms: number;
+      /**
+       * Format: int64
+       * @description Number of users in all arms.
+       */
+      users: number;
+    };
+    /**
+     * @description A quantity that is measured for each user. `clicks`: recommended items that received a positive event. `purchases`: purchases of clicked items. `revenue`: their value. Refunds are subtracted from both.
+     * @enum {string}
+     */
+    ExperimentMetric: "clicks" | "purchases" | "revenue";
+    /**
+     * @description Kind of verdict. `invalid`: the arms do not have their planned shares of the users.
+     * @enum {string}
+     */
+    ExperimentOutcome: "undecided" | "winner" | "invalid";
+    /**
+     * @description Whether an experiment is serving users.
+     * @enum {string}
+     */
+    ExperimentPhase: "running" | "ended";
+    /** @description The experiment in which a list takes part. */
+    ExperimentRef: {
+      /** @description Name of the user's arm. */
+      arm: string;
+      /** @description Name of the experiment. */
+      name: string;
+    };
+    /**
+     * @description Body of `POST /v1/explain`.
+     * @example {
+     *       "item_id": "i7",
+     *       "request": {
+     *         "filter": "price < 20",
+     *         "user_id": "ann"
+     *       }
+     *     }
+     */
+    ExplainPreviewRequest: {
+      /** @description Id of the item to explain. */
+      item_id: components["schemas"]["Id"];
+      request: components["schemas"]["RecommendRequest"];
+      /**
+       * Format: int64
+       * @description Model version, as for a preview. Naming one also needs the role `train` or `operate`. Default: the live one.
+       */
+      version?: number | null;
+    };
     /**
      * @description Why an item is or is not in a list. The first reason that applies is given.
      * @enum {string}
@@ -1684,6 +2181,15 @@ export interface components {
       rank?: number | null;
       scored?: null | components["schemas"]["RecommendedItem"];
       verdict: components["schemas"]["ExplainVerdict"];
+    };
+    /** @description The arm of a person in an experiment. */
+    ExportedEnrollment: {
+      /**
+       * Format: int64
+       * @description Time of the person's first list in the experiment, in milliseconds since 1970.
+       */
+      enrolled_ms: number;
+      experiment?: null | components["schemas"]["ExperimentRef"];
     };
     /** @description What remains of an erasure. */
     ExportedErasure: {
@@ -1739,6 +2245,8 @@ export interface components {
     };
     /** @description A problem that needs an operator's attention. */
     HealthProblem: {
+      /** @description What to do about it. Commands are in backticks. */
+      fix: string;
       /** @description Kind of the problem. */
       kind: components["schemas"]["HealthProblemKind"];
       /**
@@ -1755,10 +2263,10 @@ export interface components {
      * @description Kind of a problem.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
-    /** @description One run of `docent import`. */
+    /** @description One run of `docent import`, or one upload of a file. */
     Import: {
       /**
        * Format: int64
@@ -1797,6 +2305,104 @@ export interface components {
        * @description Time at which the import was undone, in milliseconds since 1970.
        */
       undone_ms?: number | null;
+    };
+    /** @description Numbers of the rows of one file, by outcome. */
+    ImportCounts: {
+      /**
+       * Format: int64
+       * @description Stored durably.
+       */
+      accepted: number;
+      /**
+       * Format: int64
+       * @description Skipped because the item was deleted or the user erased.
+       */
+      deleted: number;
+      /**
+       * Format: int64
+       * @description Already stored.
+       */
+      duplicate: number;
+      /**
+       * Format: int64
+       * @description Skipped because the event is older than its type's retention period.
+       */
+      expired: number;
+      /**
+       * Format: int64
+       * @description Dropped because the user has opted out of collection.
+       */
+      not_collected: number;
+      /**
+       * Format: int64
+       * @description Rejected as invalid, by the reader or by the cluster.
+       */
+      rejected: number;
+    };
+    /**
+     * @description What the rows of a file are.
+     * @enum {string}
+     */
+    ImportKind: "events" | "items" | "users";
+    /** @description How a file would be imported, judging by a sample of its first rows. */
+    ImportPreview: {
+      /** @description The first 200 columns, or keys of the first JSON objects. */
+      columns: components["schemas"]["PreviewColumn"][];
+      /** @description `movielens` for a file that is read as `docent import movielens` reads it. */
+      dataset?: string | null;
+      /** @description Field delimiter of a CSV file. */
+      delimiter?: string | null;
+      /** @description Name of the character encoding. */
+      encoding: string;
+      /**
+       * Format: int64
+       * @description Number of rows in the file, extrapolated from the sample.
+       */
+      estimated_rows: number;
+      /** @description The first 50 event types of the sample, by name. */
+      event_types: components["schemas"]["PreviewEventType"][];
+      /** @description The first 10 events as they would be stored. */
+      events: components["schemas"]["Event"][];
+      /** @description The fields that rows of this kind have. */
+      fields: components["schemas"]["PreviewField"][];
+      format: components["schemas"]["UploadFormat"];
+      /** @description Whether the first line names the columns. */
+      has_header: boolean;
+      /** @description The first 10 items as they would be stored. */
+      items: components["schemas"]["Item"][];
+      kind?: null | components["schemas"]["ImportKind"];
+      /** @description Defaults and inferences that the import would use. */
+      notes: string[];
+      /** @description Why the file cannot be imported with these options. */
+      problem?: string | null;
+      /** @description The first 20 rejected rows. */
+      rejected: components["schemas"]["RejectedLine"][];
+      /**
+       * Format: int64
+       * @description Number of rejected rows in the sample.
+       */
+      rejected_rows: number;
+      /**
+       * Format: int64
+       * @description Number of rows in the sample, including rejected ones.
+       */
+      sampled_rows: number;
+      /** @description Why this file was probably not meant to be imported. */
+      skip_reason?: string | null;
+      /** @description The first 10 users as they would be stored. */
+      users: components["schemas"]["User"][];
+      /** @description Warnings about rows of the sample that would be imported anyway. */
+      warnings: components["schemas"]["ImportWarning"][];
+    };
+    /** @description A warning about rows that are imported anyway. */
+    ImportWarning: {
+      /**
+       * Format: int64
+       * @description Number of rows.
+       */
+      count: number;
+      /** @description What was noticed. */
+      message: string;
     };
     /** @description One item of a stored recommendation. */
     Impression: {
@@ -2067,6 +2673,11 @@ export interface components {
      * @enum {string}
      */
     Keyspace: "users" | "items";
+    /** @description All experiments. */
+    ListExperimentsResponse: {
+      /** @description Experiments without their history, newest first. */
+      experiments: components["schemas"]["Experiment"][];
+    };
     /** @description The most recent imports. */
     ListImportsResponse: {
       /** @description Imports by number, at most 100. */
@@ -2074,7 +2685,7 @@ export interface components {
     };
     /** @description A page of items. */
     ListItemsResponse: {
-      /** @description Items, in a fixed but arbitrary order. */
+      /** @description Items, in a fixed but arbitrary order, or sorted by id if the request has a `prefix`. */
       items: components["schemas"]["Item"][];
       /** @description Value of `cursor` for the next page. It is absent on the last page, and only there. */
       next_cursor?: string | null;
@@ -2207,6 +2818,15 @@ export interface components {
        */
       not_collected: number;
     };
+    /** @description A difference per user. */
+    MetricDifference: {
+      /**
+       * Format: double
+       * @description The arm's mean per user minus the control's.
+       */
+      difference: number;
+      interval?: null | components["schemas"]["ConfidenceInterval"];
+    };
     /** @description A model version that a training job produced. */
     Model: {
       /** @description Summary of the comparison with baselines and the live version. */
@@ -2238,13 +2858,9 @@ export interface components {
       parent?: number | null;
       /** @description Files with the user and item rows, by slot range. */
       parts: components["schemas"]["ModelPart"][];
+      quality?: null | components["schemas"]["ModelQuality"];
       /** @description Settings that it was trained with. */
       settings: components["schemas"]["TrainSettings"];
-      /**
-       * Format: int32
-       * @description Percentage of the users who get this version during a traffic split.
-       */
-      split_percent?: number | null;
       /** @description Lifecycle stage. */
       state: components["schemas"]["ModelState"];
       /**
@@ -2275,6 +2891,22 @@ export interface components {
        */
       slot_first: number;
     };
+    /** @description A model's quality on held-out data beside that of simpler rankings, all measured on the same users. */
+    ModelQuality: {
+      baselines: components["schemas"]["QualityBaseline"][];
+      /** @description What is measured: `ndcg@20`. If the job replayed requests, all values come from the replay. */
+      metric: string;
+      /**
+       * Format: int64
+       * @description Number of users on whom it was measured, if known.
+       */
+      users?: number | null;
+      /**
+       * Format: double
+       * @description The model's value, from 0 to 1. Higher is better.
+       */
+      value: number;
+    };
     /** @description The model version that served a request. */
     ModelRef: {
       /**
@@ -2293,6 +2925,21 @@ export interface components {
      * @enum {string}
      */
     MoveCause: "command" | "repair" | "drain" | "balance";
+    /** @description The part of a file that an upload needs next. */
+    NextChunk: {
+      /** @description Opaque state of the upload, which any node accepts. */
+      cursor: string;
+      /**
+       * Format: int64
+       * @description Number of bytes to send.
+       */
+      length: number;
+      /**
+       * Format: int64
+       * @description Position of the chunk's first byte in the file. All rows before it have been dealt with.
+       */
+      offset: number;
+    };
     /**
      * @description State of a node. Replicas are being moved off a `draining` node, and a `removed` one will not return.
      * @enum {string}
@@ -2300,40 +2947,25 @@ export interface components {
     NodeState: "active" | "draining" | "removed";
     /** @description An OpenAPI 3.1 document. */
     OpenApi: Record<string, never>;
-    /** @description Outcomes of one model version in one scenario. */
-    OutcomeGroup: {
-      /** @description Impressions that were followed by any positive event. */
-      clicks: components["schemas"]["Rate"];
+    /** @description The figures of the whole cluster, which the responding node has collected from all nodes. */
+    Overview: {
+      cluster: components["schemas"]["Cluster"];
+      counts: components["schemas"]["DataCounts"];
+      live_model?: null | components["schemas"]["Model"];
       /**
        * Format: int64
-       * @description Number of items that were recommended to these users.
+       * @description Time at which the figures were collected, in milliseconds since 1970.
        */
-      impressions: number;
-      /** @description Impressions that were followed by a purchase. */
-      purchases: components["schemas"]["Rate"];
-      /** @description Name of the scenario; null for queries without one. */
-      scenario?: string | null;
+      measured_at_ms: number;
       /**
        * Format: int64
-       * @description Number of users.
+       * @description Milliseconds since the coordinators last confirmed the node's copy of the cluster metadata, from which `cluster`
+       *     and `live_model` come. It is `null` if they have not since the node started.
        */
-      users: number;
-      /**
-       * Format: int64
-       * @description Model version; 0 if none was live.
-       */
-      version: number;
-    };
-    /** @description Clicks and purchases that are attributed to stored recommendations. */
-    Outcomes: {
-      /** @description Figures by version and scenario. */
-      groups: components["schemas"]["OutcomeGroup"][];
-      /**
-       * Format: int64
-       * @description Start of the measured period, in milliseconds since 1970: the start of the retention period, or the last change
-       *     of the current split if that is later.
-       */
-      since_ms: number;
+      metadata_age_ms?: number | null;
+      traffic: components["schemas"]["Traffic"];
+      /** @description Ids of the nodes that did not respond within a second. Their requests are missing from `traffic`. */
+      unreachable_nodes: number[];
     };
     /** @description A node that has not finished the latest purge. */
     PendingPurge: {
@@ -2356,6 +2988,57 @@ export interface components {
        * @description Position from 1 to 1,000, counted across pages.
        */
       position: number;
+    };
+    /** @description One column of a file. */
+    PreviewColumn: {
+      /** @description The column's first three values, shortened to 40 characters. */
+      examples: string[];
+      /** @description The field that is read from the column. */
+      field?: string | null;
+      /** @description Name by which `map` refers to the column. Without a header, this is its number. */
+      name: string;
+      usage: components["schemas"]["ColumnUsage"];
+    };
+    /** @description What the schema makes of the sampled events of one type. */
+    PreviewEventType: {
+      /**
+       * Format: int64
+       * @description Number of sampled events of this type.
+       */
+      count: number;
+      /** @description Whether the schema declares the type. Events of other types are stored, but have no effect. */
+      is_declared: boolean;
+      /** @description How many of the events are likes and dislikes, and by which rule. */
+      meaning: string;
+      /** @description Name of the type. */
+      name: string;
+    };
+    /** @description A field of events, items or users, and the column that it is read from. */
+    PreviewField: {
+      /** @description Name of the column. */
+      column?: string | null;
+      /** @description Whether the file cannot be imported without a column for this field. */
+      is_required: boolean;
+      /** @description Name of the field in `map`. */
+      name: string;
+    };
+    /**
+     * @description Body of `POST /v1/recommend:preview`.
+     * @example {
+     *       "request": {
+     *         "diversity": 0.5,
+     *         "n": 5,
+     *         "user_id": "ann"
+     *       }
+     *     }
+     */
+    PreviewRequest: {
+      request: components["schemas"]["RecommendRequest"];
+      /**
+       * Format: int64
+       * @description Model version: a staged one, the live one, or the one to which a rollback returns. Default: the live one.
+       */
+      version?: number | null;
     };
     /** @description The attributes of one user in a batch. Consent, blocks and events stay unchanged. */
     Profile: {
@@ -2480,28 +3163,14 @@ export interface components {
       /** @description Profiles, at most 10,000. */
       users: components["schemas"]["Profile"][];
     };
-    /** @description A fraction of the impressions, with its confidence interval. */
-    Rate: {
-      /**
-       * Format: int64
-       * @description Number of impressions with this outcome.
-       */
-      count: number;
-      /**
-       * Format: double
-       * @description Upper end of the 95 % confidence interval.
-       */
-      high: number;
-      /**
-       * Format: double
-       * @description Lower end of the 95 % confidence interval.
-       */
-      low: number;
-      /**
-       * Format: double
-       * @description Their fraction of all impressions, 0 to 1.
-       */
-      rate: number;
+    /** @description The quality of a simpler ranking. */
+    QualityBaseline: {
+      /** @description The ranking in words, such as "the most popular items". */
+      description: string;
+      /** @description Name of the value in the model's `metrics`. */
+      metric: string;
+      /** Format: double */
+      value: number;
     };
     /** @description The contribution of an item in the user's history to a recommended item's score. */
     Reason: {
@@ -2648,6 +3317,9 @@ export interface components {
       serendipity?: number;
       /** @description The `session` of an earlier response. This response is then at least as fresh. */
       session?: string | null;
+      session_id?: null | components["schemas"]["Id"];
+      /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+      shown?: boolean;
       user_id?: null | components["schemas"]["Id"];
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string;
@@ -2703,6 +3375,7 @@ export interface components {
       coverage: components["schemas"]["Coverage"];
       /** @description Token for the next page. Absent on the last page. */
       cursor?: string | null;
+      experiment?: null | components["schemas"]["ExperimentRef"];
       /** @description Items, best first. */
       items: components["schemas"]["RecommendedItem"][];
       /** @description The model that ranked the items. */
@@ -2760,6 +3433,7 @@ export interface components {
       rows: components["schemas"]["RecommendRequest"][];
       /** @description The `session` of an earlier response. The rows are then at least as fresh. */
       session?: string | null;
+      session_id?: null | components["schemas"]["Id"];
       user_id?: null | components["schemas"]["Id"];
     };
     /**
@@ -2791,8 +3465,8 @@ export interface components {
     RecommendationStoreSettings: {
       /**
        * Format: int32
-       * @description Number of impressions without a positive event after which an item is demoted: at most 100, or 0 to never
-       *     demote. Default: 10.
+       * @description Number of visits in which an item is shown without a positive event before it is demoted: at most 100, or 0 to
+       *     never demote. Default: 0.
        */
       fatigue?: number | null;
       /**
@@ -2822,6 +3496,18 @@ export interface components {
       score: number;
       /** @description Origin of the item. */
       source: components["schemas"]["ItemSource"];
+    };
+    /** @description A row that is not imported. */
+    RejectedLine: {
+      /** @description The field at fault. Absent if the line as a whole is rejected. */
+      field?: string | null;
+      /**
+       * Format: int64
+       * @description Line of the file on which the row starts, counted from 1.
+       */
+      line: number;
+      /** @description The reason. */
+      message: string;
     };
     /** @description A replica of a shard. */
     Replica: {
@@ -2876,6 +3562,16 @@ export interface components {
     RevokeKeyResponse: {
       /** @description Nodes that the coordinators cannot reach. If one is running, it accepts the key until it reconnects. */
       unreachable_nodes: number[];
+    };
+    /** @description Test of whether the arms have their planned shares of the users. */
+    SampleRatio: {
+      /** @description True if `p_value` is below 0.001. */
+      is_mismatch: boolean;
+      /**
+       * Format: double
+       * @description A p-value that is valid at every look.
+       */
+      p_value: number;
     };
     /**
      * @description The business rules for one placement in a product, such as the home page. A request's filter applies in addition
@@ -2939,6 +3635,8 @@ export interface components {
        * @description Prefers items that differ from the history and are less popular. Default: 0. Must be a number from 0 to 1.
        */
       serendipity?: number;
+      /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+      shown?: boolean;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string;
     };
@@ -3111,25 +3809,6 @@ export interface components {
       /** @description Settings of each job. */
       settings?: components["schemas"]["TrainSettings"];
     };
-    /**
-     * @description Body of `PUT /v1/split`.
-     * @example {
-     *       "percent": 10,
-     *       "version": 4
-     *     }
-     */
-    SetSplitRequest: {
-      /**
-       * Format: int32
-       * @description Percentage of the users who get this version, 1 to 99. The others get the live version.
-       */
-      percent: number;
-      /**
-       * Format: int64
-       * @description A staged version, or the previous live one.
-       */
-      version: number;
-    };
     /** @description A shard, which owns a range of the 4,096 user slots or item slots. */
     Shard: {
       /** @description Name, such as `users/3` or `items/0`. */
@@ -3184,6 +3863,40 @@ export interface components {
       stage: string;
     };
     /**
+     * @description Body of `POST /v1/experiments`.
+     * @example {
+     *       "arms": [
+     *         {
+     *           "name": "control",
+     *           "weight": 9
+     *         },
+     *         {
+     *           "name": "challenger",
+     *           "version": 4
+     *         }
+     *       ],
+     *       "guardrail": "revenue",
+     *       "metric": "purchases",
+     *       "name": "new-model"
+     *     }
+     */
+    StartExperimentRequest: {
+      /** @description The control, followed by the arms that are compared with it. */
+      arms: components["schemas"]["ArmRequest"][];
+      /** @description Time after a click within which a purchase of that item counts: `1h` to `90d`. Default: `7d`. */
+      attribution_window?: string | null;
+      guardrail?: null | components["schemas"]["ExperimentMetric"];
+      metric?: null | components["schemas"]["ExperimentMetric"];
+      /** @description Name: 1 to 64 characters from `a-z`, `0-9`, `-` and `_`. */
+      name: string;
+      /** @description Event types that are purchases, with the price as their `value`. Default: those of the schema. */
+      purchase_types?: string[] | null;
+      /** @description Event types that take a purchase back. Default: `cancel`, `refund`, `return`. */
+      refund_types?: string[] | null;
+      /** @description If set, only requests that name this scenario take part. Default: all requests. */
+      scenario?: string | null;
+    };
+    /**
      * @description Body of `PUT /v1/studies/{name}`.
      * @example {
      *       "metric": "ndcg@20",
@@ -3222,6 +3935,8 @@ export interface components {
       recommendation_id: string;
       /** @description Name of the query's scenario. */
       scenario?: string | null;
+      /** @description The request's option `shown`. If false, the list does not count towards fatigue. */
+      shown: boolean;
       /**
        * Format: int64
        * @description Time of the query, in milliseconds since 1970.
@@ -3266,6 +3981,58 @@ export interface components {
     };
     /** @description A time: RFC 3339 text, or milliseconds since 1970. Requests may use either. */
     Timestamp: string | number;
+    /** @description The requests of the last fifteen minutes. Nodes keep them in memory, so a restart loses that node's share. */
+    Traffic: {
+      /**
+       * Format: int64
+       * @description Length of an interval in milliseconds.
+       */
+      interval_ms: number;
+      /** @description Consecutive intervals, oldest first. The last one has not ended yet. */
+      intervals: components["schemas"]["TrafficFigures"][];
+      /** @description All intervals together. */
+      total: components["schemas"]["TrafficFigures"];
+    };
+    /** @description The requests that ended in one period. Those that were refused for their key or could not be decoded are left out. */
+    TrafficFigures: {
+      /**
+       * Format: int64
+       * @description Length of the period in milliseconds, at least 1.
+       */
+      duration_ms: number;
+      /**
+       * Format: int64
+       * @description Number of queries and writes that failed through the cluster's fault, including overload.
+       */
+      errors: number;
+      /**
+       * Format: int64
+       * @description Number of events that were stored.
+       */
+      events: number;
+      freshness?: null | components["schemas"]["DurationQuantiles"];
+      latency?: null | components["schemas"]["DurationQuantiles"];
+      /**
+       * Format: int64
+       * @description Number of requests for lists of items, without previews. A batch counts once.
+       */
+      queries: number;
+      /**
+       * Format: int64
+       * @description Number of queries and writes that failed through the caller's fault.
+       */
+      rejected: number;
+      /**
+       * Format: int64
+       * @description Start of the period, in milliseconds since 1970.
+       */
+      start_ms: number;
+      /**
+       * Format: int64
+       * @description Number of requests that change something.
+       */
+      writes: number;
+    };
     /**
      * @description Training settings. All are optional; a setting of a different algorithm is rejected.
      * @example {
@@ -3430,6 +4197,145 @@ export interface components {
       };
     };
     /**
+     * @description Body of `POST /v1/imports:upload`.
+     * @example {
+     *       "cursor": "the cursor of the previous response",
+     *       "data": "YW5uLFVsbQo="
+     *     }
+     */
+    UploadChunkRequest: {
+      /** @description `next.cursor` from the previous response. */
+      cursor: string;
+      /** @description The bytes of the file that `next.offset` and `next.length` select, in Base64. */
+      data: string;
+    };
+    /**
+     * @description The format of a file: `csv` with any delimiter, or `jsonl` with one JSON object on each line.
+     * @enum {string}
+     */
+    UploadFormat: "csv" | "jsonl";
+    /** @description How a file is read. The options correspond to the flags of `docent import`, and what they leave open is detected. */
+    UploadOptions: {
+      /**
+       * @description Columns of a CSV file of events that are stored as their context.
+       * @default []
+       */
+      context?: string[];
+      /**
+       * @description Field delimiter of a CSV file, of one or more characters.
+       * @default null
+       */
+      delimiter?: string | null;
+      /**
+       * @description Character encoding, such as `latin1`. Default: UTF-8, or UTF-16 if the file has its byte order mark.
+       * @default null
+       */
+      encoding?: string | null;
+      /**
+       * @description Type of events that have none. Default: `rating` if the value is a rating, and otherwise `interaction`.
+       * @default null
+       */
+      event_type?: string | null;
+      /** @default null */
+      format?: null | components["schemas"]["UploadFormat"];
+      /**
+       * @description Whether the first line of a CSV file names the columns. Default: true.
+       * @default null
+       */
+      has_header?: boolean | null;
+      /** @default null */
+      kind?: null | components["schemas"]["ImportKind"];
+      /**
+       * @description The column of each field: its name, its number counted from 1, or a JSON key with dots for nested keys.
+       * @default {}
+       */
+      map?: {
+        [key: string]: string;
+      };
+      /** @default null */
+      quotes?: null | components["schemas"]["UploadQuotes"];
+      /**
+       * @description Format of ambiguous timestamps in `strptime` syntax, such as `%d/%m/%Y %H:%M`.
+       * @default null
+       */
+      time_format?: string | null;
+      /** @default null */
+      timestamp_unit?: null | components["schemas"]["UploadTimestampUnit"];
+      /**
+       * Format: float
+       * @description Value of events that means "not rated", such as 0 on a scale of 1 to 10.
+       * @default null
+       */
+      unrated?: number | null;
+    };
+    /** @description The state of an upload. */
+    UploadProgress: {
+      counts: components["schemas"]["ImportCounts"];
+      /**
+       * Format: int32
+       * @description Number of the import in `GET /v1/imports`. Absent for users, whose import cannot be undone, and if the
+       *     coordinators were unreachable at the start.
+       */
+      import?: number | null;
+      kind: components["schemas"]["ImportKind"];
+      next?: null | components["schemas"]["NextChunk"];
+      /** @description What this call did besides storing rows, or failed to do. */
+      notes: string[];
+      /** @description The rows of the latest chunk that were rejected. */
+      rejected: components["schemas"]["RejectedLine"][];
+      /** @description Warnings about all rows so far. */
+      warnings: components["schemas"]["ImportWarning"][];
+    };
+    /**
+     * @description How a quote is written inside a quoted field: `doubled` (the default) or after a `backslash`. With `none`, quotes
+     *     are ordinary characters.
+     * @enum {string}
+     */
+    UploadQuotes: "doubled" | "backslash" | "none";
+    /**
+     * @description Body of `POST /v1/imports:preview` and `POST /v1/imports:start`.
+     * @example {
+     *       "data": "bG9naW4sY2l0eQphbm4sVWxtCg==",
+     *       "file": {
+     *         "modified_ms": 1772366400000,
+     *         "name": "customers.csv",
+     *         "size_bytes": 19
+     *       },
+     *       "options": {
+     *         "kind": "users",
+     *         "map": {
+     *           "user_id": "login"
+     *         }
+     *       }
+     *     }
+     */
+    UploadRequest: {
+      /** @description The start of the file in Base64: its first 4 MiB, or all of a smaller file. */
+      data: string;
+      file: components["schemas"]["UploadedFile"];
+      options?: components["schemas"]["UploadOptions"];
+    };
+    /**
+     * @description The unit of numeric timestamps. By default it is inferred from their magnitude.
+     * @enum {string}
+     */
+    UploadTimestampUnit: "s" | "ms" | "us" | "ns";
+    /** @description The properties of a file that its content does not tell. */
+    UploadedFile: {
+      /**
+       * Format: int64
+       * @description Modification time in milliseconds since 1970, which is the time of events that have none.
+       */
+      modified_ms: number;
+      /** @description Name of the file, 1 to 256 bytes. The list of imports shows it. */
+      name: string;
+      /**
+       * Format: int64
+       * @description Size of the whole file.
+       */
+      size_bytes: number;
+    };
+    /**
      * @description A user. `GET` returns all fields. `PUT` replaces the attributes, and also the consent and blocks if they are given.
      *     It ignores `events`, `merged_into`, `merged` and `last_erased_ms`.
      * @example {
@@ -3503,6 +4409,8 @@ export interface components {
     };
     /** @description A page of everything that is stored about a person. Pages after the first hold only events. */
     UserExport: {
+      /** @description The experiments in which the person is counted. */
+      enrollments: components["schemas"]["ExportedEnrollment"][];
       /** @description The marks that earlier erasures have left under the person's ids. */
       erasures: components["schemas"]["ExportedErasure"][];
       /** @description Up to 10,000 events, in an arbitrary but stable order. They include those that were sent under an alias. */
@@ -3524,15 +4432,20 @@ export interface components {
 }
 export type ActivateModelResponse = components['schemas']['ActivateModelResponse'];
 export type ApiKey = components['schemas']['ApiKey'];
+export type ArmComparison = components['schemas']['ArmComparison'];
+export type ArmDifferences = components['schemas']['ArmDifferences'];
+export type ArmMetric = components['schemas']['ArmMetric'];
+export type ArmRequest = components['schemas']['ArmRequest'];
 export type AttributeChange = components['schemas']['AttributeChange'];
 export type AttributeValue = components['schemas']['AttributeValue'];
 export type AttributedEvent = components['schemas']['AttributedEvent'];
-export type Audience = components['schemas']['Audience'];
 export type AudienceMember = components['schemas']['AudienceMember'];
-export type AudienceUserIds = components['schemas']['AudienceUserIds'];
+export type AudienceResponse = components['schemas']['AudienceResponse'];
 export type BasketEvent = components['schemas']['BasketEvent'];
 export type BlockList = components['schemas']['BlockList'];
 export type Boost = components['schemas']['Boost'];
+export type Caller = components['schemas']['Caller'];
+export type CallerKey = components['schemas']['CallerKey'];
 export type Cap = components['schemas']['Cap'];
 export type ChangeItemsRequest = components['schemas']['ChangeItemsRequest'];
 export type ChangeItemsResponse = components['schemas']['ChangeItemsResponse'];
@@ -3540,16 +4453,25 @@ export type ChangePlacementRequest = components['schemas']['ChangePlacementReque
 export type ChangePlacementResponse = components['schemas']['ChangePlacementResponse'];
 export type ChildShard = components['schemas']['ChildShard'];
 export type Cluster = components['schemas']['Cluster'];
+export type ColumnUsage = components['schemas']['ColumnUsage'];
+export type ConfidenceInterval = components['schemas']['ConfidenceInterval'];
 export type Consent = components['schemas']['Consent'];
 export type ConsentChange = components['schemas']['ConsentChange'];
 export type Coverage = components['schemas']['Coverage'];
 export type CreateKeyRequest = components['schemas']['CreateKeyRequest'];
 export type CreateKeyResponse = components['schemas']['CreateKeyResponse'];
+export type DataCounts = components['schemas']['DataCounts'];
+export type DataQualityReport = components['schemas']['DataQualityReport'];
+export type DataQualityWarning = components['schemas']['DataQualityWarning'];
+export type DataSampleSize = components['schemas']['DataSampleSize'];
 export type DeclaredFeature = components['schemas']['DeclaredFeature'];
 export type Degradation = components['schemas']['Degradation'];
 export type DegradationKind = components['schemas']['DegradationKind'];
 export type DeleteEventsResponse = components['schemas']['DeleteEventsResponse'];
 export type DeleteUserResponse = components['schemas']['DeleteUserResponse'];
+export type DifferenceDirection = components['schemas']['DifferenceDirection'];
+export type DurationQuantiles = components['schemas']['DurationQuantiles'];
+export type EligibilityCheckUsers = components['schemas']['EligibilityCheckUsers'];
 export type Empty = components['schemas']['Empty'];
 export type ErasureListWriter = components['schemas']['ErasureListWriter'];
 export type ErasureReceipt = components['schemas']['ErasureReceipt'];
@@ -3561,8 +4483,18 @@ export type EventId = components['schemas']['EventId'];
 export type EventResult = components['schemas']['EventResult'];
 export type EventType = components['schemas']['EventType'];
 export type EventWarning = components['schemas']['EventWarning'];
+export type Experiment = components['schemas']['Experiment'];
+export type ExperimentArm = components['schemas']['ExperimentArm'];
+export type ExperimentConclusion = components['schemas']['ExperimentConclusion'];
+export type ExperimentHistoryPoint = components['schemas']['ExperimentHistoryPoint'];
+export type ExperimentMetric = components['schemas']['ExperimentMetric'];
+export type ExperimentOutcome = components['schemas']['ExperimentOutcome'];
+export type ExperimentPhase = components['schemas']['ExperimentPhase'];
+export type ExperimentRef = components['schemas']['ExperimentRef'];
+export type ExplainPreviewRequest = components['schemas']['ExplainPreviewRequest'];
 export type ExplainVerdict = components['schemas']['ExplainVerdict'];
 export type Explanation = components['schemas']['Explanation'];
+export type ExportedEnrollment = components['schemas']['ExportedEnrollment'];
 export type ExportedErasure = components['schemas']['ExportedErasure'];
 export type ExportedMerge = components['schemas']['ExportedMerge'];
 export type Feature = components['schemas']['Feature'];
@@ -3570,6 +4502,10 @@ export type HealthProblem = components['schemas']['HealthProblem'];
 export type HealthProblemKind = components['schemas']['HealthProblemKind'];
 export type Id = components['schemas']['Id'];
 export type Import = components['schemas']['Import'];
+export type ImportCounts = components['schemas']['ImportCounts'];
+export type ImportKind = components['schemas']['ImportKind'];
+export type ImportPreview = components['schemas']['ImportPreview'];
+export type ImportWarning = components['schemas']['ImportWarning'];
 export type Impression = components['schemas']['Impression'];
 export type IngestEventsRequest = components['schemas']['IngestEventsRequest'];
 export type IngestEventsResponse = components['schemas']['IngestEventsResponse'];
@@ -3582,6 +4518,7 @@ export type JobProgress = components['schemas']['JobProgress'];
 export type JobState = components['schemas']['JobState'];
 export type JoinToken = components['schemas']['JoinToken'];
 export type Keyspace = components['schemas']['Keyspace'];
+export type ListExperimentsResponse = components['schemas']['ListExperimentsResponse'];
 export type ListImportsResponse = components['schemas']['ListImportsResponse'];
 export type ListItemsResponse = components['schemas']['ListItemsResponse'];
 export type ListJobsResponse = components['schemas']['ListJobsResponse'];
@@ -3597,23 +4534,29 @@ export type ListUsersResponse = components['schemas']['ListUsersResponse'];
 export type Member = components['schemas']['Member'];
 export type MergeUserRequest = components['schemas']['MergeUserRequest'];
 export type MergeUserResponse = components['schemas']['MergeUserResponse'];
+export type MetricDifference = components['schemas']['MetricDifference'];
 export type Model = components['schemas']['Model'];
 export type ModelPart = components['schemas']['ModelPart'];
+export type ModelQuality = components['schemas']['ModelQuality'];
 export type ModelRef = components['schemas']['ModelRef'];
 export type ModelState = components['schemas']['ModelState'];
 export type MoveCause = components['schemas']['MoveCause'];
+export type NextChunk = components['schemas']['NextChunk'];
 export type NodeState = components['schemas']['NodeState'];
 export type OpenApi = components['schemas']['OpenApi'];
-export type OutcomeGroup = components['schemas']['OutcomeGroup'];
-export type Outcomes = components['schemas']['Outcomes'];
+export type Overview = components['schemas']['Overview'];
 export type PendingPurge = components['schemas']['PendingPurge'];
 export type Pin = components['schemas']['Pin'];
+export type PreviewColumn = components['schemas']['PreviewColumn'];
+export type PreviewEventType = components['schemas']['PreviewEventType'];
+export type PreviewField = components['schemas']['PreviewField'];
+export type PreviewRequest = components['schemas']['PreviewRequest'];
 export type Profile = components['schemas']['Profile'];
 export type ProgressSample = components['schemas']['ProgressSample'];
 export type PurgeStatus = components['schemas']['PurgeStatus'];
 export type PutItemsRequest = components['schemas']['PutItemsRequest'];
 export type PutUsersRequest = components['schemas']['PutUsersRequest'];
-export type Rate = components['schemas']['Rate'];
+export type QualityBaseline = components['schemas']['QualityBaseline'];
 export type Reason = components['schemas']['Reason'];
 export type ReceiptReplica = components['schemas']['ReceiptReplica'];
 export type RecommendBatchRequest = components['schemas']['RecommendBatchRequest'];
@@ -3625,10 +4568,12 @@ export type RecommendRowsRequest = components['schemas']['RecommendRowsRequest']
 export type RecommendationHistory = components['schemas']['RecommendationHistory'];
 export type RecommendationStoreSettings = components['schemas']['RecommendationStoreSettings'];
 export type RecommendedItem = components['schemas']['RecommendedItem'];
+export type RejectedLine = components['schemas']['RejectedLine'];
 export type Replica = components['schemas']['Replica'];
 export type ReplicaMove = components['schemas']['ReplicaMove'];
 export type Reserve = components['schemas']['Reserve'];
 export type RevokeKeyResponse = components['schemas']['RevokeKeyResponse'];
+export type SampleRatio = components['schemas']['SampleRatio'];
 export type Scenario = components['schemas']['Scenario'];
 export type ScenarioRef = components['schemas']['ScenarioRef'];
 export type Schedule = components['schemas']['Schedule'];
@@ -3637,17 +4582,27 @@ export type SchemaChange = components['schemas']['SchemaChange'];
 export type SchemaEffect = components['schemas']['SchemaEffect'];
 export type SearchRangeSpec = components['schemas']['SearchRangeSpec'];
 export type SetScheduleRequest = components['schemas']['SetScheduleRequest'];
-export type SetSplitRequest = components['schemas']['SetSplitRequest'];
 export type Shard = components['schemas']['Shard'];
 export type ShardSplit = components['schemas']['ShardSplit'];
 export type SplitProgressStep = components['schemas']['SplitProgressStep'];
 export type StageTime = components['schemas']['StageTime'];
+export type StartExperimentRequest = components['schemas']['StartExperimentRequest'];
 export type StartStudyRequest = components['schemas']['StartStudyRequest'];
 export type StoredRecommendation = components['schemas']['StoredRecommendation'];
 export type Study = components['schemas']['Study'];
 export type Timestamp = components['schemas']['Timestamp'];
+export type Traffic = components['schemas']['Traffic'];
+export type TrafficFigures = components['schemas']['TrafficFigures'];
 export type TrainSettings = components['schemas']['TrainSettings'];
 export type Trial = components['schemas']['Trial'];
+export type UploadChunkRequest = components['schemas']['UploadChunkRequest'];
+export type UploadFormat = components['schemas']['UploadFormat'];
+export type UploadOptions = components['schemas']['UploadOptions'];
+export type UploadProgress = components['schemas']['UploadProgress'];
+export type UploadQuotes = components['schemas']['UploadQuotes'];
+export type UploadRequest = components['schemas']['UploadRequest'];
+export type UploadTimestampUnit = components['schemas']['UploadTimestampUnit'];
+export type UploadedFile = components['schemas']['UploadedFile'];
 export type User = components['schemas']['User'];
 export type UserChange = components['schemas']['UserChange'];
 export type UserExport = components['schemas']['UserExport'];
@@ -3713,6 +4668,26 @@ export interface operations {
       };
     };
   };
+  get_caller: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The caller's key, roles and operations */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Caller"];
+        };
+      };
+    };
+  };
   get_cluster: {
     parameters: {
       query?: never;
@@ -3729,6 +4704,26 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Cluster"];
+        };
+      };
+    };
+  };
+  get_data_quality: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The warnings, each with what to do */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["DataQualityReport"];
         };
       };
     };
@@ -3792,6 +4787,169 @@ export interface operations {
       };
     };
   };
+  get_experiments: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The experiments */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ListExperimentsResponse"];
+        };
+      };
+    };
+  };
+  post_experiments: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "arms": [
+         *         {
+         *           "name": "control",
+         *           "weight": 9
+         *         },
+         *         {
+         *           "name": "challenger",
+         *           "version": 4
+         *         }
+         *       ],
+         *       "guardrail": "revenue",
+         *       "metric": "purchases",
+         *       "name": "new-model"
+         *     }
+         */
+        "application/json": components["schemas"]["StartExperimentRequest"];
+      };
+    };
+    responses: {
+      /** @description The experiment is running */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Experiment"];
+        };
+      };
+    };
+  };
+  get_experiment: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The experiment */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Experiment"];
+        };
+      };
+    };
+  };
+  delete_experiment: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The experiment is removed */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Empty"];
+        };
+      };
+    };
+  };
+  end_experiment: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Name of characters from `a-z`, `0-9`, `-` and `_` */
+        name: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The experiment has ended */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Experiment"];
+        };
+      };
+    };
+  };
+  explain_preview: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "item_id": "i7",
+         *       "request": {
+         *         "filter": "price < 20",
+         *         "user_id": "ann"
+         *       }
+         *     }
+         */
+        "application/json": components["schemas"]["ExplainPreviewRequest"];
+      };
+    };
+    responses: {
+      /** @description The outcome for the item in the preview of this request and version */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Explanation"];
+        };
+      };
+    };
+  };
   explain: {
     parameters: {
       query?: {
@@ -3807,6 +4965,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -3872,6 +5032,116 @@ export interface operations {
       };
     };
   };
+  preview_import: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "data": "bG9naW4sY2l0eQphbm4sVWxtCg==",
+         *       "file": {
+         *         "modified_ms": 1772366400000,
+         *         "name": "customers.csv",
+         *         "size_bytes": 19
+         *       },
+         *       "options": {
+         *         "kind": "users",
+         *         "map": {
+         *           "user_id": "login"
+         *         }
+         *       }
+         *     }
+         */
+        "application/json": components["schemas"]["UploadRequest"];
+      };
+    };
+    responses: {
+      /** @description How the file is read, and whether it can be imported */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ImportPreview"];
+        };
+      };
+    };
+  };
+  start_upload: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "data": "bG9naW4sY2l0eQphbm4sVWxtCg==",
+         *       "file": {
+         *         "modified_ms": 1772366400000,
+         *         "name": "customers.csv",
+         *         "size_bytes": 19
+         *       },
+         *       "options": {
+         *         "kind": "users",
+         *         "map": {
+         *           "user_id": "login"
+         *         }
+         *       }
+         *     }
+         */
+        "application/json": components["schemas"]["UploadRequest"];
+      };
+    };
+    responses: {
+      /** @description The first chunk to send */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["UploadProgress"];
+        };
+      };
+    };
+  };
+  upload_chunk: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "cursor": "the cursor of the previous response",
+         *       "data": "YW5uLFVsbQo="
+         *     }
+         */
+        "application/json": components["schemas"]["UploadChunkRequest"];
+      };
+    };
+    responses: {
+      /** @description The rows are stored or rejected */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["UploadProgress"];
+        };
+      };
+    };
+  };
   list_items: {
     parameters: {
       query?: {
@@ -3879,6 +5149,8 @@ export interface operations {
         limit?: number;
         /** @description `next_cursor` from the previous page, on any node */
         cursor?: string;
+        /** @description List only the items whose ids start with this text, sorted by id */
+        prefix?: string;
       };
       header?: never;
       path?: never;
@@ -4179,6 +5451,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -4203,6 +5477,8 @@ export interface operations {
         session?: string;
         /** @description Id of the user whose blocked and seen items are left out */
         user_id?: string;
+        /** @description Instead of `user_id`: the session of a visitor, who is the user `session:ID` */
+        session_id?: string;
       };
       header?: never;
       path: {
@@ -4279,6 +5555,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -4303,6 +5581,8 @@ export interface operations {
         session?: string;
         /** @description Id of the user whose taste re-orders the list, and whose blocks apply */
         user_id?: string;
+        /** @description Instead of `user_id`: the session of a visitor, who is the user `session:ID` */
+        session_id?: string;
       };
       header?: never;
       path: {
@@ -4391,7 +5671,7 @@ export interface operations {
           [name: string]: unknown;
         };
         content: {
-          "application/json": components["schemas"]["Audience"];
+          "application/json": components["schemas"]["AudienceResponse"];
         };
       };
     };
@@ -4416,7 +5696,7 @@ export interface operations {
          *       ]
          *     }
          */
-        "application/json": components["schemas"]["AudienceUserIds"];
+        "application/json": components["schemas"]["EligibilityCheckUsers"];
       };
     };
     responses: {
@@ -4434,7 +5714,7 @@ export interface operations {
            *       ]
            *     }
            */
-          "application/json": components["schemas"]["AudienceUserIds"];
+          "application/json": components["schemas"]["EligibilityCheckUsers"];
         };
       };
     };
@@ -4788,6 +6068,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -4876,7 +6158,7 @@ export interface operations {
       };
     };
   };
-  get_outcomes: {
+  get_overview: {
     parameters: {
       query?: never;
       header?: never;
@@ -4885,13 +6167,13 @@ export interface operations {
     };
     requestBody?: never;
     responses: {
-      /** @description The rates by model version and scenario */
+      /** @description The figures of the nodes that responded */
       200: {
         headers: {
           [name: string]: unknown;
         };
         content: {
-          "application/json": components["schemas"]["Outcomes"];
+          "application/json": components["schemas"]["Overview"];
         };
       };
     };
@@ -4942,6 +6224,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -4954,6 +6238,10 @@ export interface operations {
         window?: string;
         /** @description Category of the items. Default: any */
         category?: string;
+        /** @description Id of the user whose blocked and seen items are left out */
+        user_id?: string;
+        /** @description Instead of `user_id`: the session of a visitor, who is the user `session:ID` */
+        session_id?: string;
       };
       header?: never;
       path?: never;
@@ -5183,6 +6471,79 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["RecommendBatchResponse"];
+        };
+      };
+    };
+  };
+  preview_recommendations: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "request": {
+         *         "diversity": 0.5,
+         *         "n": 5,
+         *         "user_id": "ann"
+         *       }
+         *     }
+         */
+        "application/json": components["schemas"]["PreviewRequest"];
+      };
+    };
+    responses: {
+      /** @description The requested number of items, or all eligible items if there are fewer */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "backfilled": 0,
+           *       "coverage": {
+           *         "answered": 4,
+           *         "asked": 4,
+           *         "degraded": [],
+           *         "items": 9724
+           *       },
+           *       "items": [
+           *         {
+           *           "id": "i12",
+           *           "item": {
+           *             "attributes": {},
+           *             "categories": [
+           *               "crime"
+           *             ],
+           *             "item_id": "i12",
+           *             "title": "Collateral"
+           *           },
+           *           "reasons": [
+           *             {
+           *               "contribution": 0.5,
+           *               "item_id": "i7",
+           *               "title": "Heat"
+           *             }
+           *           ],
+           *           "score": 0.75,
+           *           "source": "model"
+           *         }
+           *       ],
+           *       "model": {
+           *         "version": 3
+           *       },
+           *       "recommendation_id": "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34",
+           *       "session": "opaque-token",
+           *       "took_ms": 2.5,
+           *       "warnings": []
+           *     }
+           */
+          "application/json": components["schemas"]["RecommendResponse"];
         };
       };
     };
@@ -5531,56 +6892,6 @@ export interface operations {
       };
     };
   };
-  put_split: {
-    parameters: {
-      query?: never;
-      header?: never;
-      path?: never;
-      cookie?: never;
-    };
-    requestBody: {
-      content: {
-        /**
-         * @example {
-         *       "percent": 10,
-         *       "version": 4
-         *     }
-         */
-        "application/json": components["schemas"]["SetSplitRequest"];
-      };
-    };
-    responses: {
-      /** @description The split is in effect; `GET /v1/models` shows it */
-      200: {
-        headers: {
-          [name: string]: unknown;
-        };
-        content: {
-          "application/json": components["schemas"]["Empty"];
-        };
-      };
-    };
-  };
-  delete_split: {
-    parameters: {
-      query?: never;
-      header?: never;
-      path?: never;
-      cookie?: never;
-    };
-    requestBody?: never;
-    responses: {
-      /** @description All users get the live version */
-      200: {
-        headers: {
-          [name: string]: unknown;
-        };
-        content: {
-          "application/json": components["schemas"]["Empty"];
-        };
-      };
-    };
-  };
   get_studies: {
     parameters: {
       query?: never;
@@ -5681,6 +6992,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -5693,6 +7006,10 @@ export interface operations {
         window?: string;
         /** @description Category of the items. Default: any */
         category?: string;
+        /** @description Id of the user whose blocked and seen items are left out */
+        user_id?: string;
+        /** @description Instead of `user_id`: the session of a visitor, who is the user `session:ID` */
+        session_id?: string;
       };
       header?: never;
       path?: never;
@@ -6088,6 +7405,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -6419,6 +7738,8 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
+        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        shown?: boolean;
         /** @description Id of an item to exclude; can be repeated up to 10,000 times */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */

@@ -1,0 +1,33 @@
+// The calls that run experiments and read their results.
+
+import type * as api from "../generated/openapi.js";
+import { Resource } from "../routes.js";
+import type { CallOptions } from "../transport.js";
+
+/** Experiments, which split users between scenarios or model versions. */
+export class ExperimentsResource extends Resource {
+  /** Returns all experiments with their current results but without their history, newest first. */
+  list(options?: CallOptions): Promise<api.ListExperimentsResponse> {
+    return this.routes.json("get", "/v1/experiments", {}, options);
+  }
+
+  /** Returns an experiment with its verdict and the history of its intervals. */
+  get(name: string, options?: CallOptions): Promise<api.Experiment> {
+    return this.routes.json("get", "/v1/experiments/{name}", { path: { name } }, options);
+  }
+
+  /** Starts an experiment. Its first arm is the control. Throws `conflict` if it overlaps with a running one. */
+  start(request: api.StartExperimentRequest, options?: CallOptions): Promise<api.Experiment> {
+    return this.routes.json("post", "/v1/experiments", { body: request }, options);
+  }
+
+  /** Ends an experiment, and keeps its results. */
+  end(name: string, options?: CallOptions): Promise<api.Experiment> {
+    return this.routes.json("post", "/v1/experiments/{name}/end", { path: { name } }, options);
+  }
+
+  /** Removes an experiment that has ended, with its results. */
+  delete(name: string, options?: CallOptions): Promise<api.Empty> {
+    return this.routes.json("delete", "/v1/experiments/{name}", { path: { name } }, options);
+  }
+}

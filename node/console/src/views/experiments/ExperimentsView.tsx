@@ -1,7 +1,11 @@
-// The Experiments view.
+// The Experiments view: the list of experiments, or one of them.
 
-import { Page } from "@/ui";
+import "./experiments.css";
+import { useRoute } from "@/lib/navigation";
+import { ExperimentList } from "./ExperimentList";
+import { ExperimentPage } from "./ExperimentPage";
 
 export default function ExperimentsView() {
-  return <Page title="Experiments">{null}</Page>;
+  const [, name] = useRoute().segments;
+  return name === undefined ? <ExperimentList /> : <ExperimentPage key={name} name={name} />;
 }

@@ -1,1 +1,0 @@
-import{g as e}from"./index-DTmZVLxm.js";import{u as t}from"./framework-jl_TYrkG.js";var n=t();function r(){return n.jsx(e,{title:`Data`,children:null})}export{r as default};

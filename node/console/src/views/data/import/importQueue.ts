@@ -1,0 +1,169 @@
+// The files that the viewer has chosen, with their previews and uploads. They live outside React, so that an import
+// goes on while the viewer looks at another view.
+
+import type { UploadOptions, ImportPreview, RejectedLine, UploadProgress } from "@docent/client";
+import { client } from "@/api/client";
+import { queryClient } from "@/api/queryClient";
+import { session } from "@/api/session";
+import { createStore } from "@/lib/store";
+
+/** A file with millions of bad lines must not exhaust the browser's memory. The rest are only counted. */
+const MAX_KEPT_REJECTED_LINES = 1000;
+
+/** Items come first, so that events do not create items without metadata. */
+const IMPORT_ORDER = ["items", "users", "events"];
+
+export interface QueuedFile {
+  id: number;
+  file: File;
+  options: UploadOptions;
+  isSelected: boolean;
+  isPreviewing: boolean;
+  /** Whether the first preview advised against the file. It does not change, so the file keeps its place in the list. */
+  wasSkipped: boolean;
+  /** The last preview that succeeded. It is kept beside an error, so that a bad option can be corrected. */
+  preview?: ImportPreview;
+  previewError?: Error;
+  upload?: FileUpload;
+}
+
+export interface FileUpload {
+  state: "waiting" | "running" | "done" | "stopped" | "failed";
+  progress?: UploadProgress;
+  rejectedLines: RejectedLine[];
+  notes: string[];
+  error?: Error;
+}
+
+export const importQueue = createStore<QueuedFile[]>([]);
+
+let nextFileId = 0;
+let runningImport: AbortController | undefined;
+
+// The next viewer must not see these files, and their key must not be used to send them.
+session.subscribe(() => {
+  stopImport();
+  importQueue.set([]);
+});
+
+addEventListener("beforeunload", (event) => {
+  if (runningImport !== undefined) {
+    event.preventDefault();
+  }
+});
+
+export function isUploading({ upload }: QueuedFile): boolean {
+  return upload?.state === "waiting" || upload?.state === "running";
+}
+
+/** Returns true if the file can be read with its options and has not been imported completely. */
+export function canImport(entry: QueuedFile): boolean {
+  const isReadable = entry.preview?.kind != null && !entry.preview.problem && !entry.previewError;
+  return isReadable && entry.upload?.state !== "done";
+}
+
+/** Adds files and previews them, one after the other so that a large folder does not flood the node. */
+export async function addFiles(files: File[]): Promise<void> {
+  const entries = files.map((file) => ({
+    id: nextFileId++,
+    file,
+    options: {},
+    isSelected: false,
+    isPreviewing: true,
+    wasSkipped: false,
+  }));
+  importQueue.set([...importQueue.get(), ...entries]);
+  for (const { id, options } of entries) {
+    await changeOptions(id, options);
+  }
+}
+
+export function removeFile(id: number): void {
+  importQueue.set(importQueue.get().filter((entry) => entry.id !== id));
+}
+
+export function selectFile(id: number, isSelected: boolean): void {
+  updateFile(id, { isSelected });
+}
+
+/** Sets how a file is read, and previews it again. A file that becomes importable by this is selected. */
+export async function changeOptions(id: number, options: UploadOptions): Promise<void> {
+  const entry = findFile(id);
+  if (entry === undefined) {
+    return;
+  }
+  updateFile(id, { options, isPreviewing: true, upload: undefined });
+  let outcome: Partial<QueuedFile>;
+  try {
+    const preview = await client.imports.preview(entry.file, options);
+    outcome = { preview, previewError: undefined };
+    if (entry.preview === undefined) {
+      outcome.wasSkipped = Boolean(preview.skip_reason);
+    }
+    if (!canImport(entry)) {
+      outcome.isSelected = !preview.skip_reason;
+    }
+  } catch (error) {
+    outcome = { previewError: error as Error };
+  }
+  // The options may have changed again while this preview was made.
+  if (findFile(id)?.options === options) {
+    updateFile(id, { ...outcome, isPreviewing: false });
+  }
+}
+
+/** Imports the selected files. It ends at the first file that fails, since later files may depend on it. */
+export async function startImport(): Promise<void> {
+  const entries = importQueue.get().filter((entry) => entry.isSelected && canImport(entry));
+  entries.sort((first, second) => importRank(first) - importRank(second));
+  for (const { id } of entries) {
+    updateFile(id, { upload: { state: "waiting", rejectedLines: [], notes: [] } });
+  }
+
+  runningImport = new AbortController();
+  let shouldContinue = true;
+  for (const entry of entries) {
+    if (shouldContinue) {
+      shouldContinue = await uploadFile(entry, runningImport.signal);
+    } else {
+      updateFile(entry.id, { upload: undefined });
+    }
+  }
+  runningImport = undefined;
+  await queryClient.invalidateQueries();
+}
+
+export function stopImport(): void {
+  runningImport?.abort();
+}
+
+/** Returns true if the whole file was sent. */
+async function uploadFile({ id, file, options }: QueuedFile, signal: AbortSignal): Promise<boolean> {
+  let upload: FileUpload = { state: "running", rejectedLines: [], notes: [] };
+  updateFile(id, { upload });
+  try {
+    for await (const progress of client.imports.upload(file, options, { signal })) {
+      const rejectedLines = [...upload.rejectedLines, ...progress.rejected].slice(0, MAX_KEPT_REJECTED_LINES);
+      const notes = [...new Set([...upload.notes, ...progress.notes])];
+      upload = { state: "running", progress, rejectedLines, notes };
+      updateFile(id, { upload });
+    }
+    upload = { ...upload, state: "done" };
+  } catch (error) {
+    upload = signal.aborted ? { ...upload, state: "stopped" } : { ...upload, state: "failed", error: error as Error };
+  }
+  updateFile(id, { upload });
+  return upload.state === "done";
+}
+
+function importRank(entry: QueuedFile): number {
+  return IMPORT_ORDER.indexOf(entry.preview?.kind ?? "");
+}
+
+function findFile(id: number): QueuedFile | undefined {
+  return importQueue.get().find((entry) => entry.id === id);
+}
+
+function updateFile(id: number, change: Partial<QueuedFile>): void {
+  importQueue.set(importQueue.get().map((entry) => (entry.id === id ? { ...entry, ...change } : entry)));
+}

@@ -1,0 +1,212 @@
+// The form that starts an experiment.
+
+import type { ExperimentMetric, StartExperimentRequest } from "@docent/client";
+import { Plus, X } from "lucide-react";
+import { useState } from "react";
+import { useScenarios, useScheduleNames, useServableModels } from "@/api/choices";
+import { client } from "@/api/client";
+import { formatPercent } from "@/lib/format";
+import { navigate } from "@/lib/navigation";
+import { hrefTo } from "@/lib/route";
+import { ActionDialog, Button, type Choice, IconButton, SelectField, TextField } from "@/ui";
+import { METRIC_CHOICES } from "./wording";
+
+/** The server's limits on the arms of an experiment, and on their names and its own. */
+const MIN_ARMS = 2;
+const MAX_ARMS = 6;
+const NAME_RULES = {
+  required: true,
+  maxLength: 64,
+  pattern: "[a-z0-9_\\-]+",
+  title: "Lower-case letters, digits, - and _",
+};
+
+const ATTRIBUTION_WINDOWS = [
+  { value: "1h", label: "1 hour" },
+  { value: "1d", label: "1 day" },
+  { value: "7d", label: "7 days" },
+  { value: "14d", label: "14 days" },
+  { value: "30d", label: "30 days" },
+];
+
+/** An arm as its fields hold it. An empty string is the default. */
+interface ArmForm {
+  name: string;
+  scenario: string;
+  /** `version:NUMBER` or `schedule:NAME`. */
+  model: string;
+  weight: string;
+}
+
+function newArm(name: string): ArmForm {
+  return { name, scenario: "", model: "", weight: "1" };
+}
+
+function toArmRequest({ name, scenario, model, weight }: ArmForm): StartExperimentRequest["arms"][number] {
+  const version = /^version:(.*)/.exec(model)?.[1];
+  const schedule = /^schedule:(.*)/.exec(model)?.[1];
+  return {
+    name,
+    weight: Number(weight),
+    scenario: scenario || undefined,
+    version: version === undefined ? undefined : Number(version),
+    schedule,
+  };
+}
+
+export function NewExperimentDialog({ onClose }: { onClose(): void }) {
+  const [name, setName] = useState("");
+  const [scenario, setScenario] = useState("");
+  const [arms, setArms] = useState([newArm("control"), newArm("treatment")]);
+  const [metric, setMetric] = useState<ExperimentMetric>("clicks");
+  const [guardrail, setGuardrail] = useState<ExperimentMetric | "">("");
+  const [attributionWindow, setAttributionWindow] = useState("7d");
+  const scenarioChoices = Array.from(useScenarios().keys(), (name) => ({ value: name, label: name }));
+
+  async function start(): Promise<string> {
+    await client.experiments.start({
+      name,
+      scenario: scenario || undefined,
+      arms: arms.map(toArmRequest),
+      metric,
+      guardrail: guardrail || undefined,
+      attribution_window: attributionWindow,
+    });
+    navigate(hrefTo(["experiments", name]));
+    return `Started the experiment ${name}.`;
+  }
+
+  return (
+    <ActionDialog title="New experiment" isWide confirmLabel="Start experiment" onConfirm={start} onClose={onClose}>
+      <div className="experiment-fields">
+        <TextField
+          label="Name"
+          placeholder="Such as diverse-home-page"
+          {...NAME_RULES}
+          value={name}
+          onChange={setName}
+        />
+        <SelectField
+          label="Who takes part"
+          choices={[
+            { value: "", label: "All requests" },
+            ...scenarioChoices.map(({ value }) => ({ value, label: `Requests for ${value}` })),
+          ]}
+          value={scenario}
+          onChange={setScenario}
+        />
+      </div>
+      <ArmFields arms={arms} scenarioChoices={scenarioChoices} onChange={setArms} />
+      <div className="experiment-fields">
+        <SelectField<ExperimentMetric>
+          label="Decide by"
+          hint="Per user. It cannot be changed later."
+          choices={METRIC_CHOICES}
+          value={metric}
+          onChange={setMetric}
+        />
+        <SelectField<ExperimentMetric | "">
+          label="Guardrail"
+          hint="Stops an arm that is clearly worse at this."
+          choices={[{ value: "", label: "None" }, ...METRIC_CHOICES]}
+          value={guardrail}
+          onChange={setGuardrail}
+        />
+        <SelectField
+          label="Credit purchases within"
+          hint="From the click on a recommendation."
+          choices={ATTRIBUTION_WINDOWS}
+          value={attributionWindow}
+          onChange={setAttributionWindow}
+        />
+      </div>
+    </ActionDialog>
+  );
+}
+
+interface ArmFieldsProps {
+  arms: ArmForm[];
+  scenarioChoices: Choice[];
+  onChange(arms: ArmForm[]): void;
+}
+
+function ArmFields({ arms, scenarioChoices, onChange }: ArmFieldsProps) {
+  const modelChoices = useModelChoices();
+  const totalWeight = arms.reduce((sum, arm) => sum + Number(arm.weight), 0);
+  const distinctSetups = new Set(arms.map((arm) => JSON.stringify([arm.scenario, arm.model])));
+
+  function changeArm(index: number, change: Partial<ArmForm>) {
+    onChange(arms.with(index, { ...arms[index]!, ...change }));
+  }
+
+  return (
+    <div className="stack tight">
+      {arms.map((arm, index) => (
+        <div key={index} className="arm-form" role="group" aria-label={`Arm ${index + 1}`}>
+          <div className="arm-form-header">
+            <strong>{index === 0 ? "Control" : `Arm ${index + 1}`}</strong>
+            <span className="muted">{formatPercent(Number(arm.weight) / totalWeight || 0)} of users</span>
+            {index > 0 && arms.length > MIN_ARMS && (
+              <IconButton
+                icon={X}
+                label={`Remove arm ${index + 1}`}
+                onClick={() => onChange(arms.toSpliced(index, 1))}
+              />
+            )}
+          </div>
+          <TextField
+            label="Arm name"
+            {...NAME_RULES}
+            value={arm.name}
+            onChange={(name) => changeArm(index, { name })}
+          />
+          <SelectField
+            label="Scenario"
+            choices={[{ value: "", label: "As requested" }, ...scenarioChoices]}
+            value={arm.scenario}
+            onChange={(scenario) => changeArm(index, { scenario })}
+          />
+          <SelectField
+            label="Model"
+            choices={modelChoices}
+            value={arm.model}
+            onChange={(model) => changeArm(index, { model })}
+          />
+          <TextField
+            label="Weight"
+            type="number"
+            required
+            min={1}
+            max={10_000}
+            value={arm.weight}
+            onChange={(weight) => changeArm(index, { weight })}
+          />
+        </div>
+      ))}
+      <div className="row spread">
+        <Button
+          isSmall
+          icon={Plus}
+          disabled={arms.length >= MAX_ARMS}
+          onClick={() => onChange([...arms, newArm(`treatment-${arms.length}`)])}
+        >
+          Add an arm
+        </Button>
+        {distinctSetups.size < arms.length && (
+          <span className="muted small" role="status">
+            Two arms are the same, so they will differ only by chance.
+          </span>
+        )}
+      </div>
+    </div>
+  );
+}
+
+function useModelChoices(): Choice[] {
+  const versions = useServableModels().map(({ version, state }) => ({
+    value: `version:${version}`,
+    label: `Version ${version} (${state})`,
+  }));
+  const schedules = useScheduleNames().map((name) => ({ value: `schedule:${name}`, label: `Schedule ${name}` }));
+  return [{ value: "", label: "Live version" }, ...versions, ...schedules];
+}

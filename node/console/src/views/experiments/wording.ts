@@ -1,0 +1,45 @@
+// The words and numbers in which experiments are described. The server decides every verdict; this only names it.
+
+import type { Experiment, ExperimentArm, ExperimentMetric } from "@docent/client";
+import { formatCompact } from "@/lib/format";
+import type { Choice, Tone } from "@/ui";
+
+export const METRIC_LABELS: Record<ExperimentMetric, string> = {
+  clicks: "Clicks",
+  purchases: "Purchases",
+  revenue: "Revenue",
+};
+
+export const METRIC_CHOICES = Object.entries(METRIC_LABELS).map(([value, label]) => ({
+  value,
+  label,
+})) as Choice<ExperimentMetric>[];
+
+export function summarizeVerdict({ verdict, state, arms }: Experiment): { headline: string; tone: Tone } {
+  switch (verdict.outcome) {
+    case "winner":
+      return verdict.winner === arms[0]?.name
+        ? { headline: "The control wins", tone: "accent" }
+        : { headline: `“${verdict.winner}” wins`, tone: "good" };
+    case "invalid":
+      return { headline: "Not trustworthy", tone: "danger" };
+    case "undecided":
+      return { headline: state === "running" ? "No winner yet" : "No winner", tone: "neutral" };
+  }
+}
+
+export function describeArmModel({ version, schedule, serving_version }: ExperimentArm): string {
+  if (version != null) {
+    return `Version ${version}`;
+  }
+  const source = schedule == null ? "Live version" : `Schedule ${schedule}`;
+  return serving_version == null ? source : `${source} (now ${serving_version})`;
+}
+
+/** Formats a difference with its sign, as in "+0.05". */
+export function formatDifference(difference: number): string {
+  if (difference === 0) {
+    return "0";
+  }
+  return `${difference < 0 ? "−" : "+"}${formatCompact(Math.abs(difference))}`;
+}

@@ -1,0 +1,153 @@
+// One side of the playground: its settings, its list, and what can be done with them.
+
+import type { RecommendResponse } from "@docent/client";
+import { CircleHelp, ListX, MousePointerClick, RefreshCw, Save, Terminal, TriangleAlert } from "lucide-react";
+import { useState } from "react";
+import { useIsAllowed } from "@/api/queries";
+import { formatMillis, pluralize } from "@/lib/format";
+import { hrefTo } from "@/lib/route";
+import { Age, Button, EmptyState, ErrorState, IconButton, LinkButton, LoadingState, Notice, ApiText } from "@/ui";
+import { CurlDialog } from "./CurlDialog";
+import type { ListSettings } from "./listRequest";
+import { RankedItems } from "./RankedItems";
+import { isShownInForm, RulesForm } from "./RulesForm";
+import { SaveScenarioDialog } from "./SaveScenarioDialog";
+import type { PreviewedList } from "./usePreviewedList";
+
+interface ListResultProps {
+  list: PreviewedList;
+  otherList: PreviewedList;
+  /** Asks why an item is missing. An empty id lets the viewer name the item. */
+  onWhyNot(itemId: string): void;
+}
+
+interface ListCardProps extends ListResultProps {
+  settings: ListSettings;
+  onChange(settings: ListSettings): void;
+}
+
+export function ListCard({ list, otherList, settings, onChange, onWhyNot }: ListCardProps) {
+  const [openDialog, setOpenDialog] = useState<"save" | "curl">();
+  const closeDialog = () => setOpenDialog(undefined);
+  const canSave = useIsAllowed("change_scenarios");
+  return (
+    <section className="card list-card" aria-label={list.name}>
+      <div>
+        <header className="card-header">
+          <h2>{list.name}</h2>
+          <div className="row">
+            <Button isSmall icon={Terminal} disabled={list.request === undefined} onClick={() => setOpenDialog("curl")}>
+              Copy as curl
+            </Button>
+            {canSave && (
+              <Button isSmall icon={Save} onClick={() => setOpenDialog("save")}>
+                Save as scenario
+              </Button>
+            )}
+          </div>
+        </header>
+        <RulesForm list={list} settings={settings} onChange={onChange} />
+      </div>
+      <div className="list-result" aria-busy={list.response.isFetching}>
+        <ListResult list={list} otherList={otherList} onWhyNot={onWhyNot} />
+      </div>
+      {openDialog === "save" && (
+        <SaveScenarioDialog
+          settings={settings}
+          onSaved={(scenarioName) => onChange({ ...settings, scenarioName })}
+          onClose={closeDialog}
+        />
+      )}
+      {openDialog === "curl" && list.request && (
+        <CurlDialog request={list.request} version={list.version} onClose={closeDialog} />
+      )}
+    </section>
+  );
+}
+
+function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
+  const { data: response, error } = list.response;
+  const canExplain = useIsAllowed("explain");
+  if (list.request === undefined) {
+    return (
+      <EmptyState icon={MousePointerClick} title="Choose whom to recommend for">
+        Enter an id above, or pick one of the examples.
+      </EmptyState>
+    );
+  }
+  if (error !== undefined && isShownInForm(error)) {
+    return <EmptyState icon={TriangleAlert} title="Correct the marked field to see this list" />;
+  }
+  if (error !== undefined) {
+    return <ErrorState error={error} onRetry={list.response.refresh} />;
+  }
+  if (response === undefined) {
+    return <LoadingState />;
+  }
+
+  const otherItems = otherList.response.error ? undefined : otherList.response.data?.items;
+  return (
+    <>
+      <div className="list-summary">
+        <span className="muted small">{describeResponse(response)}</span>
+        <div className="row">
+          <Age of={list.response} />
+          <IconButton icon={RefreshCw} label={`Refresh ${list.name}`} onClick={list.response.refresh} />
+          {canExplain && (
+            <Button isSmall icon={CircleHelp} onClick={() => onWhyNot("")}>
+              Why not…
+            </Button>
+          )}
+        </div>
+      </div>
+      {response.items.length === 0 ? (
+        <EmptyState icon={ListX} title="No item can be recommended">
+          No item passes these rules, or the cluster has no data yet.
+        </EmptyState>
+      ) : (
+        <RankedItems
+          listName={list.name}
+          items={response.items}
+          otherListName={otherList.name}
+          otherItems={otherItems}
+          onWhyNot={canExplain ? onWhyNot : undefined}
+        />
+      )}
+      <ResponseNotices response={response} />
+    </>
+  );
+}
+
+function describeResponse({ model, items, took_ms }: RecommendResponse): string {
+  const source = model.version === 0 ? "No model" : `Version ${model.version}`;
+  return `${source} · ${pluralize(items.length, "item")} · ${formatMillis(took_ms)}`;
+}
+
+function ResponseNotices({ response: { model, coverage, warnings } }: { response: RecommendResponse }) {
+  const degradations = coverage.degraded.map(({ kind, shard }) => `${shard} (${kind.replace("_", " ")})`);
+  return (
+    <div className="list-notices stack tight">
+      {model.version === 0 && (
+        <Notice
+          action={
+            <LinkButton isSmall href={hrefTo(["models"], { train: 1 })}>
+              Train a model
+            </LinkButton>
+          }
+        >
+          No model is live, so lists are not personalized.
+        </Notice>
+      )}
+      {degradations.length > 0 && (
+        <Notice tone="warning" title="This list is incomplete">
+          Affected shards: {degradations.join(", ")}.
+        </Notice>
+      )}
+      {warnings.map((warning) => (
+        <Notice key={warning} tone="neutral">
+          <ApiText text={warning} />
+        </Notice>
+      ))}
+    </div>
+  );
+}

@@ -1,0 +1,97 @@
+// The items of a list with their reasons, each marked by how it differs from the other list.
+
+import type { ItemSource, RecommendedItem } from "@docent/client";
+import { ArrowDown, ArrowUp } from "lucide-react";
+import { ItemLink } from "@/catalog/ItemLink";
+import { ItemPicture } from "@/catalog/ItemPicture";
+import { findPictureUrl } from "@/catalog/pictures";
+import { formatList, pluralize } from "@/lib/format";
+
+const MAX_SHOWN_REASONS = 2;
+
+const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
+  model: "Ranked by the model",
+  popular: "Popular",
+  similar: "Similar to the item",
+  bought_together: "Bought together",
+  history: "Bought before",
+  pinned: "Pinned by a rule",
+  explored: "Drawn for exploration",
+};
+
+interface RankedItemsProps {
+  listName: string;
+  items: RecommendedItem[];
+  otherListName: string;
+  /** Undefined while there is no other list to compare with. */
+  otherItems: RecommendedItem[] | undefined;
+  onWhyNot?(itemId: string): void;
+}
+
+export function RankedItems({ listName, items, otherListName, otherItems, onWhyNot }: RankedItemsProps) {
+  // Both lists have pictures or neither has, so that their rows line up.
+  const hasPictures = [...items, ...(otherItems ?? [])].some(({ item }) => findPictureUrl(item));
+  return (
+    <ol className="plain-list ranked-items" aria-label={`Items of ${listName}`}>
+      {items.map((ranked, index) => {
+        const otherIndex = otherItems === undefined ? index : otherItems.findIndex(({ id }) => id === ranked.id);
+        const isOnlyHere = otherIndex === -1;
+        const categories = ranked.item?.categories?.join(", ");
+        const reason = describeReason(ranked);
+        return (
+          <li key={ranked.id} data-only-here={isOnlyHere}>
+            <span className="rank">{index + 1}</span>
+            {hasPictures && <ItemPicture item={ranked.item} />}
+            <div className="ranked-text">
+              <div className="ranked-title">
+                <ItemLink id={ranked.id} title={ranked.item?.title} />
+                {categories && <span className="muted small truncate">{categories}</span>}
+              </div>
+              <p className="muted small truncate" title={reason}>
+                {reason}
+              </p>
+            </div>
+            {isOnlyHere ? (
+              <OnlyHereMark otherListName={otherListName} onWhyNot={onWhyNot && (() => onWhyNot(ranked.id))} />
+            ) : (
+              <RankChange placesHigher={otherIndex - index} otherListName={otherListName} />
+            )}
+          </li>
+        );
+      })}
+    </ol>
+  );
+}
+
+export function describeReason({ reasons, source }: RecommendedItem): string {
+  const names = reasons.slice(0, MAX_SHOWN_REASONS).map((reason) => reason.title || reason.item_id);
+  const isChosenByScore = source !== "pinned" && source !== "explored";
+  return isChosenByScore && names.length > 0 ? `Because of ${formatList(names)}` : SOURCE_DESCRIPTIONS[source];
+}
+
+function OnlyHereMark({ otherListName, onWhyNot }: { otherListName: string; onWhyNot?(): void }) {
+  return (
+    <div className="only-here">
+      <strong>Only here</strong>
+      {onWhyNot && (
+        <button type="button" onClick={onWhyNot}>
+          Why not in {otherListName}?
+        </button>
+      )}
+    </div>
+  );
+}
+
+function RankChange({ placesHigher, otherListName }: { placesHigher: number; otherListName: string }) {
+  if (placesHigher === 0) {
+    return null;
+  }
+  const places = Math.abs(placesHigher);
+  const label = `${pluralize(places, "place")} ${placesHigher > 0 ? "higher" : "lower"} than in ${otherListName}`;
+  return (
+    <span className="rank-change" role="img" aria-label={label} title={label}>
+      {placesHigher > 0 ? <ArrowUp /> : <ArrowDown />}
+      {places}
+    </span>
+  );
+}

@@ -87,7 +87,8 @@ fn a_preview_uses_the_chosen_version_needs_its_role_and_is_not_stored() {
     assert_eq!(admin.with_key(None).get("/v1/caller").unwrap().0, 401);
 
     cluster.run_cli(&["import", "generated", "--users", "200", "--items", "100", "--events", "4000"]).unwrap();
-    must(admin.put("/v1/schema", &json!({ "types": must(admin.get("/v1/schema"))["types"], "recommendations": {} })));
+    let event_types = &must(admin.get("/v1/schema"))["types"];
+    must(admin.put("/v1/schema", &json!({ "types": event_types, "recommendations": { "keep_days": 1 } })));
     cluster.run_cli(&["train", "--algorithm", "graph", "--holdout", "0", "--wait"]).unwrap();
     cluster.run_cli(&["train", "--algorithm", "ials", "--dim", "4", "--no-activate", "--wait"]).unwrap();
     assert!(cluster.run_cli(&["report", "2"]).unwrap().trim().ends_with("/#/models/jobs/2"));

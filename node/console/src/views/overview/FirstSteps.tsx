@@ -38,7 +38,7 @@ export function FirstSteps({ eventCount }: { eventCount: number }) {
   const currentIndex = hasEvents ? 1 : 0;
   const status = hasEvents
     ? `The cluster has ${pluralize(eventCount, "event")}, but no model is live yet.`
-    : "The cluster is empty. Three steps lead to your first recommendations.";
+    : "Three steps lead to your first recommendations.";
   return (
     <Card title="Get started" description={status}>
       <ol className="first-steps plain-list">

@@ -1,15 +1,14 @@
 // The reads that several views share.
 
-import type { Job } from "@docent/client";
+import type { Caller, Job, Model, Overview } from "@docent/client";
 import { client } from "./client";
-import { type Caller, type Model, type Overview, pendingGet } from "./pending";
 import { type Polled, usePolled } from "./usePolled";
 
 const LIVE_INTERVAL_MS = 2000;
 
 /** Reads who the viewer is and what they may do. */
 export function useCaller(): Polled<Caller> {
-  return usePolled(["caller"], (signal) => pendingGet<Caller>(client, "/v1/caller", signal));
+  return usePolled(["caller"], (signal) => client.caller({ signal }));
 }
 
 /** Returns true if the viewer may use an operation of `docs/api.md`, such as `start_training`. */
@@ -20,7 +19,7 @@ export function useIsAllowed(operation: string): boolean {
 /** Reads the state of the cluster and its recent traffic. It calls nothing if the viewer is not allowed to. */
 export function useOverview(intervalMs = LIVE_INTERVAL_MS): Polled<Overview> {
   const isEnabled = useIsAllowed("get_overview");
-  return usePolled(["overview"], (signal) => pendingGet<Overview>(client, "/v1/overview", signal), {
+  return usePolled(["overview"], (signal) => client.overview({ signal }), {
     intervalMs,
     isEnabled,
   });

@@ -91,5 +91,5 @@ export function toSentence(message: string): string {
   // A name such as `users/3` or `user_id` must stay as it is written elsewhere.
   const startsWithName = /^[a-z]+[_/.[@\d]/.test(trimmed);
   const text = startsWithName ? trimmed : capitalize(trimmed);
-  return /[.!?]$/.test(text) ? text : `${text}.`;
+  return /[.!?…]$/.test(text) ? text : `${text}.`;
 }

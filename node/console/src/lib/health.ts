@@ -1,7 +1,6 @@
 // Judges the cluster's health from an overview.
 
-import type { Member, Shard } from "@docent/client";
-import type { Overview } from "@/api/pending";
+import type { Member, Overview, Shard } from "@docent/client";
 
 export type NodeCondition = "up" | "down" | "draining" | "removed";
 

@@ -3,7 +3,6 @@
 import { DocentClient } from "@docent/client";
 import { type SyntheticEvent, useState } from "react";
 import { API_URL } from "@/api/client";
-import { pendingGet } from "@/api/pending";
 import { session, signIn } from "@/api/session";
 import { useAction } from "@/api/useAction";
 import { toSentence } from "@/lib/format";
@@ -11,9 +10,14 @@ import { useStore } from "@/lib/store";
 import { Button, Card, Notice, TextField } from "@/ui";
 import { Brand } from "./Brand";
 
+const SECRET_KEY_PREFIX = "docent_sk_";
+
 /** Returns the key if the cluster accepts it for the console. */
 async function verifyKey(apiKey: string): Promise<string> {
-  await pendingGet(new DocentClient({ baseUrl: API_URL, apiKey }), "/v1/caller");
+  if (!apiKey.startsWith(SECRET_KEY_PREFIX)) {
+    throw new Error(`the console needs a secret key, which has the form ${SECRET_KEY_PREFIX}…`);
+  }
+  await new DocentClient({ baseUrl: API_URL, apiKey }).caller();
   return apiKey;
 }
 

@@ -1,7 +1,7 @@
 // Nodes, shards and leaders as a live map, with the moves, drains and splits that are under way.
 
 import "./cluster.css";
-import type { Overview } from "@/api/pending";
+import type { Overview } from "@docent/client";
 import { useOverview } from "@/api/queries";
 import { formatCount } from "@/lib/format";
 import { clusterTotals } from "@/lib/health";

@@ -1,7 +1,6 @@
 // Names and colours for the conditions of members and shards.
 
-import type { Member } from "@docent/client";
-import type { Overview } from "@/api/pending";
+import type { Member, Overview } from "@docent/client";
 import { areCoordinatorsUnreachable, type NodeCondition, type ShardCondition } from "@/lib/health";
 import { Badge, type Tone } from "@/ui";
 

@@ -1,6 +1,6 @@
 // The cluster's health in a word or two.
 
-import type { Overview } from "@/api/pending";
+import type { Overview } from "@docent/client";
 import type { Polled } from "@/api/usePolled";
 import { clusterTotals } from "@/lib/health";
 import { Badge, type Tone } from "@/ui";

@@ -1,8 +1,7 @@
 // The details of a node or a coordinator, and what an operator can do with it.
 
-import type { Member } from "@docent/client";
+import type { Member, Overview } from "@docent/client";
 import { useState } from "react";
-import type { Overview } from "@/api/pending";
 import { formatDuration } from "@/lib/format";
 import { areCoordinatorsUnreachable, type NodeCondition, nodeConditions } from "@/lib/health";
 import { Button, Dialog, Facts } from "@/ui";

@@ -1,8 +1,7 @@
 // The details of a shard, and what an operator can do with it.
 
-import type { Shard } from "@docent/client";
+import type { Overview, Shard } from "@docent/client";
 import { useState } from "react";
-import type { Overview } from "@/api/pending";
 import {
   areCoordinatorsUnreachable,
   isRunning,

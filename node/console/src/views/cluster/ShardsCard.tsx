@@ -1,8 +1,7 @@
 // All shards as a table, those in trouble first.
 
-import type { Shard } from "@docent/client";
+import type { Overview, Shard } from "@docent/client";
 import { useState } from "react";
-import type { Overview } from "@/api/pending";
 import { NO_VALUE } from "@/lib/format";
 import { countRunningReplicas, nodeConditions, shardCondition, type ShardCondition } from "@/lib/health";
 import { hrefTo } from "@/lib/route";

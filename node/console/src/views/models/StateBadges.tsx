@@ -1,7 +1,6 @@
 // Names and colours for the states of model versions and jobs.
 
-import type { Job } from "@docent/client";
-import type { Model } from "@/api/pending";
+import type { Job, Model } from "@docent/client";
 import { capitalize } from "@/lib/format";
 import { Badge, type Tone } from "@/ui";
 

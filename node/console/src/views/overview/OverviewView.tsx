@@ -1,7 +1,7 @@
 // The first page: health, traffic, the live model and what needs attention.
 
 import "./overview.css";
-import type { Overview } from "@/api/pending";
+import type { Overview } from "@docent/client";
 import { useOverview } from "@/api/queries";
 import { Age, Loaded, Page, Permitted } from "@/ui";
 import { HealthBadge } from "@/views/cluster/HealthBadge";

@@ -1,8 +1,8 @@
 // One card each for the live model, the cluster and the data. Each links to the view with the details.
 
+import type { Model, Overview } from "@docent/client";
 import { Boxes } from "lucide-react";
 import type { ReactNode } from "react";
-import type { Model, Overview } from "@/api/pending";
 import { formatCount, formatList } from "@/lib/format";
 import { clusterTotals } from "@/lib/health";
 import { hrefTo } from "@/lib/route";

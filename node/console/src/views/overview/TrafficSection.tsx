@@ -1,7 +1,7 @@
 // The traffic of the last minutes: totals, rates and response times.
 
+import type { Overview, TrafficFigures } from "@docent/client";
 import { Activity } from "lucide-react";
-import type { Overview, TrafficFigures } from "@/api/pending";
 import {
   formatCompact,
   formatCount,
@@ -45,21 +45,18 @@ function perSecond(count: number, { duration_ms }: TrafficFigures): number {
   return duration_ms > 0 ? (count * 1000) / duration_ms : 0;
 }
 
+function describeAverage(count: number, period: TrafficFigures): string {
+  const rate = perSecond(count, period);
+  return rate < 1 ? `${formatCount(rate * 60)} per minute` : `${formatCompact(rate)} per second`;
+}
+
 function TrafficTotals({ total }: { total: TrafficFigures }) {
   const { queries, writes, events, errors, rejected, latency, freshness } = total;
   const requestCount = queries + writes;
   return (
     <div className="columns narrow traffic-totals">
-      <Stat
-        label="Lists requested"
-        value={formatCount(queries)}
-        detail={`${formatCompact(perSecond(queries, total))} per second`}
-      />
-      <Stat
-        label="Events stored"
-        value={formatCount(events)}
-        detail={`${formatCompact(perSecond(events, total))} per second`}
-      />
+      <Stat label="Lists requested" value={formatCount(queries)} detail={describeAverage(queries, total)} />
+      <Stat label="Events stored" value={formatCount(events)} detail={describeAverage(events, total)} />
       <Stat
         label="Latency, p95"
         value={latency ? formatMillis(latency.p95_ms) : NO_VALUE}

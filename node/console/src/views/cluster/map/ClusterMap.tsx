@@ -1,8 +1,8 @@
 // The map: a tile for each node, with a chip for each of its replicas.
 
 import "./map.css";
+import type { Overview } from "@docent/client";
 import { useState } from "react";
-import type { Overview } from "@/api/pending";
 import { hrefTo } from "@/lib/route";
 import { Card } from "@/ui";
 import { ConditionBadge, coordinatorCondition } from "../ConditionBadge";

@@ -1,8 +1,7 @@
 // Tests what the map shows for failures and moves.
 
-import type { Member, Shard } from "@docent/client";
+import type { Member, Overview, Shard } from "@docent/client";
 import { expect, test } from "vitest";
-import type { Overview } from "@/api/pending";
 import { layOutMap } from "./mapLayout";
 
 interface Situation {

@@ -1,7 +1,6 @@
 // Turns the placement of shards into what the map draws: zones of nodes, each with its replicas.
 
-import type { Member, Shard } from "@docent/client";
-import type { Overview } from "@/api/pending";
+import type { Member, Overview, Shard } from "@docent/client";
 import { isRunning, type NodeCondition, nodeConditions, type NodeConditions, shardCondition } from "@/lib/health";
 
 export type ReplicaRole = "leader" | "follower" | "offline";

@@ -1,6 +1,6 @@
 // The problems of one member or shard.
 
-import type { HealthProblem } from "@/api/pending";
+import type { HealthProblem } from "@docent/client";
 import { ApiText, Notice } from "@/ui";
 import { groupProblems } from "./problemGroups";
 

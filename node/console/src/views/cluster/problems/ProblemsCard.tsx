@@ -1,7 +1,7 @@
 // Lists what needs an operator's attention, with the fix for each.
 
 import "./problems.css";
-import type { HealthProblem } from "@/api/pending";
+import type { HealthProblem } from "@docent/client";
 import { ApiText, Card, LinkButton } from "@/ui";
 import { TONE_ICONS } from "@/ui/Notice";
 import { groupProblems, type ProblemGroup } from "./problemGroups";

@@ -1,6 +1,6 @@
 // Groups the cluster's problems by kind, and says where in the console each is fixed.
 
-import type { HealthProblem } from "@/api/pending";
+import type { HealthProblem } from "@docent/client";
 import { hrefTo } from "@/lib/route";
 
 type ProblemKind = HealthProblem["kind"];

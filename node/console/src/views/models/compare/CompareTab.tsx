@@ -1,7 +1,7 @@
 // Two model versions side by side: their metrics, and the settings in which they differ.
 
+import type { Model } from "@docent/client";
 import { GitCompareArrows } from "lucide-react";
-import type { Model } from "@/api/pending";
 import { useModels } from "@/api/queries";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";

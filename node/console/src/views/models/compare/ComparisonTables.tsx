@@ -1,7 +1,7 @@
 // The tables that compare two model versions.
 
+import type { Model } from "@docent/client";
 import { Equal } from "lucide-react";
-import type { Model } from "@/api/pending";
 import { formatChange, NO_VALUE } from "@/lib/format";
 import { Badge, type Column, EmptyState, Table } from "@/ui";
 import { MetricName } from "../quality/MetricName";

@@ -1,9 +1,13 @@
 // A model's quality beside that of simple baselines.
 
-import type { Model } from "@/api/pending";
+import type { Model } from "@docent/client";
 import { capitalize, formatPercent, pluralize } from "@/lib/format";
 import { type Bar, BarList } from "@/ui";
-import { formatMetric, gainOverBaselines } from "./metrics";
+import { formatMetric, gainOverBaselines, simpleBaselines } from "./metrics";
+
+function bestFirst<Baseline extends { value: number }>(baselines: Baseline[]): Baseline[] {
+  return baselines.toSorted((a, b) => b.value - a.value);
+}
 
 /** With `isBrief`, it shows only the best baseline and no explanation. */
 export function QualitySummary({ model, isBrief = false }: { model: Model; isBrief?: boolean }) {
@@ -17,7 +21,7 @@ export function QualitySummary({ model, isBrief = false }: { model: Model; isBri
     );
   }
 
-  const baselines = quality.baselines.toSorted((a, b) => b.value - a.value).slice(0, isBrief ? 1 : undefined);
+  const baselines = isBrief ? bestFirst(simpleBaselines(quality)).slice(0, 1) : bestFirst(quality.baselines);
   const bars: Bar[] = [
     { label: `Version ${model.version}`, value: quality.value, isHighlighted: true },
     ...baselines.map(({ description, value }) => ({ label: capitalize(description), value })),

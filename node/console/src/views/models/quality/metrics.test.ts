@@ -23,3 +23,11 @@ test("the gain is over the best baseline", () => {
   expect(gainOf(0.3, [0.1, 0.2])).toBeCloseTo(0.5);
   expect(gainOf(0.3, [0])).toBeUndefined();
 });
+
+test("a part of the model is not a simple baseline", () => {
+  const baselines = [
+    { metric: "graph.standalone.ndcg@20", description: "graph alone", value: 0.4 },
+    { metric: "popularity.ndcg@20", description: "the most popular items", value: 0.2 },
+  ];
+  expect(gainOverBaselines({ metric: "ndcg@20", value: 0.3, baselines })).toBeCloseTo(0.5);
+});

@@ -1,6 +1,6 @@
 // Reads a model's metrics. `docs/reference.md` defines them under "What is measured".
 
-import type { Model, ModelQuality } from "@/api/pending";
+import type { Model, ModelQuality } from "@docent/client";
 import { formatCount } from "@/lib/format";
 
 export interface Measurement {
@@ -48,10 +48,15 @@ export function formatMetric(value: number): string {
   return Number.isInteger(value) ? formatCount(value) : value.toFixed(4);
 }
 
-/** Returns the model's gain over its best baseline, where 0.25 is 25%, unless no baseline found anything. */
-export function gainOverBaselines({ value, baselines }: ModelQuality): number | undefined {
-  const bestBaseline = Math.max(0, ...baselines.map((baseline) => baseline.value));
-  return bestBaseline > 0 ? value / bestBaseline - 1 : undefined;
+/** Returns the baselines that need no training, such as popular items. The others are parts of the model itself. */
+export function simpleBaselines({ baselines }: ModelQuality): ModelQuality["baselines"] {
+  return baselines.filter(({ metric }) => !metric.includes(".standalone."));
+}
+
+/** Returns the gain over the best simple baseline, where 0.25 is 25%, unless no baseline found anything. */
+export function gainOverBaselines(quality: ModelQuality): number | undefined {
+  const bestBaseline = Math.max(0, ...simpleBaselines(quality).map((baseline) => baseline.value));
+  return bestBaseline > 0 ? quality.value / bestBaseline - 1 : undefined;
 }
 
 /** Says how a measurement compares with a reference. A difference is called clear only if the intervals are apart. */

@@ -1,8 +1,7 @@
 // The report on one training job: its progress, its model's quality, how the training went, and its settings.
 
-import type { Job } from "@docent/client";
+import type { Job, Model } from "@docent/client";
 import { ArchiveX } from "lucide-react";
-import type { Model } from "@/api/pending";
 import { useJobs, useModels } from "@/api/queries";
 import { formatBytes, formatCount, formatDuration } from "@/lib/format";
 import { hrefTo } from "@/lib/route";

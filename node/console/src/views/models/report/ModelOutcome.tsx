@@ -1,7 +1,7 @@
 // Says what became of a job's model, and offers the next step.
 
+import type { Model } from "@docent/client";
 import { useState } from "react";
-import type { Model } from "@/api/pending";
 import { useIsAllowed } from "@/api/queries";
 import { hrefTo } from "@/lib/route";
 import { ApiText, Button, LinkButton, Notice } from "@/ui";

@@ -1,6 +1,6 @@
 // The quality of a job's model.
 
-import type { Model } from "@/api/pending";
+import type { Model } from "@docent/client";
 import { Card, type Column, Table } from "@/ui";
 import { MetricName } from "../quality/MetricName";
 import { MAIN_METRICS, type MainMetric, readMetric } from "../quality/metrics";

@@ -1,7 +1,6 @@
 // Every setting of a job, and every metric of its model.
 
-import type { TrainSettings } from "@docent/client";
-import type { Model } from "@/api/pending";
+import type { Model, TrainSettings } from "@docent/client";
 import { Card, type Column, Table } from "@/ui";
 import { listMetricNames, readMetric } from "../quality/metrics";
 import { MetricValue } from "../quality/MetricValue";

@@ -1,8 +1,8 @@
 // The dialogs that change which version is live.
 
+import type { Model } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
-import type { Model } from "@/api/pending";
 import { ActionDialog, ApiText, Checkbox, Notice } from "@/ui";
 import { QualitySummary } from "../quality/QualitySummary";
 

@@ -1,7 +1,7 @@
 // The running jobs, the live model and all versions.
 
+import type { Model } from "@docent/client";
 import { Boxes } from "lucide-react";
-import type { Model } from "@/api/pending";
 import { useModels } from "@/api/queries";
 import { formatBytes, formatCount } from "@/lib/format";
 import { hrefTo } from "@/lib/route";

@@ -1,7 +1,7 @@
 // The table of model versions.
 
+import type { Model } from "@docent/client";
 import { useState } from "react";
-import type { Model } from "@/api/pending";
 import { useIsAllowed } from "@/api/queries";
 import { formatChange, NO_VALUE } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
@@ -47,7 +47,7 @@ export function VersionsTable({ models }: { models: Model[] }) {
       isSecondary: true,
       cell: (model) => <MetricValue measurement={readMetric(model, "ndcg@20")} />,
     },
-    { header: "Over its best baseline", kind: "number", isSecondary: true, cell: formatGain },
+    { header: "Over simple baselines", kind: "number", isSecondary: true, cell: formatGain },
     { header: "Actions", kind: "actions", cell: renderActions },
   ];
   return (

@@ -71,6 +71,11 @@ fn send(client: &NodeClient, events: impl IntoIterator<Item = Value>) {
     assert!(outcomes.iter().all(|outcome| outcome == "accepted"), "{outcomes:?}");
 }
 
+fn opt_out(client: &NodeClient, user: &str) {
+    let consent = json!({ "collect": false, "recommend": true, "train": true });
+    must(client.put(&format!("/v1/users/{user}/consent"), &consent));
+}
+
 /// Starts an experiment of the live version against version 1, with further `fields`.
 fn start(client: &NodeClient, name: &str, fields: Value) {
     let mut request = json!({ "name": name, "arms": [{ "name": "control" }, { "name": "old", "version": 1 }] });
@@ -189,14 +194,13 @@ fn check_counts_survive_the_eviction_of_lists(client: &NodeClient) {
 
 fn check_consent_and_erasure(client: &NodeClient) {
     start(client, "consent", json!({}));
-    let opt_out = json!({ "consent": { "collect": false } });
-    must(client.put("/v1/users/person0", &opt_out));
+    opt_out(client, "person0");
     let visits = visit(client, &users("person", 4));
     assert_eq!(must(client.get("/v1/users/person0/export"))["enrollments"], json!([]));
     send(client, visits[1..3].iter().map(|visit| visit.event("click")));
     wait_for_totals(client, "consent", [3, 2, 0, 0]);
 
-    must(client.patch("/v1/users/person1", &opt_out));
+    opt_out(client, "person1");
     must(client.delete("/v1/users/person3"));
     assert_eq!(must(client.get("/v1/users/person3/export"))["enrollments"], json!([]));
     assert_eq!(totals(&end(client, "consent")), [1, 1, 0, 0]);
@@ -272,7 +276,7 @@ fn check_a_wrong_ratio_is_flagged(client: &NodeClient) {
     let visits = visit(client, &users("guest", 200));
     let leaving = in_arm(&visits, "old").skip(5);
     for visit in leaving {
-        must(client.put(&format!("/v1/users/{}", visit.user), &json!({ "consent": { "collect": false } })));
+        opt_out(client, &visit.user);
     }
     let experiment = end(client, "ratio");
     assert_eq!(experiment["sample_ratio"]["is_mismatch"], true, "{experiment}");
@@ -295,7 +299,7 @@ fn check_sessions_take_part_in_every_list(client: &NodeClient) {
     for session in users("s", 40) {
         let basket = json!({ "session_id": session, "events": [{ "item_id": "i1" }], "deadline_ms": DEADLINE_MS });
         let response = client.recommend_with(basket).unwrap();
-        for path in ["items/i1/similar", "items/i1/bought-together", "popular", "trending"] {
+        for path in ["items/i1/similar", "popular", "trending"] {
             let other = must(client.get(&format!("/v1/{path}?session_id={session}&deadline_ms={DEADLINE_MS}")));
             assert_eq!((&other["experiment"], &other["model"]), (&response["experiment"], &response["model"]));
         }

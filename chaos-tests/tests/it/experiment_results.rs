@@ -112,6 +112,7 @@ fn start_shop() -> (TestCluster, NodeClient) {
     send_likes(&client, "u", 100);
     train(&cluster);
     train(&cluster);
+    poll_until(|| item_ids(&client.recommend("stranger", 3).unwrap()), |popular| popular.len() == 3);
     (cluster, client)
 }
 
@@ -136,12 +137,15 @@ fn experiments_count_first_visits_purchases_and_refunds() {
 
 /// 400 new visitors, 40 of whom buy from their first list. Everybody then ignores a second list.
 fn check_first_visits_count(client: &NodeClient) {
-    let known = users("u", 30);
-    let before = visit(client, &known);
     start(client, "first-visit", json!({}));
-    let unseen = visit_with(client, &known, &json!({ "n": 3, "shown": false }));
-    for (before, during) in before.iter().zip(&unseen).filter(|(_, during)| during.arm() == "control") {
-        assert_eq!(item_ids(&during.response), item_ids(&before.response));
+    // A preview takes no part in experiments. Popularity may still change between the two requests.
+    for user in users("u", 30) {
+        let request = json!({ "user_id": user, "shown": false, "deadline_ms": DEADLINE_MS });
+        let served = || client.recommend_with(request.clone()).unwrap();
+        let previewed = || must(client.post("/v1/recommend:preview", &json!({ "request": request })));
+        if served()["experiment"]["arm"] == "control" {
+            poll_until(|| [item_ids(&served()), item_ids(&previewed())], |lists| lists[0] == lists[1]);
+        }
     }
 
     let visitors = users("visitor", 400);
@@ -368,7 +372,7 @@ fn check_scenarios_and_rows(client: &NodeClient) {
 /// The control follows the live version, one arm keeps version 1, and one follows a schedule.
 fn check_training_goes_on(cluster: &TestCluster, client: &NodeClient) {
     let settings = json!({ "algorithm": "graph", "holdout": 0, "activate": false });
-    must(client.put("/v1/schedules/next", &json!({ "after_events": 100, "settings": settings })));
+    must(client.put("/v1/schedules/next", &json!({ "after_events": 150, "settings": settings })));
     let arms = json!([{ "name": "control" }, { "name": "old", "version": 1 }, { "name": "next", "schedule": "next" }]);
     let request = json!({ "name": "retraining", "arms": arms });
     poll_until(|| client.post("/v1/experiments", &request).unwrap(), |(status, _)| *status == 200);

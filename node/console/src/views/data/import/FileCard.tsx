@@ -2,7 +2,7 @@
 
 import { ChevronDown, ChevronUp, X } from "lucide-react";
 import { useState } from "react";
-import { capitalize, formatBytes, pluralize } from "@/lib/format";
+import { capitalize, formatBytes, formatCompact, pluralize } from "@/lib/format";
 import { Badge, ErrorNotice, IconButton, Notice, ApiText } from "@/ui";
 import { FilePreview } from "./FilePreview";
 import { canImport, changeOptions, isUploading, type QueuedFile, removeFile, selectFile } from "./importQueue";
@@ -12,7 +12,7 @@ import { UploadReport } from "./UploadReport";
 export function FileCard({ entry }: { entry: QueuedFile }) {
   const { id, file, preview, previewError, upload } = entry;
   const [chosenExpansion, setChosenExpansion] = useState<boolean>();
-  const isSkipped = Boolean(preview?.skip_reason) && !entry.isSelected;
+  const isSkipped = entry.skipReason !== undefined && !entry.isSelected;
   const isExpanded = chosenExpansion ?? (upload === undefined && !isSkipped);
 
   return (
@@ -32,9 +32,7 @@ export function FileCard({ entry }: { entry: QueuedFile }) {
             <h2>{file.name}</h2>
             <FileBadge entry={entry} isSkipped={isSkipped} />
           </div>
-          <p className="muted small">
-            {isSkipped ? <ApiText text={preview?.skip_reason ?? ""} /> : describeFile(entry)}
-          </p>
+          <p className="muted small">{isSkipped ? <ApiText text={entry.skipReason ?? ""} /> : describeFile(entry)}</p>
         </div>
         {preview && (
           <IconButton
@@ -101,7 +99,9 @@ function describeFile({ file, preview }: QueuedFile): string {
   }
   if (preview?.estimated_rows) {
     const rows = pluralize(preview.estimated_rows, "row");
-    parts.push(preview.estimated_rows === preview.sampled_rows ? rows : `about ${rows}`);
+    parts.push(
+      preview.estimated_rows === preview.sampled_rows ? rows : `about ${formatCompact(preview.estimated_rows)} rows`,
+    );
   }
   return parts.join(" · ");
 }

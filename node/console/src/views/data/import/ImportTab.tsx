@@ -11,7 +11,7 @@ import { PastImports } from "./PastImports";
 
 export function ImportTab() {
   const entries = useStore(importQueue);
-  const skippedLast = entries.toSorted((first, second) => Number(first.wasSkipped) - Number(second.wasSkipped));
+  const skippedLast = entries.toSorted((first, second) => Number(!second.skipReason) - Number(!first.skipReason));
   return (
     <>
       <DropZone isCompact={entries.length > 0} onFiles={addFiles} />

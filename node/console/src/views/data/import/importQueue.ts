@@ -19,8 +19,8 @@ export interface QueuedFile {
   options: UploadOptions;
   isSelected: boolean;
   isPreviewing: boolean;
-  /** Whether the first preview advised against the file. It does not change, so the file keeps its place in the list. */
-  wasSkipped: boolean;
+  /** Why the first preview advised against the file. It does not change, so the file keeps its place in the list. */
+  skipReason?: string;
   /** The last preview that succeeded. It is kept beside an error, so that a bad option can be corrected. */
   preview?: ImportPreview;
   previewError?: Error;
@@ -70,7 +70,6 @@ export async function addFiles(files: File[]): Promise<void> {
     options: {},
     isSelected: false,
     isPreviewing: true,
-    wasSkipped: false,
   }));
   importQueue.set([...importQueue.get(), ...entries]);
   for (const { id, options } of entries) {
@@ -98,7 +97,7 @@ export async function changeOptions(id: number, options: UploadOptions): Promise
     const preview = await client.imports.preview(entry.file, options);
     outcome = { preview, previewError: undefined };
     if (entry.preview === undefined) {
-      outcome.wasSkipped = Boolean(preview.skip_reason);
+      outcome.skipReason = findSkipReason(entry.file, preview);
     }
     if (!canImport(entry)) {
       outcome.isSelected = !preview.skip_reason;
@@ -110,6 +109,12 @@ export async function changeOptions(id: number, options: UploadOptions): Promise
   if (findFile(id)?.options === options) {
     updateFile(id, { ...outcome, isPreviewing: false });
   }
+}
+
+/** A file that is named like a table is not skipped just because the names of its columns are unknown. */
+function findSkipReason(file: File, preview: ImportPreview): string | undefined {
+  const isUnknownTable = preview.kind == null && /\.(csv|tsv|jsonl|ndjson|json)$/i.test(file.name);
+  return isUnknownTable ? undefined : (preview.skip_reason ?? undefined);
 }
 
 /** Imports the selected files. It ends at the first file that fails, since later files may depend on it. */

@@ -58,7 +58,7 @@ test: setup ## The whole test suite, real and simulated clusters included. TEST_
 	$(call run-tests,--tests,$(TEST_THREADS))
 	$(MAKE) --no-print-directory test-web
 
-.PHONY: setup-web test-binary test-web typescript-types
+.PHONY: setup-web test-binary test-web console-screenshots typescript-types
 setup-web: # Only the targets below need Node.js and Chromium.
 	@.ci/setup web
 
@@ -70,9 +70,15 @@ NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 
 test-web: setup-web test-binary ## The last part of `make test`: the TypeScript client, and the console in Chromium
 	(cd clients/typescript && $(NPM_INSTALL) && npm test)
+	(cd node/console/e2e && $(NPM_INSTALL) && npm test)
+
+console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots
+	rm -rf target/screenshots
+	DOCENT_SCREENSHOTS="$(CURDIR)/target/screenshots" $(MAKE) --no-print-directory test-web
 
 typescript-types: setup-web test-binary ## Generate the TypeScript client's types from the OpenAPI document
 	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)
+	echo "The console's bundle is built from these types too: run \`make console\`."
 
 quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
 	target/release/docent-bench quality $(ARGS)

@@ -1,0 +1,154 @@
+// A browser tab with the console in it. It records everything that must never happen there: errors in the browser's
+// console, violations of the content security policy, and requests to other addresses.
+
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { delimiter, join } from "node:path";
+import axe from "axe-core";
+import { chromium } from "playwright-core";
+
+/** The limit for any one wait. It is generous because the machine may be slow and busy. */
+export const TIMEOUT_MS = 180_000;
+
+const WIDE = { width: 1360, height: 860 };
+const NARROW = { width: 390, height: 800 };
+
+/** The themes have the same markup, so the dark one needs only the rules that depend on colours. */
+const COLOR_RULES = ["color-contrast", "link-in-text-block"];
+
+/** If set, every inspected view is also saved there as pictures. */
+const SCREENSHOT_DIR = process.env.DOCENT_SCREENSHOTS;
+
+export function launchChromium() {
+  const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, "chromium"));
+  const executablePath = candidates.find(existsSync);
+  assert.ok(executablePath, "chromium is not on the PATH; `make test-web` installs it");
+  return chromium.launch({ executablePath, timeout: TIMEOUT_MS });
+}
+
+export class ConsolePage {
+  /** Playwright's page. */
+  page;
+  #problems = [];
+  #expectedStatuses = new Set();
+
+  /** Opens a blank tab that may request only URLs that begin with one of `allowedPrefixes`. */
+  static async open(browser, allowedPrefixes) {
+    const context = await browser.newContext({ viewport: WIDE, reducedMotion: "reduce", timezoneId: "UTC" });
+    context.setDefaultTimeout(TIMEOUT_MS);
+    const tab = new ConsolePage();
+    tab.page = await context.newPage();
+    await tab.#watch(allowedPrefixes);
+    return tab;
+  }
+
+  async #watch(allowedPrefixes) {
+    this.page.on("pageerror", (error) => this.#problems.push(`uncaught ${error.stack}`));
+    this.page.on("console", (message) => {
+      // Chromium logs every response with an error status, also one that the console handles.
+      const status = /^Failed to load resource: .* status of (\d+)/.exec(message.text())?.[1];
+      if (message.type() === "error" && !this.#expectedStatuses.has(Number(status))) {
+        this.#problems.push(`console error: ${message.text()} (${message.location().url})`);
+      }
+    });
+    this.page.on("request", (request) => {
+      if (!allowedPrefixes.some((prefix) => request.url().startsWith(prefix))) {
+        this.#problems.push(`request to ${request.url()}`);
+      }
+    });
+    await this.page.addInitScript(() => {
+      addEventListener("securitypolicyviolation", (event) => {
+        console.error(`${event.violatedDirective} blocked ${event.blockedURI}`);
+      });
+    });
+  }
+
+  /** Lets responses have an error status while `action` runs, because it provokes them. */
+  async expectingStatus(status, action) {
+    this.#expectedStatuses.add(status);
+    await action();
+    this.#expectedStatuses.delete(status);
+  }
+
+  /** Fails if anything forbidden has happened since the last call. */
+  assertNoProblems() {
+    assert.deepEqual(this.#problems.splice(0), []);
+  }
+
+  /** Describes the problems so far and the content of the page, to explain a failure in a log. */
+  async describeState() {
+    const content = await this.page.getByRole("main").ariaSnapshot({ timeout: 10_000 }).catch(String);
+    return [...this.#problems, "The page shows:", content].join("\n");
+  }
+
+  /** Follows a link of the main navigation, and waits for the view. */
+  async openView(name) {
+    await this.page.getByRole("navigation", { name: "Main" }).getByRole("link", { name }).click();
+    await this.page.getByRole("heading", { level: 1, name }).waitFor();
+  }
+
+  /** Drops a file or a folder on an element, as the operating system does at the end of a drag. */
+  async drop(path, locator) {
+    const box = await locator.boundingBox();
+    const position = { x: box.x + box.width / 2, y: box.y + box.height / 2 };
+    const data = { items: [], files: [path], dragOperationsMask: 1 };
+    const devTools = await this.page.context().newCDPSession(this.page);
+    for (const type of ["dragEnter", "dragOver", "drop"]) {
+      await devTools.send("Input.dispatchDragEvent", { type, data, ...position });
+    }
+  }
+
+  /** Waits until no part of the view shows its placeholder. */
+  async waitUntilLoaded() {
+    await this.page.getByRole("status", { name: "Loading" }).first().waitFor({ state: "detached" });
+  }
+
+  /** Checks the current view with axe-core in both themes, and checks that it fits on a phone. */
+  async inspect(name) {
+    await this.waitUntilLoaded();
+    for (const theme of ["dark", "light"]) {
+      await this.page.emulateMedia({ colorScheme: theme });
+      await this.page.locator(`html[data-theme="${theme}"]`).waitFor();
+      const findings = await this.#findSeriousViolations(theme === "dark" ? { runOnly: COLOR_RULES } : {});
+      this.#problems.push(...findings.map((finding) => `${name}, ${theme}: ${finding}`));
+      await this.#saveScreenshots(`${name}-${theme}`);
+    }
+    await this.#resize(NARROW);
+    const width = await this.page.evaluate(() => document.documentElement.scrollWidth);
+    if (width > NARROW.width) {
+      this.#problems.push(`${name} is ${width} pixels wide on a screen of ${NARROW.width}`);
+    }
+    await this.#resize(WIDE);
+  }
+
+  async #findSeriousViolations(options) {
+    // The policy does not apply to a script that the debugger evaluates, so the page runs under its real policy.
+    if (await this.page.evaluate(() => window.axe === undefined)) {
+      await this.page.evaluate(axe.source);
+    }
+    const allOptions = { ...options, preload: false, resultTypes: ["violations"] };
+    const violations = await this.page.evaluate(async (all) => (await window.axe.run(all)).violations, allOptions);
+    return violations
+      .filter(({ impact }) => impact === "serious" || impact === "critical")
+      .flatMap(({ id, nodes }) => nodes.map((node) => `${id} at ${node.target}: ${node.failureSummary}`));
+  }
+
+  async #saveScreenshots(name) {
+    if (SCREENSHOT_DIR === undefined) {
+      return;
+    }
+    const fullPage = (await this.page.getByRole("dialog").count()) === 0;
+    for (const [size, viewport] of Object.entries({ narrow: NARROW, wide: WIDE })) {
+      await this.#resize(viewport);
+      await this.page.evaluate(() => scrollTo(0, 0));
+      const path = join(SCREENSHOT_DIR, `${name}-${size}.png`);
+      await this.page.screenshot({ path, fullPage, caret: "initial" });
+    }
+  }
+
+  /** Waits for two frames, in which charts adapt to their new width. */
+  async #resize(viewport) {
+    await this.page.setViewportSize(viewport);
+    await this.page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
+  }
+}

@@ -1,0 +1,489 @@
+// Uses the console in Chromium as a new user would, against real processes and the bundle embedded in the binary.
+// Every step also fails on the problems that `ConsolePage` records.
+
+import assert from "node:assert/strict";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before, describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { DocentClient } from "../../../clients/typescript/dist/index.js";
+import { LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
+import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
+import { findOrGenerateMovieLens } from "./movielens.mjs";
+import { startPictureHost, startProxy } from "./servers.mjs";
+
+const VIEWS = ["Overview", "Data", "Models", "Playground", "Experiments", "Cluster", "API keys"];
+const MARKUP_TITLE = '<img src=x onerror="alert(1)"><b>Bold</b> & co';
+
+/** With the default deadline, a busy machine would cause incomplete lists. */
+const LONG_DEADLINES = { DOCENT_NODE__GATEWAY__DEADLINE_MS_DEFAULT: "30000" };
+
+/** The state of the running suite. Suites run one after the other. */
+let browser;
+let cluster;
+let tab;
+let page;
+let hasFailed;
+
+/** Declares a step of a suite. A step builds on those before it, so it is skipped once one of them has failed. */
+function step(name, action) {
+  it(name, async (context) => {
+    if (hasFailed) {
+      context.skip("an earlier step failed");
+      return;
+    }
+    try {
+      await action();
+    } catch (error) {
+      hasFailed = true;
+      console.log(await tab.describeState());
+      throw error;
+    }
+    tab.assertNoProblems();
+  });
+}
+
+async function openTab(allowedPrefixes) {
+  browser = await launchChromium();
+  tab = await ConsolePage.open(browser, allowedPrefixes);
+  page = tab.page;
+  hasFailed = false;
+}
+
+async function closeTabAndCluster() {
+  await browser?.close();
+  await cluster?.stop();
+}
+
+/** Repeats `attempt` until it no longer throws, and returns its result. */
+async function eventually(attempt) {
+  const deadlineMs = Date.now() + TIMEOUT_MS;
+  for (;;) {
+    try {
+      return await attempt();
+    } catch (error) {
+      if (Date.now() > deadlineMs) {
+        throw error;
+      }
+      await sleep(250);
+    }
+  }
+}
+
+const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });
+const link = (name, scope = page) => scope.getByRole("link", { name, exact: true });
+const region = (name) => page.getByRole("region", { name, exact: true });
+const dialog = () => page.getByRole("dialog");
+
+/** Confirms the open dialog, and waits until its action has succeeded. */
+async function confirm(label) {
+  await button(label, dialog()).click();
+  await dialog().waitFor({ state: "detached" });
+}
+
+/** Returns the ids of the items in a list of the playground. */
+async function listedIds(listName) {
+  const links = region(listName).getByRole("listitem").getByRole("link");
+  const hrefs = await links.evaluateAll((elements) => elements.map((element) => element.hash));
+  return hrefs.map((href) => decodeURIComponent(href.split("/").at(-1)));
+}
+
+describe("a new user on three nodes", () => {
+  const COMEDIES = 'category == "Comedy"';
+  const USER_ID = "1";
+  let scratchDir;
+  let movieLens;
+  let client;
+
+  before(async () => {
+    scratchDir = await mkdtemp(join(tmpdir(), "docent-console-"));
+    movieLens = await findOrGenerateMovieLens(scratchDir);
+    cluster = await LocalCluster.start({ nodeCount: 3, environment: LONG_DEADLINES });
+    client = new DocentClient({ baseUrl: cluster.url, timeoutMs: TIMEOUT_MS });
+    await openTab([`${cluster.url}/`]);
+  });
+
+  after(async () => {
+    await closeTabAndCluster();
+    await rm(scratchDir, { recursive: true });
+  });
+
+  async function fetchBestItems() {
+    return (await client.recommend({ user_id: USER_ID })).items;
+  }
+
+  async function waitForSameListAsApi(listName, request) {
+    return eventually(async () => {
+      const expected = await client.preview({ request: { user_id: USER_ID, ...request } });
+      const ids = expected.items.map((item) => item.id);
+      assert.equal(ids.length, 10);
+      assert.deepEqual(await listedIds(listName), ids);
+      return expected.items;
+    });
+  }
+
+  async function openTrainingDialog() {
+    await tab.openView("Models");
+    await button("Train a model").click();
+    await dialog().getByLabel("Algorithm").selectOption("ials");
+    await dialog().getByText("Advanced settings").click();
+    await dialog().getByLabel("dim", { exact: true }).fill("16");
+    await dialog().getByLabel("epochs", { exact: true }).fill("4");
+  }
+
+  step("drops MovieLens on the console and checks the preview", async () => {
+    await page.goto(cluster.url);
+    await link("Import a file").click();
+    await tab.drop(movieLens.folder, region("Drop files here"));
+
+    const ratings = region("ratings.csv");
+    assert.equal(await ratings.getByLabel("user_id").inputValue(), "userId");
+    assert.equal(await ratings.getByLabel("item_id").inputValue(), "movieId");
+    await ratings.getByRole("cell", { name: "rating", exact: true }).first().waitFor();
+    await region("movies.csv")
+      .getByRole("cell", { name: /Comedy/ })
+      .first()
+      .waitFor();
+    await region("links.csv").getByText("Skipped", { exact: true }).waitFor();
+    await button("Import 2 files").waitFor();
+    await tab.inspect("data-preview");
+  });
+
+  step("imports it", async () => {
+    await button("Import 2 files").click();
+    await page.getByText("Imported 2 files", { exact: true }).waitFor();
+    await eventually(async () => {
+      const { imports } = await client.imports.list();
+      const ratings = imports.find(({ source }) => source.includes("ratings.csv"));
+      assert.deepEqual([ratings.accepted + ratings.duplicate, ratings.rejected], [movieLens.ratingCount, 0]);
+    });
+  });
+
+  step("maps the columns of an unknown file, and sees its rejected line", async () => {
+    const path = join(scratchDir, "own.csv");
+    await writeFile(path, "wer;was;timestamp\nada;1;1700000000\nada;2;yesterday\nada;3;1700000060\n");
+    await page.locator("input[type=file]").setInputFiles(path);
+    const file = region("own.csv");
+    await file.getByText("Needs your input").waitFor();
+    await file.getByLabel("The file holds").selectOption("events");
+    await file.getByLabel("user_id").selectOption("wer");
+    await file.getByLabel("item_id").selectOption("was");
+    await file.getByText("1 of 3 sampled rows would be rejected").waitFor();
+    await button("Import 1 file").click();
+    await page.getByText("Imported 3 files, with 1 rejected line").waitFor();
+    await file.getByRole("table", { name: "Rejected lines" }).getByRole("cell", { name: "3", exact: true }).waitFor();
+    const { events } = await client.users.events("ada");
+    assert.deepEqual(events.map((event) => event.item_id).sort(), ["1", "3"]);
+    await tab.inspect("data-imported");
+  });
+
+  step("looks at a user's history, the data quality and the schema", async () => {
+    await link("Users").click();
+    await page.getByRole("table", { name: "Users" }).waitFor();
+    await tab.inspect("data-users");
+    await page.getByLabel("User id").fill("ada");
+    await button("Show history").click();
+    const newestItem = await client.items.get("3");
+    await link(newestItem.title, page.getByRole("table", { name: "History" }).getByRole("row").nth(1)).waitFor();
+    await tab.inspect("data-user");
+
+    await tab.openView("Data");
+    await link("Quality").click();
+    const { warnings } = await client.dataQuality();
+    const staleData = warnings.find(({ kind }) => kind === "no_recent_events");
+    await page.getByText(staleData.fix.replaceAll("`", "")).waitFor();
+    await tab.inspect("data-quality");
+    await link("Schema").click();
+    await page.getByLabel("Find an event type").fill("rat");
+    await page.getByRole("row", { name: /^rating .*0\.5 to 5/ }).waitFor();
+    await tab.inspect("data-schema");
+  });
+
+  step("declares an event type after a preview of the effect", async () => {
+    const { types } = await client.schema.get();
+    await button("Declare a type").click();
+    await dialog().getByLabel("Name").fill("trailer");
+    await dialog().getByLabel("Meaning").selectOption("neutral");
+    await button("Preview the effect").click();
+    await dialog().getByText("No stored event changes its meaning").waitFor();
+    await tab.inspect("data-event-type");
+    await confirm("Apply");
+    const expected = { ...types, trailer: { meaning: "neutral", hides: "never" } };
+    await eventually(async () => assert.deepEqual((await client.schema.get()).types, expected));
+  });
+
+  step("trains two versions", async () => {
+    await openTrainingDialog();
+    await tab.inspect("models-train");
+    await button("Start training").click();
+    await page.getByText("Version 1 is live").waitFor();
+    await tab.inspect("models-job");
+
+    // With the same data and settings, the second version is as good as the first, so it is not held back.
+    await openTrainingDialog();
+    await button("Start training").click();
+    await page.getByText("Version 2 is live").waitFor();
+  });
+
+  step("sees where a filter is wrong", async () => {
+    await tab.openView("Playground");
+    await page.getByLabel("User id").fill(USER_ID);
+    await waitForSameListAsApi("List B", {});
+    await tab.expectingStatus(400, async () => {
+      await region("List B").getByLabel("Filter").fill('category = "Comedy"');
+      assert.equal(await region("List B").getByRole("mark").textContent(), "=");
+      await tab.inspect("playground-mistake");
+    });
+  });
+
+  step("tries a filter and diversity, and asks why an item is missing", async () => {
+    const listB = region("List B");
+    await listB.getByLabel("Filter").fill(COMEDIES);
+    const comedies = await waitForSameListAsApi("List B", { filter: COMEDIES });
+    assert.ok(comedies.every(({ item }) => item.categories.includes("Comedy")));
+    await listB.getByLabel("Diversity").press("End");
+    const diverse = await waitForSameListAsApi("List B", { filter: COMEDIES, diversity: 1 });
+    assert.notDeepEqual(
+      diverse.map(({ id }) => id),
+      comedies.map(({ id }) => id),
+    );
+    await listB.getByText("Because of").first().waitFor();
+    await tab.inspect("playground");
+
+    const otherGenre = region("List A").getByRole("listitem").filter({ hasNotText: "Comedy" }).first();
+    await button("Why not in List B?", otherGenre).click();
+    await dialog().getByRole("region", { name: "List A" }).getByText("Recommended", { exact: true }).waitFor();
+    await dialog().getByRole("region", { name: "List B" }).getByText("Filtered", { exact: true }).waitFor();
+    await tab.inspect("playground-why-not");
+    await page.keyboard.press("Escape");
+  });
+
+  step("compares with an earlier version, and gets lists for an item and a basket", async () => {
+    await region("List A").getByLabel("Model").selectOption("1");
+    await region("List A")
+      .getByText(/^Version 1 ·/)
+      .waitFor();
+    await region("List B")
+      .getByText(/^Version 2 ·/)
+      .waitFor();
+    await region("List A").getByLabel("Model").selectOption("");
+
+    await page.getByRole("radio", { name: "Item" }).check();
+    await page.getByLabel("Item id").fill("1");
+    await waitForSameListAsApi("List A", { user_id: undefined, list: "similar", item_ids: ["1"] });
+    await page.getByRole("radio", { name: "Basket" }).check();
+    for (const id of ["2", "6"]) {
+      await page.getByLabel("Item id").fill(id);
+      await button("Add").click();
+    }
+    await waitForSameListAsApi("List A", { user_id: undefined, item_ids: ["2", "6"] });
+    await tab.inspect("playground-basket");
+    await page.getByRole("radio", { name: "User" }).check();
+  });
+
+  step("saves a scenario", async () => {
+    await button("Save as scenario", region("List B")).click();
+    await dialog().getByLabel("Name").fill("comedies");
+    await tab.inspect("playground-save");
+    await confirm("Save scenario");
+    await eventually(async () => {
+      const { filter, diversity } = await client.scenarios.get("comedies");
+      assert.deepEqual({ filter, diversity }, { filter: COMEDIES, diversity: 1 });
+    });
+  });
+
+  step("starts an experiment, in which the playground takes no part", async () => {
+    await tab.openView("Experiments");
+    await button("New experiment").click();
+    await dialog().getByLabel("Name", { exact: true }).fill("more-comedies");
+    await dialog().getByRole("group", { name: "Arm 2" }).getByLabel("Scenario").selectOption("comedies");
+    await tab.inspect("experiments-new");
+    await confirm("Start experiment");
+    await region("Verdict").getByRole("heading", { name: "No winner yet" }).waitFor();
+    await tab.inspect("experiment-new");
+
+    // The next step counts the experiment's users, and this one is not among them.
+    await tab.openView("Playground");
+    await waitForSameListAsApi("List A", {});
+  });
+
+  step("reads the verdict once users have clicked, and ends the experiment", async () => {
+    const USER_COUNT = 240;
+    await tab.openView("Experiments");
+    await link("more-comedies").click();
+    for (let index = 0; index < USER_COUNT; index++) {
+      const user_id = String(2 + index);
+      const { items, experiment, recommendation_id } = await client.recommend({ user_id, n: 3 });
+      const hasClicked = index % 10 < (experiment.arm === "control" ? 2 : 8);
+      const click = { user_id, item_id: items[0].id, recommendation_id, type: "click" };
+      const purchase = { ...click, type: "purchase", value: 5 + (index % 7) };
+      if (hasClicked) {
+        await client.events.send(index % 10 === 0 ? [click, purchase] : [click]);
+      }
+    }
+    await region("Verdict").getByRole("heading", { name: "“treatment” wins" }).waitFor();
+    await region("Verdict").getByText(String(USER_COUNT), { exact: true }).waitFor();
+    await page.getByRole("table", { name: "Clicks" }).getByText("Higher").waitFor();
+
+    await button("End").click();
+    await confirm("End experiment");
+    await button("Delete").waitFor();
+    const { arms } = await client.experiments.get("more-comedies");
+    assert.equal(arms[0].users + arms[1].users, USER_COUNT);
+    await tab.inspect("experiment");
+    await tab.openView("Experiments");
+    await page.getByRole("row", { name: /more-comedies.*Ended.*“treatment” wins/ }).waitFor();
+    await tab.inspect("experiments");
+  });
+
+  step("takes an item down and restores it", async () => {
+    const [{ id, item }] = await fetchBestItems();
+    await tab.openView("Data");
+    await link("Items").click();
+    await page.getByLabel("Find items by id").fill(id);
+    await eventually(async () => {
+      const ids = await page.getByRole("table", { name: "Items" }).getByRole("code").allTextContents();
+      assert.ok(ids[0] === id && ids.every((other) => other.startsWith(id)), `found ${ids}`);
+    });
+    await tab.inspect("data-items");
+    await link(item.title).first().click();
+    await button("Take down").click();
+    await confirm("Take down");
+    await page.getByText("Taken down", { exact: true }).waitFor();
+    assert.ok((await fetchBestItems()).every((other) => other.id !== id));
+    await tab.inspect("data-item");
+
+    await button("Restore").click();
+    await page.getByText("Available", { exact: true }).waitFor();
+    await eventually(async () => assert.equal((await fetchBestItems())[0].id, id));
+  });
+
+  step("rolls back", async () => {
+    await tab.openView("Models");
+    await button("Roll back").click();
+    await confirm("Roll back");
+    await page
+      .getByRole("row", { name: /Version 1/ })
+      .getByText("Live", { exact: true })
+      .waitFor();
+    assert.equal((await client.recommend({ user_id: USER_ID })).model.version, 1);
+    await tab.inspect("models");
+    await tab.openView("Overview");
+    await tab.inspect("overview");
+  });
+
+  step("watches a killed node on the map", async () => {
+    await tab.openView("Cluster");
+    const nodes = page.getByRole("group", { name: /^Node \d+$/ });
+    await eventually(async () => assert.equal(await nodes.getByText("Up", { exact: true }).count(), 3));
+    await tab.inspect("cluster");
+
+    const { node: killedId } = await new DocentClient({ baseUrl: cluster.nodeUrls[2] }).cluster.get();
+    cluster.kill("node-3");
+    await page
+      .getByRole("group", { name: `Node ${killedId}` })
+      .getByText("Down", { exact: true })
+      .waitFor();
+    await eventually(async () => assert.equal(await nodes.getByText("Up", { exact: true }).count(), 2));
+    await tab.inspect("cluster-node-down");
+  });
+
+  step("loads every view and gets recommendations while the coordinators are down", async () => {
+    // The shards that the killed node led have new leaders first.
+    await eventually(async () =>
+      assert.deepEqual((await client.recommend({ user_id: USER_ID })).coverage.degraded, []),
+    );
+    cluster.kill("coordinator-1");
+    await tab.openView("Overview");
+    await page.reload();
+    await page
+      .getByText(/coordinator.*unreachable/i)
+      .first()
+      .waitFor();
+    await tab.inspect("overview-without-coordinators");
+    for (const view of VIEWS) {
+      await tab.openView(view);
+      await tab.waitUntilLoaded();
+    }
+    await tab.openView("Playground");
+    await page.getByLabel("User id").fill(USER_ID);
+    await waitForSameListAsApi("List A", {});
+  });
+});
+
+describe("a secure cluster behind a proxy with a path prefix", () => {
+  let url;
+  let allowedOrigin;
+  let client;
+
+  before(async () => {
+    allowedOrigin = await startPictureHost();
+    const environment = {
+      ...LONG_DEADLINES,
+      DOCENT_NODE__GATEWAY__CONSOLE_IMAGE_ORIGINS: JSON.stringify([allowedOrigin]),
+    };
+    cluster = await LocalCluster.start({ nodeCount: 1, isSecure: true, environment });
+    url = await startProxy(cluster, "/tools/docent/");
+    client = new DocentClient({ baseUrl: url, apiKey: cluster.adminKey, timeoutMs: TIMEOUT_MS });
+    await openTab([url, `${allowedOrigin}/`]);
+  });
+
+  after(closeTabAndCluster);
+
+  async function signIn(key) {
+    await page.getByLabel("API key").fill(key);
+    await button("Sign in").click();
+  }
+
+  step("asks for a key, and accepts only a valid one", async () => {
+    await tab.expectingStatus(401, async () => {
+      await page.goto(url);
+      await signIn("wrong");
+      await page.locator("[aria-invalid=true]").waitFor();
+      await tab.inspect("sign-in");
+      await signIn(cluster.adminKey);
+      await page.getByRole("heading", { name: "Get started" }).waitFor();
+    });
+  });
+
+  step("shows every view of an empty cluster", async () => {
+    for (const view of VIEWS) {
+      await tab.openView(view);
+      await tab.inspect(`empty-${view.toLowerCase().replace(" ", "-")}`);
+    }
+  });
+
+  step("shows markup as text, and pictures only from the allowed origin", async () => {
+    const otherOrigin = await startPictureHost();
+    await client.items.putMany([
+      { item_id: "a/b?c", title: MARKUP_TITLE, attributes: { image: `${allowedOrigin}/a.svg` } },
+      { item_id: "other", title: "Tracked", attributes: { image: `${otherOrigin}/b.svg` } },
+    ]);
+    await client.events.send(["a/b?c", "other"].map((item_id) => ({ user_id: "ada", item_id, type: "like" })));
+    await eventually(async () => assert.equal((await client.recommend({ user_id: "ben" })).items.length, 2));
+
+    await tab.openView("Playground");
+    await page.getByLabel("User id").fill("ben");
+    await link(MARKUP_TITLE, region("List A")).waitFor();
+    await page.getByText(`Pictures from ${otherOrigin} are not loaded`).waitFor();
+    const pictures = region("List A").locator("img");
+    await pictures.scrollIntoViewIfNeeded();
+    await eventually(async () => assert.ok(await pictures.evaluate((picture) => picture.naturalWidth > 0)));
+    await tab.inspect("playground-pictures");
+
+    await link(MARKUP_TITLE, region("List A")).click();
+    await page.getByRole("heading", { name: MARKUP_TITLE }).waitFor();
+    assert.equal(await page.locator("main b").count(), 0);
+  });
+
+  step("copies a request as curl with the prefix and without the key", async () => {
+    await tab.openView("Playground");
+    await button("Copy as curl", region("List A")).click();
+    const command = await dialog().locator("pre").textContent();
+    assert.ok(command.includes(`${url}v1/recommend`) && command.includes("$DOCENT_KEY"), command);
+    assert.ok(!command.includes(cluster.adminKey));
+    await tab.inspect("playground-curl");
+    await page.keyboard.press("Escape");
+  });
+});

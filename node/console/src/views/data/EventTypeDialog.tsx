@@ -5,7 +5,7 @@ import { type SyntheticEvent, useState } from "react";
 import { client } from "@/api/client";
 import { useAction } from "@/api/useAction";
 import { pluralize } from "@/lib/format";
-import { ApiText, Button, Dialog, ErrorNotice, Notice, SelectField, showToast, TextField } from "@/ui";
+import { Button, Dialog, ErrorNotice, Notice, SelectField, showToast, TextField } from "@/ui";
 
 /** A dry run reads all events, up to the server's own time limit. */
 const DRY_RUN_TIMEOUT_MS = 60_000;
@@ -119,12 +119,12 @@ function ChangeEffect({ change: { changes, effect } }: { change: SchemaChange })
   const eventCount = effect?.events ?? 0;
   const bound = effect?.is_complete === false ? "at least " : "";
   const extent = `${bound}${pluralize(eventCount, "stored event")} of ${pluralize(effect?.users ?? 0, "user")}`;
+  const isHarmless = eventCount === 0 && bound === "";
+  const title = isHarmless ? "No stored event changes its meaning" : `This changes the meaning of ${extent}`;
   return (
-    <Notice tone={eventCount > 0 ? "warning" : "neutral"} title={`This changes the meaning of ${extent}`}>
+    <Notice tone={isHarmless ? "neutral" : "warning"} title={title}>
       {changes.map((line) => (
-        <p key={line}>
-          <ApiText text={line} />
-        </p>
+        <p key={line}>{line}</p>
       ))}
     </Notice>
   );

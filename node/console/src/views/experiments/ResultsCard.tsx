@@ -80,7 +80,7 @@ function Difference({ comparison }: Pick<ArmMetric, "comparison">) {
   const { low, high } = isRelative ? lift_interval : interval;
   return (
     <div title={absolute}>
-      <strong>{format(isRelative ? lift : difference)}</strong>
+      <strong>{isRelative ? formatChange(lift) : `${formatDifference(difference)} per user`}</strong>
       <div className="muted small">
         {format(low)} to {format(high)}
       </div>

@@ -71,7 +71,7 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
   if (list.request === undefined) {
     return (
       <EmptyState icon={MousePointerClick} title="Choose whom to recommend for">
-        Enter an id above, or pick one of the examples.
+        Enter the id of a user or an item above. Once the cluster has data, examples are offered there.
       </EmptyState>
     );
   }

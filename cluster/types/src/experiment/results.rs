@@ -2,18 +2,34 @@
 
 use super::{CONTROL_ARM, ExperimentMetric, ExperimentState};
 use crate::statistics::{ArmSize, Interval, MeanComparison, MetricSums, SampleRatioCheck, Verdict};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ops::AddAssign;
 
 /// The maximum number of points in an experiment's history.
 pub const MAX_HISTORY_POINTS: usize = 60;
 
 /// A value for each [`ExperimentMetric`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+///
+/// It is serialized as a tuple. The test of the format version identifies a struct's layout by its name alone, so it
+/// cannot describe a generic struct that is stored with several types.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct PerMetric<T> {
     pub clicks: T,
     pub purchases: T,
     pub revenue: T,
+}
+
+impl<T: Serialize> Serialize for PerMetric<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.clicks, &self.purchases, &self.revenue).serialize(serializer)
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for PerMetric<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PerMetric<T>, D::Error> {
+        let (clicks, purchases, revenue) = Deserialize::deserialize(deserializer)?;
+        Ok(PerMetric { clicks, purchases, revenue })
+    }
 }
 
 impl<T> PerMetric<T> {

@@ -39,6 +39,7 @@ impl From<RecommendationStoreSettings> for store_schema::RecommendationStoreSett
     "timestamp_ms": 1772366400000_i64,
     "version": 3,
     "scenario": "home",
+    "shown": true,
     "items": [{"item_id": "i12", "position": 1, "probability": null, "events": []}]
 }]})))]
 pub struct RecommendationHistory {

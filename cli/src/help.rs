@@ -8,7 +8,7 @@ use clap::Command;
 const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Run a cluster", &["demo", "up", "coordinator", "node", "secret", "data-key", "token"]),
     ("Manage data", &["import", "imports", "data-quality", "export", "schema", "users", "items", "generate"]),
-    ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule"]),
+    ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule", "experiments"]),
     (
         "Recommend",
         &[

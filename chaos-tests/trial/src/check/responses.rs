@@ -226,27 +226,29 @@ mod tests {
 
     #[test]
     fn the_rows_of_a_page_must_share_a_version_and_no_item() {
-        let violations_with = |second_row| {
-            violation_kinds(&check_history(|builder| {
+        let verdict_with = |second_row| {
+            check_history(|builder| {
                 let purchases = recorded_recommendation(RecordedItemSource::History, &["i1", "i2"]);
                 builder.row((5, 9), UserListKind::BuyAgain {}, purchases);
                 builder.row((5, 9), UserListKind::BoughtTogether { item: "i9".to_owned() }, second_row);
-            }))
+            })
         };
         let row = |item| recorded_recommendation(RecordedItemSource::BoughtTogether, &[item]);
-        assert!(violations_with(row("i3")).is_empty());
-        assert_eq!(violations_with(row("i2")), ["repeated item"]);
-        assert_eq!(violations_with(RecordedRecommendation { version: Some(77), ..row("i3") }), ["mixed versions"]);
+        assert!(matches!(verdict_with(row("i3")), CheckVerdict::Pass { .. }));
+        assert_eq!(violation_kinds(&verdict_with(row("i2"))), ["repeated item"]);
+        let other_version = RecordedRecommendation { version: Some(77), ..row("i3") };
+        assert_eq!(violation_kinds(&verdict_with(other_version)), ["mixed versions"]);
     }
 
     #[test]
     fn only_a_list_without_backfill_may_be_unavailable() {
-        let violations_for = |list| {
+        let verdict_for = |list| {
             let call = UserListCall { user: "u1".to_owned(), list, n: 3, page: None };
-            violation_kinds(&check_history(|builder| discard(builder.rejected((5, 9), ClientCall::UserList(call)))))
+            check_history(|builder| discard(builder.rejected((5, 9), ClientCall::UserList(call))))
         };
-        assert!(violations_for(UserListKind::BuyAgain {}).is_empty());
-        assert_eq!(violations_for(UserListKind::WithReserve { items: BTreeSet::new() }), ["query failed"]);
+        assert!(matches!(verdict_for(UserListKind::BuyAgain {}), CheckVerdict::Pass { .. }));
+        let with_reserve = UserListKind::WithReserve { items: BTreeSet::new() };
+        assert_eq!(violation_kinds(&verdict_for(with_reserve)), ["query failed"]);
     }
 
     fn violations_in(recommendation: RecordedRecommendation) -> Vec<String> {

@@ -174,7 +174,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
             if experiment.definition.varies_model() {
                 self = self.with_assignment(None)?;
                 self.rules.warnings.push(format!(
-                    "the row is not part of experiment {}, because an earlier row's experiment chooses the page's model",
+                    "the row is not part of experiment {}, because an earlier row's experiment chooses the model",
                     experiment.definition.name
                 ));
             }
@@ -274,7 +274,7 @@ pub(crate) fn experiment_for_request<'a>(
 
 /// Returns the names of the scenarios that apply, in order of precedence.
 ///
-/// An arm's scenario replaces the one to which its experiment is limited. An experiment on all requests knows nothing of
+/// An arm's scenario replaces the one to which its experiment is limited. An experiment on all requests ignores
 /// their scenarios, so it must keep their filters.
 fn scenario_names<'a>(request: &'a RecommendRequest, assignment: Option<ArmAssignment<'a>>) -> Vec<&'a str> {
     let of_arm = assignment.and_then(|assignment| assignment.settings().scenario.as_deref());

@@ -70,7 +70,7 @@ fn parse_optional_user_id(user_id: String) -> Result<Option<UserId>> {
     absent_if_empty(user_id).map(UserId::new).transpose()
 }
 
-/// Returns the user whom a request names by `user_id` or else by `session_id`. An empty string is a field that is not set.
+/// Returns the user whom a request names by `user_id` or else by `session_id`. An empty string counts as unset.
 fn parse_user_or_visitor(user_id: String, session_id: String) -> Result<Option<UserId>> {
     user_or_visitor(absent_if_empty(user_id), absent_if_empty(session_id).as_deref())?.map(UserId::new).transpose()
 }

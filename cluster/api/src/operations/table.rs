@@ -1107,7 +1107,7 @@ operations! {
                 .summary("Read the state of the cluster")
                 .returns::<Cluster>("The state, as this node knows it"),
         }
-        /// Collects the health, the amount of data and the recent traffic of the whole cluster. It needs no coordinator.
+        /// Collects the health, the amount of data and the recent traffic of the cluster. It needs no coordinator.
         GetOverview {
             name: "get_overview",
             permission: read(&[Operate]),

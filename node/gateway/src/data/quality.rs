@@ -1,7 +1,7 @@
 //! Warnings about the stored data, from a sample whose size does not depend on the amount of data.
 //!
-//! The sample is the first page of the users who have events, and the first page of the items. Listings are ordered by a
-//! hash of the id, so a first page is a uniform sample, and the same one on every call. It shows what is common, and can
+//! The sample is the first page of the users who have events, and that of the items. Listings are ordered by a
+//! hash of the id, so a first page is a uniform sample, and the same one on every call. It shows common faults, and can
 //! miss what is rare, such as one crawler among a million users.
 
 use crate::data::listing::{EVENT_SAMPLE_LISTING, ITEM_LISTING};

@@ -1,7 +1,7 @@
 //! Imports a file that a client sends in chunks.
 //!
 //! [`docent_ingest::upload`] turns each chunk into one batch, which is stored by the operation that `docent import`
-//! calls, with its permission, pseudonyms and consent checks. The state between two chunks is in the client's cursor, so
+//! calls, with its permission, pseudonyms and consent checks. The state between chunks is in the client's cursor, so
 //! a node keeps nothing, and the file's bytes exist only in the memory of one request.
 
 use crate::data::events::{EventInput, IngestOutcome};
@@ -107,7 +107,7 @@ impl Gateway {
         Ok(self.admit(Operation::PreviewImport, self.inspect_head(request)).await?.preview)
     }
 
-    /// Prepares the import of a file, and returns the first chunk to send. No row is stored yet, so a call whose response
+    /// Prepares a file's import, and returns the first chunk to send. No row is stored yet, so a call whose response
     /// is lost leaves at most an unfinished entry in the list of imports.
     ///
     /// # Errors
@@ -143,7 +143,7 @@ impl Gateway {
         Ok(self.describe_progress(cursor, Vec::new(), notes))
     }
 
-    /// Imports the rows of one chunk, and returns the next chunk to send. After the last, it completes the import's entry.
+    /// Imports one chunk's rows, and returns the next chunk to send. After the last, it completes the import's entry.
     ///
     /// # Errors
     /// `Conflict` for a damaged cursor; `Invalid` for data of the wrong length; the errors of storing the rows, after

@@ -3451,6 +3451,7 @@ export interface components {
      *           ],
      *           "recommendation_id": "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34",
      *           "scenario": "home",
+     *           "shown": true,
      *           "timestamp_ms": 1772366400000,
      *           "version": 3
      *         }
@@ -7858,6 +7859,7 @@ export interface operations {
            *           ],
            *           "recommendation_id": "5f0c1e7a9b3d4c68a2e1f07d6b8c9a34",
            *           "scenario": "home",
+           *           "shown": true,
            *           "timestamp_ms": 1772366400000,
            *           "version": 3
            *         }

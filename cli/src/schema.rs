@@ -7,6 +7,7 @@ use docent_proto::v1;
 use docent_types::Error;
 use docent_types::retention::EventRetention;
 use docent_types::schema::AttributeSchema;
+use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::feature::FeatureSpec;
 use docent_types::schema::recommendation_store::RecommendationStoreSettings;
 use docent_types::schema::spec::{EventTypeSpec, SchemaSpec};
@@ -178,6 +179,14 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
             toml_string(scope)
         );
     }
+    for (name, CollectorMapping { event_type, item, value }) in &spec.collector {
+        let _ = writeln!(text, "\n[collector.{}]", toml_key(name));
+        for (key, entry) in [("type", event_type), ("item", item), ("value", value)] {
+            if let Some(entry) = entry {
+                let _ = writeln!(text, "{key} = {}", toml_string(entry));
+            }
+        }
+    }
     if let Some(RecommendationStoreSettings { keep_days, fatigue, purchases }) = &spec.recommendations {
         let purchases = toml::Value::from(purchases.clone());
         let _ = writeln!(text, "\n[recommendations]\nkeep_days = {keep_days}\nfatigue = {fatigue}");
@@ -238,6 +247,9 @@ mod tests {
         schema.attributes.items.insert("\"brand\"".into(), AttributeType::Text);
         let loyalty = FeatureSpec { scope: "user x \"brand\"".into(), measure: "rate".into(), days: 9 };
         schema.features.insert("a b".into(), loyalty.try_into().unwrap());
+        let played = CollectorMapping { event_type: Some("play".into()), item: Some("video.id".into()), value: None };
+        schema.collector.insert("Video Played".into(), played);
+        schema.collector.insert("Ping".into(), CollectorMapping::default());
         schema.anonymity_threshold = 5;
         schema.default_keep_days = Some(400);
         schema.product_attribute = Some("\"brand\"".into());
@@ -246,6 +258,7 @@ mod tests {
         assert_eq!(read.revision, None, "a file that is applied again later must not be refused for its age");
         let read = read.into_schema().unwrap();
         assert_eq!((read.types, read.attributes), (schema.types, schema.attributes));
+        assert_eq!(read.collector, schema.collector);
         assert_eq!(read.anonymity_threshold, 5);
         assert_eq!(read.default_keep_days, Some(400));
         assert_eq!(read.product_attribute, schema.product_attribute);

@@ -18,6 +18,7 @@ use docent_types::rules::{
     RESERVE_SHARES,
 };
 use docent_types::schema::MAX_TYPES;
+use docent_types::schema::collector::MAX_TRACKED_NAME_BYTES;
 use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
 use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS};
 use utoipa::openapi::{RefOr, Schema};
@@ -119,6 +120,10 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("Schema", "product_attribute", Text(1, MAX_NAME_BYTES)),
+    ("Schema", "collector", Entries(0, MAX_TYPES)),
+    ("CollectorMapping", "type", Text(1, MAX_NAME_BYTES)),
+    ("CollectorMapping", "item", Text(1, MAX_TRACKED_NAME_BYTES)),
+    ("CollectorMapping", "value", Text(1, MAX_TRACKED_NAME_BYTES)),
     ("EventType", "keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("DeclaredFeature", "days", Integer(1, MAX_WINDOW_DAYS)),
     ("RecommendationStoreSettings", "keep_days", Integer(1, MAX_STORED_DAYS)),

@@ -2,6 +2,7 @@
 
 use crate::external_schemas;
 use crate::recommendation_store::RecommendationStoreSettings;
+use docent_types::schema::collector;
 use docent_types::schema::feature::FeatureSpec;
 use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, SchemaSpec};
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,10 @@ pub struct Schema {
     /// show one variant of each product, hide whole products, and learn from all variants together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub product_attribute: Option<String>,
+    /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
+    /// `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub collector: BTreeMap<String, CollectorMapping>,
     /// Returns the effect of the change without applying it. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -82,6 +87,7 @@ impl From<SchemaSpec> for Schema {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            collector,
         } = spec;
         let features = features
             .into_iter()
@@ -98,6 +104,7 @@ impl From<SchemaSpec> for Schema {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
             dry_run: false,
         }
     }
@@ -115,6 +122,7 @@ impl From<Schema> for SchemaSpec {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            collector,
             ..
         } = schema;
         let features = features
@@ -131,7 +139,36 @@ impl From<Schema> for SchemaSpec {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
+    }
+}
+
+/// How the collector turns one kind of tracked event into events.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CollectorMapping {
+    /// The type of the stored events. Without one, the tracked event is ignored on purpose.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    pub event_type: Option<String>,
+    /// The path of the item's id within `properties`, with dots between its keys. A path that leads through a list,
+    /// such as `products.product_id`, makes one event of each element. By default the e-commerce properties are used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub item: Option<String>,
+    /// The path of the event's value within `properties`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+}
+
+impl From<collector::CollectorMapping> for CollectorMapping {
+    fn from(mapping: collector::CollectorMapping) -> CollectorMapping {
+        CollectorMapping { event_type: mapping.event_type, item: mapping.item, value: mapping.value }
+    }
+}
+
+impl From<CollectorMapping> for collector::CollectorMapping {
+    fn from(mapping: CollectorMapping) -> collector::CollectorMapping {
+        collector::CollectorMapping { event_type: mapping.event_type, item: mapping.item, value: mapping.value }
     }
 }
 

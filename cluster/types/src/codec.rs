@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The only format that this binary reads and writes. Formats 1 to 10 were abandoned before the first release.
-pub const FORMAT_VERSION: u8 = 31;
+pub const FORMAT_VERSION: u8 = 32;
 
 /// Encodes `value`, starting with the format version.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {

@@ -5,12 +5,14 @@
 //! | module | contents |
 //! |---|---|
 //! | [`attribute`] | the types of attributes |
+//! | [`collector`] | the mappings of tracked events to event types |
 //! | [`defaults`] | the event types of a new cluster |
 //! | [`feature`] | the ranker's time-window features |
 //! | [`recommendation_store`] | the settings of the recommendation store |
 //! | [`spec`] | the schema as users write it in JSON and TOML |
 
 pub mod attribute;
+pub mod collector;
 pub mod defaults;
 pub mod feature;
 pub mod recommendation_store;
@@ -21,6 +23,7 @@ use crate::error::{Error, Result};
 use crate::event;
 use crate::retention::validate_keep_days;
 use attribute::AttributeType;
+use collector::CollectorMappings;
 use feature::WindowFeatures;
 use recommendation_store::RecommendationStoreSettings;
 use serde::{Deserialize, Serialize};
@@ -59,6 +62,8 @@ pub struct Schema {
     pub default_keep_days: Option<u32>,
     /// The item attribute whose value makes items the variants of one product. See [`crate::product`].
     pub product_attribute: Option<String>,
+    /// How the collector stores tracked events, in addition to its built-in mappings.
+    pub collector: CollectorMappings,
 }
 
 /// Declared attributes, by name.
@@ -132,6 +137,7 @@ impl Default for Schema {
             anonymity_threshold: NO_ANONYMITY_THRESHOLD,
             default_keep_days: None,
             product_attribute: None,
+            collector: CollectorMappings::new(),
         }
     }
 }
@@ -175,6 +181,7 @@ impl Schema {
             return Err(Error::invalid(format!("user_attributes.{name}"), message));
         }
         self.validate_product_attribute()?;
+        collector::validate(&self.collector)?;
         feature::validate(&self.features, items)
     }
 
@@ -231,6 +238,7 @@ impl Schema {
         changes.extend(self.describe_new_user_id_attributes(new));
         changes.extend(describe_map_changes("user attribute ", &self.attributes.users, &new.attributes.users));
         changes.extend(describe_map_changes("feature ", &self.features, &new.features));
+        changes.extend(describe_map_changes("tracked event ", &self.collector, &new.collector));
         changes
             .extend(recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref()));
         if self.anonymity_threshold != new.anonymity_threshold {

@@ -1,6 +1,7 @@
 //! Converts the schema. The messages have the shape of [`SchemaSpec`], the form in which users write it.
 
 use crate::v1;
+use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::feature::FeatureSpec;
 use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, HidePolicySpec, SchemaSpec};
 use docent_types::schema::{FeedbackKind, Schema};
@@ -22,6 +23,7 @@ impl From<SchemaSpec> for v1::Schema {
             anonymity_threshold: spec.anonymity_threshold,
             default_keep_days: spec.default_keep_days,
             product_attribute: spec.product_attribute,
+            collector: spec.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }
 }
@@ -38,6 +40,18 @@ fn feature_to_proto(feature: FeatureSpec) -> v1::DeclaredFeature {
 fn feature_from_proto(feature: v1::DeclaredFeature) -> FeatureSpec {
     let v1::DeclaredFeature { scope, measure, days } = feature;
     FeatureSpec { scope, measure, days }
+}
+
+impl From<CollectorMapping> for v1::CollectorMapping {
+    fn from(mapping: CollectorMapping) -> v1::CollectorMapping {
+        v1::CollectorMapping { r#type: mapping.event_type, item: mapping.item, value: mapping.value }
+    }
+}
+
+impl From<v1::CollectorMapping> for CollectorMapping {
+    fn from(mapping: v1::CollectorMapping) -> CollectorMapping {
+        CollectorMapping { event_type: mapping.r#type, item: mapping.item, value: mapping.value }
+    }
 }
 
 impl From<&Schema> for v1::Schema {
@@ -82,6 +96,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             anonymity_threshold: schema.anonymity_threshold,
             default_keep_days: schema.default_keep_days,
             product_attribute: schema.product_attribute,
+            collector: schema.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         })
     }
 }

@@ -1,6 +1,7 @@
 //! The schema as users write it in JSON and TOML. Omitted fields get defaults, and unknown fields are rejected.
 
 use super::attribute::AttributeType;
+use super::collector::CollectorMappings;
 use super::feature::{FeatureSpec, WindowFeature};
 use super::recommendation_store::RecommendationStoreSettings;
 use super::{AttributeSchema, AttributeTypes, EventType, FeedbackKind, HidePolicy, MAX_HIDE_DAYS, RatingScale, Schema};
@@ -41,6 +42,9 @@ pub struct SchemaSpec {
     /// Features for the ranker, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub features: BTreeMap<String, FeatureSpec>,
+    /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub collector: CollectorMappings,
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommendations: Option<RecommendationStoreSettings>,
@@ -171,6 +175,7 @@ impl From<&Schema> for SchemaSpec {
             anonymity_threshold: Some(schema.anonymity_threshold).filter(|users| *users != NO_ANONYMITY_THRESHOLD),
             default_keep_days: schema.default_keep_days,
             product_attribute: schema.product_attribute.clone(),
+            collector: schema.collector.clone(),
         }
     }
 }
@@ -250,6 +255,7 @@ impl SchemaSpec {
             anonymity_threshold: self.anonymity_threshold.unwrap_or(NO_ANONYMITY_THRESHOLD),
             default_keep_days: self.default_keep_days,
             product_attribute: self.product_attribute,
+            collector: self.collector,
         };
         schema.validate()?;
         Ok(schema)

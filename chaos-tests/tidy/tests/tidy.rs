@@ -114,6 +114,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("forust-ml", &["docent-families"]),
     ("peg", &["docent-steering"]),
     ("parquet", &["docent-ingest"]),
+    ("object_store", &["docent"]),
+    ("rdkafka", &["docent"]),
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
     ("axum", &["docent-gateway"]),

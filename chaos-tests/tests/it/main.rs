@@ -15,6 +15,7 @@ mod blend;
 mod blocks_in_failover;
 mod browsers;
 mod business_rules;
+mod client_faults;
 mod client_tls;
 mod clients;
 mod cluster_kills;

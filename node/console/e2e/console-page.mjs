@@ -121,6 +121,18 @@ export class ConsolePage {
     await this.#resize(WIDE);
   }
 
+  /** Returns the number of lines that the text of an element takes on a phone. */
+  async countLinesOnPhone(locator) {
+    await this.#resize(NARROW);
+    const lineCount = await locator.evaluate((element) => {
+      const range = document.createRange();
+      range.selectNodeContents(element);
+      return range.getClientRects().length;
+    });
+    await this.#resize(WIDE);
+    return lineCount;
+  }
+
   async #findSeriousViolations(options) {
     // The policy does not apply to a script that the debugger evaluates, so the page runs under its real policy.
     if (await this.page.evaluate(() => window.axe === undefined)) {

@@ -325,6 +325,8 @@ describe("a new user on three nodes", () => {
     await region("Verdict").getByRole("heading", { name: "“treatment” wins" }).waitFor();
     await region("Verdict").getByText(String(USER_COUNT), { exact: true }).waitFor();
     await page.getByRole("table", { name: "Clicks" }).getByText("Higher").waitFor();
+    const armName = page.getByRole("table", { name: "Clicks" }).getByText("treatment", { exact: true });
+    assert.equal(await tab.countLinesOnPhone(armName), 1);
 
     await button("End").click();
     await confirm("End experiment");

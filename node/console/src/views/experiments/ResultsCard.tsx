@@ -32,7 +32,7 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
   const axisLimit = Math.max(...bounds.map(Math.abs));
   const isTrustworthy = experiment.verdict.outcome !== "invalid";
   const columns: Column<ExperimentArm>[] = [
-    { header: "Arm", cell: (arm) => arm.name },
+    { header: "Arm", cell: (arm) => <div className="arm-name">{arm.name}</div> },
     { header: "Total", kind: "number", isSecondary: true, cell: (arm) => formatCount(arm[metric].total) },
     {
       header: "Per user",

@@ -58,7 +58,7 @@ test: setup ## The whole test suite, real and simulated clusters included. TEST_
 	$(call run-tests,--tests,$(TEST_THREADS))
 	$(MAKE) --no-print-directory test-web
 
-.PHONY: setup-web test-binary test-web console-screenshots typescript-types
+.PHONY: setup-web test-binary test-web console-screenshots typescript-examples typescript-types
 setup-web: # Only the targets below need Node.js and Chromium.
 	@.ci/setup web
 
@@ -68,8 +68,14 @@ test-binary: setup
 
 NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 
-test-web: setup-web test-binary ## The last part of `make test`: the TypeScript client, and the console in Chromium
-	(cd clients/typescript && $(NPM_INSTALL) && npm test)
+typescript-examples: setup-web ## Pack the TypeScript client, install it into its examples, and compile those with tsc --strict
+	(cd clients/typescript && $(NPM_INSTALL) && npm run install-examples)
+
+test-clients: typescript-examples
+
+test-web: typescript-examples test-binary ## The last part of `make test`: the TypeScript client, and the console in Chromium
+	(cd clients/typescript && npm test)
+	cargo test --locked --workspace --test cluster -- --ignored typescript_client::a_restart
 	(cd node/console/e2e && $(NPM_INSTALL) && npm test)
 
 console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots

@@ -74,6 +74,7 @@ mod stored_recommendation_export;
 mod support;
 mod training;
 mod transitions;
+mod typescript_client;
 mod up;
 mod upgrade;
 mod uploads;

@@ -1,8 +1,32 @@
 // Calls a route by its method and path template. The generated types check the parameters, the body and the response.
 
-import { DocentError } from "./errors.js";
+import { ApiError, DocentError } from "./errors.js";
 import type { components, paths } from "./generated/openapi.js";
-import type { CallOptions, EncodedRequest, Transport } from "./transport.js";
+import { CallBudget, type CallDefaults, type CallOptions } from "./transport/budget.js";
+import type { EncodedRequest, FailoverTransport, RetryPolicy } from "./transport/failover.js";
+
+/** A node ends a write after ten seconds, unless it is configured otherwise. */
+export const DEFAULT_ATTEMPT_TIMEOUT_MS = 12_000;
+
+/**
+ * The routes with `POST` that only read, or whose repetition changes nothing. `/v1/events` is idempotent only if all
+ * events have ids, which `EventSender` ensures.
+ */
+const IDEMPOTENT_POSTS = new Set<string>([
+  "/v1/explain",
+  "/v1/imports:preview",
+  "/v1/imports:upload",
+  "/v1/items",
+  "/v1/items/{id}/users:check",
+  "/v1/items/{id}:restore",
+  "/v1/items/{id}:take-down",
+  "/v1/recommend",
+  "/v1/recommend:batch",
+  "/v1/recommend:preview",
+  "/v1/recommend:rows",
+  "/v1/users",
+  "/v1/users/{id}/merge",
+] satisfies PathFor<"post">[]);
 
 /** Every type of the API, by its name in the OpenAPI document. */
 export type Schemas = components["schemas"];
@@ -48,21 +72,29 @@ interface UntypedParts {
 
 /** Encodes requests for a transport and decodes their responses. */
 export class RouteCaller {
-  readonly #transport: Transport;
+  readonly #transport: FailoverTransport;
+  readonly #defaults: CallDefaults;
 
-  constructor(transport: Transport) {
+  constructor(transport: FailoverTransport, defaults: CallDefaults) {
     this.#transport = transport;
+    this.#defaults = defaults;
   }
 
-  /** Calls a route that responds with JSON. */
+  /** Starts the clock of a call. Requests that get the result as their options share its limits. */
+  startCall(options: CallOptions = {}): CallBudget {
+    return options instanceof CallBudget ? options : new CallBudget(options, this.#defaults);
+  }
+
+  /** Calls a route that responds with JSON. `policy` replaces what follows from the method and the path. */
   async json<Method extends HttpMethod, Path extends PathFor<Method>>(
     method: Method,
     template: Path,
     parts: RequestParts<Method, Path>,
-    options: CallOptions = {},
+    options?: CallOptions,
+    policy?: Partial<RetryPolicy>,
   ): Promise<ResponseOf<Method, Path>> {
-    const request = encodeRequest(method, template, parts as UntypedParts);
-    const body = await this.#transport.send(request, options);
+    const request = { ...encodeRequest(method, template, parts as UntypedParts), ...policy };
+    const body = await this.#transport.send(request, this.startCall(options));
     try {
       return JSON.parse(body);
     } catch (cause) {
@@ -71,8 +103,20 @@ export class RouteCaller {
   }
 
   /** Reads a route that responds with text. */
-  text(template: PathFor<"get">, options: CallOptions = {}): Promise<string> {
-    return this.#transport.send(encodeRequest("get", template, {}), options);
+  async text(template: PathFor<"get">, options?: CallOptions): Promise<string> {
+    return this.#transport.send(encodeRequest("get", template, {}), this.startCall(options));
+  }
+}
+
+/** Awaits a deletion. If a retry finds nothing because an earlier attempt got through, this returns `result`. */
+export async function awaitDeletion<T>(deletion: Promise<T>, result: T): Promise<T> {
+  try {
+    return await deletion;
+  } catch (error) {
+    if (error instanceof ApiError && error.kind === "not_found" && error.isOutcomeUnknown) {
+      return result;
+    }
+    throw error;
   }
 }
 
@@ -88,15 +132,21 @@ export abstract class Resource {
 function encodeRequest(method: HttpMethod, template: string, parts: UntypedParts): EncodedRequest {
   const path = template.replace(/\{(\w+)\}/g, (_, name: string) => encodePathSegment(name, parts.path?.[name]));
   const body = parts.body === undefined ? undefined : JSON.stringify(parts.body);
-  return { method: method.toUpperCase(), target: path + encodeQuery(parts.query), body };
+  return {
+    method: method.toUpperCase(),
+    target: path + encodeQuery(parts.query),
+    body,
+    isIdempotent: method !== "post" || IDEMPOTENT_POSTS.has(template),
+    attemptTimeoutMs: DEFAULT_ATTEMPT_TIMEOUT_MS,
+  };
 }
 
 function encodePathSegment(name: string, value: string | number | undefined): string {
-  // URL parsers remove the segments `.` and `..` even if they are percent-encoded, so another route would be called.
-  if (value === undefined || value === "" || value === "." || value === "..") {
-    throw new TypeError(`the path parameter ${name} must not be empty, "." or ".."`);
+  if (value === undefined || value === null || value === "") {
+    throw new TypeError(`the path parameter ${name} must not be empty`);
   }
-  return encodeURIComponent(value);
+  // Unencoded, these segments would refer to another path.
+  return value === "." || value === ".." ? "%2E".repeat(value.length) : encodeURIComponent(value);
 }
 
 function encodeQuery(query: Record<string, unknown> = {}): string {
@@ -104,7 +154,7 @@ function encodeQuery(query: Record<string, unknown> = {}): string {
   for (const [name, value] of Object.entries(query)) {
     // A list repeats its parameter, and a missing value leaves it out.
     for (const element of [value ?? []].flat()) {
-      pairs.push(`${name}=${encodeURIComponent(String(element))}`);
+      pairs.push(`${encodeURIComponent(name)}=${encodeURIComponent(String(element))}`);
     }
   }
   return pairs.length === 0 ? "" : `?${pairs.join("&")}`;

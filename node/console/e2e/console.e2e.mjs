@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { DocentClient } from "../../../clients/typescript/dist/index.js";
+import { DocentClient } from "../../../clients/typescript/dist/node.js";
 import { LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
 import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
 import { findOrGenerateMovieLens } from "./movielens.mjs";
@@ -100,7 +100,7 @@ describe("a new user on three nodes", () => {
     scratchDir = await mkdtemp(join(tmpdir(), "docent-console-"));
     movieLens = await findOrGenerateMovieLens(scratchDir);
     cluster = await LocalCluster.start({ nodeCount: 3, environment: LONG_DEADLINES });
-    client = new DocentClient({ baseUrl: cluster.url, timeoutMs: TIMEOUT_MS });
+    client = new DocentClient({ nodes: cluster.url, timeoutMs: TIMEOUT_MS });
     await openTab([`${cluster.url}/`]);
   });
 
@@ -381,7 +381,7 @@ describe("a new user on three nodes", () => {
     await eventually(async () => assert.equal(await nodes.getByText("Up", { exact: true }).count(), 3));
     await tab.inspect("cluster");
 
-    const { node: killedId } = await new DocentClient({ baseUrl: cluster.nodeUrls[2] }).cluster.get();
+    const { node: killedId } = await new DocentClient({ nodes: cluster.nodeUrls[2] }).cluster.get();
     cluster.kill("node-3");
     await page
       .getByRole("group", { name: `Node ${killedId}` })
@@ -427,7 +427,7 @@ describe("a secure cluster behind a proxy with a path prefix", () => {
     };
     cluster = await LocalCluster.start({ nodeCount: 1, isSecure: true, environment });
     url = await startProxy(cluster, "/tools/docent/");
-    client = new DocentClient({ baseUrl: url, apiKey: cluster.adminKey, timeoutMs: TIMEOUT_MS });
+    client = new DocentClient({ nodes: url, apiKey: cluster.adminKey, timeoutMs: TIMEOUT_MS });
     await openTab([url, `${allowedOrigin}/`]);
   });
 

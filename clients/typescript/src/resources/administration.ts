@@ -2,7 +2,7 @@
 
 import type * as api from "../generated/openapi.js";
 import { Resource } from "../routes.js";
-import type { CallOptions } from "../transport.js";
+import type { CallOptions } from "../transport/budget.js";
 
 /** The cluster's members and shards. */
 export class ClusterResource extends Resource {
@@ -16,7 +16,7 @@ export class ClusterResource extends Resource {
     return this.routes.json("post", "/v1/placement", { body: change }, options);
   }
 
-  /** Returns the metrics of the node that is called, in the text format of Prometheus. */
+  /** Returns the metrics of one node, in the text format of Prometheus. */
   metrics(options?: CallOptions): Promise<string> {
     return this.routes.text("/metrics", options);
   }

@@ -1,8 +1,8 @@
 // The calls that run experiments and read their results.
 
 import type * as api from "../generated/openapi.js";
-import { Resource } from "../routes.js";
-import type { CallOptions } from "../transport.js";
+import { awaitDeletion, Resource } from "../routes.js";
+import type { CallOptions } from "../transport/budget.js";
 
 /** Experiments, which split users between scenarios or model versions. */
 export class ExperimentsResource extends Resource {
@@ -28,6 +28,6 @@ export class ExperimentsResource extends Resource {
 
   /** Removes an experiment that has ended, with its results. */
   delete(name: string, options?: CallOptions): Promise<api.Empty> {
-    return this.routes.json("delete", "/v1/experiments/{name}", { path: { name } }, options);
+    return awaitDeletion(this.routes.json("delete", "/v1/experiments/{name}", { path: { name } }, options), {});
   }
 }

@@ -1,18 +1,18 @@
 // The calls that import files. A node keeps no state during an upload, so the client carries a cursor between chunks.
 
-import { ApiError, ConnectionError, TimeoutError } from "../errors.js";
 import type * as api from "../generated/openapi.js";
 import { Resource } from "../routes.js";
-import type { CallOptions } from "../transport.js";
+import type { CallOptions } from "../transport/budget.js";
 
 /** The most that a preview accepts. Sending this much makes its sample that of `docent import`. */
 const PREVIEW_BYTES = 4 << 20;
 
 /** A chunk can have megabytes, which take long on a slow uplink. */
-const DEFAULT_UPLOAD_TIMEOUT_MS = 120_000;
+const UPLOAD_POLICY = { attemptTimeoutMs: 120_000 };
+const DEFAULT_UPLOAD_TIMEOUT_MS = 300_000;
 
-const MAX_CHUNK_ATTEMPTS = 8;
-const RETRY_PAUSE_MS = 1000;
+/** With the pauses between them, these attempts outlast the restart of a node. */
+const DEFAULT_CHUNK_ATTEMPTS = 25;
 
 /** Imports of CSV and JSON Lines files. */
 export class ImportsResource extends Resource {
@@ -24,7 +24,7 @@ export class ImportsResource extends Resource {
   /** Returns how a file would be read, judging by its beginning. Nothing is stored. */
   async preview(file: File, reading: api.UploadOptions = {}, options?: CallOptions): Promise<api.ImportPreview> {
     const body = await describeFile(file, reading);
-    return this.routes.json("post", "/v1/imports:preview", { body }, withUploadTimeout(options));
+    return this.routes.json("post", "/v1/imports:preview", { body }, withUploadTimeout(options), UPLOAD_POLICY);
   }
 
   /**
@@ -42,13 +42,14 @@ export class ImportsResource extends Resource {
     options?: CallOptions,
   ): AsyncGenerator<api.UploadProgress> {
     const callOptions = withUploadTimeout(options);
+    const chunkOptions = { ...callOptions, maxAttempts: callOptions.maxAttempts ?? DEFAULT_CHUNK_ATTEMPTS };
     const start = await describeFile(file, reading);
     let progress = await this.routes.json("post", "/v1/imports:start", { body: start }, callOptions);
     yield progress;
     while (progress.next) {
       const { cursor, offset, length } = progress.next;
       const body = { cursor, data: await toBase64(file.slice(offset, offset + length)) };
-      progress = await withRetries(() => this.routes.json("post", "/v1/imports:upload", { body }, callOptions));
+      progress = await this.routes.json("post", "/v1/imports:upload", { body }, chunkOptions, UPLOAD_POLICY);
       yield progress;
     }
   }
@@ -75,25 +76,4 @@ async function toBase64(blob: Blob): Promise<string> {
     pieces.push(String.fromCharCode(...bytes.subarray(start, start + PIECE_BYTES)));
   }
   return btoa(pieces.join(""));
-}
-
-async function withRetries<T>(call: () => Promise<T>): Promise<T> {
-  for (let attempt = 1; ; attempt++) {
-    try {
-      return await call();
-    } catch (error) {
-      if (attempt === MAX_CHUNK_ATTEMPTS || !isTransient(error)) {
-        throw error;
-      }
-      const requestedPauseMs = error instanceof ApiError ? error.retryAfterMs : undefined;
-      await new Promise((resolve) => setTimeout(resolve, Math.max(requestedPauseMs ?? 0, attempt * RETRY_PAUSE_MS)));
-    }
-  }
-}
-
-function isTransient(error: unknown): boolean {
-  if (error instanceof ApiError) {
-    return [429, 502, 503, 504].includes(error.status);
-  }
-  return error instanceof ConnectionError || error instanceof TimeoutError;
 }

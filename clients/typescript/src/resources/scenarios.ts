@@ -1,8 +1,8 @@
 // The calls that manage scenarios.
 
 import type * as api from "../generated/openapi.js";
-import { Resource } from "../routes.js";
-import type { CallOptions } from "../transport.js";
+import { awaitDeletion, Resource } from "../routes.js";
+import type { CallOptions } from "../transport/budget.js";
 
 /** Business rules and re-ranking options that are stored under a name. */
 export class ScenariosResource extends Resource {
@@ -23,6 +23,6 @@ export class ScenariosResource extends Resource {
 
   /** Removes a scenario. */
   delete(name: string, options?: CallOptions): Promise<api.Empty> {
-    return this.routes.json("delete", "/v1/scenarios/{name}", { path: { name } }, options);
+    return awaitDeletion(this.routes.json("delete", "/v1/scenarios/{name}", { path: { name } }, options), {});
   }
 }

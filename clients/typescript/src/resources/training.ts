@@ -1,8 +1,23 @@
 // The calls that train models and choose the one that serves.
 
+import { ApiError, DocentError, TimeoutError } from "../errors.js";
 import type * as api from "../generated/openapi.js";
-import { Resource, type QueryOf } from "../routes.js";
-import type { CallOptions } from "../transport.js";
+import { awaitDeletion, Resource, type QueryOf } from "../routes.js";
+import { sleep, type CallOptions } from "../transport/budget.js";
+
+const POLL_INTERVAL_MS = 250;
+/** For this long, a node may not know a job that another node has just queued. */
+const MAX_METADATA_LAG_MS = 10_000;
+
+/** The options of a call that waits for a training job. */
+export interface WaitOptions {
+  /** Ends the wait, but not the job. */
+  signal?: AbortSignal | undefined;
+  /** The limit for the whole wait, in milliseconds. By default there is none. */
+  timeoutMs?: number | undefined;
+  /** Receives the job after each poll. */
+  onProgress?: ((job: api.Job) => void) | undefined;
+}
 
 /** Training jobs. */
 export class JobsResource extends Resource {
@@ -19,6 +34,66 @@ export class JobsResource extends Resource {
   /** Queues a job and returns at once. Settings that are left out have their defaults. */
   start(settings: api.TrainSettings = {}, options?: CallOptions): Promise<api.Job> {
     return this.routes.json("post", "/v1/jobs", { body: settings }, options);
+  }
+
+  /**
+   * Waits until a job's model is live, and returns the model. It is `staged` instead if the settings have
+   * `activate: false`, or if it is worse than the live one, as `held_back` then explains.
+   *
+   * Throws a `DocentError` if the job fails or is cancelled, and a `TimeoutError` if the time is up first.
+   */
+  async wait(jobId: number, { signal, timeoutMs = Infinity, onProgress }: WaitOptions = {}): Promise<api.Model> {
+    const budget = this.routes.startCall({ timeoutMs });
+    const startedMs = performance.now();
+    while (budget.remainingMs > 0) {
+      const mayBeUnknown = performance.now() - startedMs < MAX_METADATA_LAG_MS;
+      const job = await this.#find(jobId, mayBeUnknown, signal);
+      if (job) {
+        onProgress?.(job);
+        const model = await this.#finishedModel(job, signal);
+        if (model) {
+          return model;
+        }
+      }
+      await sleep(Math.min(POLL_INTERVAL_MS, budget.remainingMs), signal);
+    }
+    throw new TimeoutError(`job ${jobId} has not finished within ${timeoutMs} ms; it goes on unless you cancel it`);
+  }
+
+  async #find(jobId: number, mayBeUnknown: boolean, signal: AbortSignal | undefined): Promise<api.Job | undefined> {
+    try {
+      return await this.get(jobId, { signal });
+    } catch (error) {
+      if (mayBeUnknown && error instanceof ApiError && error.kind === "not_found") {
+        return undefined;
+      }
+      throw error;
+    }
+  }
+
+  /** Returns the job's model if its state will not change by itself any more. */
+  async #finishedModel(job: api.Job, signal: AbortSignal | undefined): Promise<api.Model | undefined> {
+    if (job.state === "failed" || job.state === "cancelled") {
+      throw new DocentError(`job ${job.id} ${job.state === "failed" ? `failed: ${job.error}` : "was cancelled"}`);
+    }
+    if (job.state !== "succeeded") {
+      return undefined;
+    }
+    const { models } = await this.routes.json("get", "/v1/models", {}, { signal });
+    const model = models.find(({ version }) => version === job.version);
+    if (!model) {
+      // Either this node has not heard of the version yet, or newer ones have replaced it.
+      if (models.some(({ version }) => version > (job.version ?? 0))) {
+        throw new DocentError(`version ${job.version} of job ${job.id} is no longer kept`);
+      }
+      return undefined;
+    }
+    if (model.state === "failed") {
+      throw new DocentError(`version ${model.version} of job ${job.id} failed: ${model.error}`);
+    }
+    const staysStaged = job.settings.activate === false || Boolean(model.held_back);
+    const isPending = model.state === "validated" || (model.state === "staged" && !staysStaged);
+    return isPending ? undefined : model;
   }
 
   /** Cancels a job that is queued or running. */
@@ -63,7 +138,7 @@ export class SchedulesResource extends Resource {
 
   /** Removes a schedule. */
   delete(name: string, options?: CallOptions): Promise<api.Empty> {
-    return this.routes.json("delete", "/v1/schedules/{name}", { path: { name } }, options);
+    return awaitDeletion(this.routes.json("delete", "/v1/schedules/{name}", { path: { name } }, options), {});
   }
 }
 

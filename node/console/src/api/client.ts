@@ -6,4 +6,10 @@ import { session } from "./session";
 /** The address of the API, with any path prefix that a proxy has added. It ends in a slash. */
 export const API_URL = new URL(".", location.href);
 
-export const client = new DocentClient({ baseUrl: API_URL, apiKey: () => session.get().apiKey, timeoutMs: 15_000 });
+// A view shows an outage at once, and its next poll is the retry.
+export const client = new DocentClient({
+  nodes: API_URL,
+  apiKey: () => session.get().apiKey,
+  timeoutMs: 15_000,
+  maxAttempts: 1,
+});

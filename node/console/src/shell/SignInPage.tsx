@@ -17,7 +17,7 @@ async function verifyKey(apiKey: string): Promise<string> {
   if (!apiKey.startsWith(SECRET_KEY_PREFIX)) {
     throw new Error(`the console needs a secret key, which has the form ${SECRET_KEY_PREFIX}…`);
   }
-  await new DocentClient({ baseUrl: API_URL, apiKey }).caller();
+  await new DocentClient({ nodes: API_URL, maxAttempts: 1, apiKey }).caller();
   return apiKey;
 }
 

@@ -14,7 +14,7 @@ interface CurlDialogProps {
 
 export function CurlDialog({ request, version, onClose }: CurlDialogProps) {
   const needsKey = useCaller().data?.are_keys_required ?? true;
-  const command = toCurlCommand(request, { baseUrl: client.baseUrl, needsKey, version });
+  const command = toCurlCommand(request, { baseUrl: client.nodes[0]!, needsKey, version });
   return (
     <Dialog title="Copy as curl" isWide onClose={onClose}>
       <CodeBlock label="the command" text={command} />

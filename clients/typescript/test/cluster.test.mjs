@@ -1,0 +1,201 @@
+// Tests the client and its examples against a real node with TLS and API keys.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before, describe, it } from "node:test";
+import { DocentClient, TlsError } from "../dist/node.js";
+import { createUserToken } from "../dist/tokens.js";
+import { logIn } from "../examples/dist/login.cjs";
+import { BINARY, LocalCluster } from "../scripts/local-cluster.mjs";
+import { GENERATED_FILE, renderTypes } from "../scripts/render-types.mjs";
+import { eventually, runNode, startServer, TIMEOUT_MS } from "./support.mjs";
+
+const DAY_MS = 86_400_000;
+const LONG_DEADLINES = { DOCENT_NODE__GATEWAY__DEADLINE_MS_DEFAULT: "30000" };
+
+const idsOf = (list) => list.items.map((item) => item.id);
+
+/** Visitors compare cameras or tents, and every third one buys one, with a memory card or with pegs. */
+function* shopEvents() {
+  for (let user = 0; user < 60; user++) {
+    const [kind, extra] = user % 2 ? ["tent", "pegs"] : ["camera", "card"];
+    const visit = { user_id: `u${user}`, session_id: `visit-${user}` };
+    const startMs = Date.now() - (1 + (user % 19)) * DAY_MS;
+    const itemAt = (step) => `${kind}-${((user >> 1) + step) % 8}`;
+    for (let step = 0; step < 5; step++) {
+      yield { ...visit, item_id: itemAt(step), timestamp: new Date(startMs + 60_000 * step) };
+    }
+    for (const item_id of user % 3 === 0 ? [itemAt(0), extra] : []) {
+      yield { ...visit, item_id, type: "purchase", timestamp: startMs + 600_000 };
+    }
+  }
+}
+
+describe("with a real node", () => {
+  let cluster;
+  let client;
+  let scratchDir;
+
+  function connect(options) {
+    return new DocentClient({ nodes: cluster.url, ca: cluster.caCertificate, timeoutMs: TIMEOUT_MS, ...options });
+  }
+
+  before(async () => {
+    scratchDir = await mkdtemp(join(tmpdir(), "docent-client-"));
+    cluster = await LocalCluster.start({ nodeCount: 1, isSecure: true, environment: LONG_DEADLINES });
+    client = connect({ apiKey: cluster.adminKey });
+  });
+  after(async () => {
+    await cluster?.stop();
+    await rm(scratchDir, { recursive: true });
+  });
+
+  it("the generated types are those of the server's OpenAPI document", async () => {
+    const expected = await renderTypes(await client.request("get", "/v1/openapi.json", {}));
+    const committed = await readFile(GENERATED_FILE, "utf8");
+    assert.ok(committed === expected, "the generated types are stale; run `make typescript-types`");
+  });
+
+  it("a trained model serves every kind of list", async () => {
+    await client.events.send(shopEvents());
+    const model = await client.train({}, { timeoutMs: TIMEOUT_MS });
+    assert.equal(model.state, "live");
+
+    assert.equal((await client.recommend({ user_id: "u1" })).model.version, model.version);
+    assert.match(idsOf(await client.similar("tent-1", { n: 1 }))[0], /^tent-/);
+    assert.deepEqual(idsOf(await client.boughtTogether(["camera-0", "camera-3"], { n: 1 })), ["card"]);
+    assert.deepEqual(idsOf(await client.buyAgain("u0")).sort(), ["camera-0", "card"]);
+    await eventually(async () => {
+      const lists = [client.popular({ n: 2 }), client.trending({ n: 2, window: "4w" }), client.onboarding({ n: 2 })];
+      assert.equal((await Promise.all(lists)).flatMap(idsOf).length, 6);
+    });
+
+    const batch = await client.recommendBatch([{ user_id: "u1" }, { user_id: "u2", filter: "price <" }]);
+    assert.ok(batch.results[0].answer && batch.results[1].error.kind === "invalid");
+    const page = await client.recommendRows({ user_id: "u0", rows: [{ n: 3 }, { list: "popular", n: 3 }] });
+    assert.equal(new Set(page.results.flatMap(({ answer }) => idsOf(answer))).size, 6);
+    const { users } = await client.audience("tent-1", { n: 3 });
+    assert.equal(users.length, 3);
+  });
+
+  it("waiting for a job that was cancelled throws", async () => {
+    const job = await client.jobs.start();
+    await client.jobs.cancel(job.id);
+    await assert.rejects(client.jobs.wait(job.id), /was cancelled/);
+  });
+
+  it("the example of a backend runs with its settings in the environment", async () => {
+    const caFile = join(scratchDir, "ca.pem");
+    await writeFile(caFile, cluster.caCertificate);
+    const environment = {
+      DOCENT_NODES: new URL(cluster.url).host,
+      DOCENT_KEY: cluster.adminKey,
+      DOCENT_CA_FILE: caFile,
+    };
+    const { code, stdout, stderr } = await runNode(["dist/backend.js"], environment);
+    assert.deepEqual([code, stderr], [0, ""]);
+    assert.match(stdout, /camera|tent/);
+    assert.equal((await client.users.events("ada")).events[0].item_id, "sencha");
+  });
+
+  it("an id with reserved characters reaches the server unchanged, in a path and in a list", async () => {
+    for (const id of ["a/b?c#d%2F e+f,g&é😀:restore", ".", ".."]) {
+      await client.items.put(id, { title: "Lamp" });
+      await client.items.takeDown(id);
+      const item = await client.items.get(id);
+      assert.deepEqual([item.item_id, item.is_taken_down], [id, true]);
+
+      await client.items.restore(id);
+      await client.events.send([{ user_id: id, item_id: id, event_id: id, type: "like" }]);
+      const path = { user: "ben", item: id };
+      const query = { exclude_ids: ["other", id], filter: undefined };
+      const explanation = await client.request("get", "/v1/explain/{user}/{item}", { path, query });
+      assert.equal(explanation.verdict, "excluded");
+      assert.deepEqual(await client.events.delete(id, id), { events: 1 });
+    }
+  });
+
+  it("bulk writes are split, listings are joined, and an error names the caller's index", async () => {
+    const items = Array.from({ length: 1200 }, (_, index) => ({ item_id: `bulk-${index}` }));
+    await client.items.putMany(items);
+    let listedCount = 0;
+    for await (const item of client.items.iterate()) {
+      listedCount += item.item_id.startsWith("bulk-") ? 1 : 0;
+    }
+    assert.equal(listedCount, items.length);
+    await assert.rejects(client.items.putMany([...items, { item_id: "" }]), { field: /^items\[1200\]/ });
+    assert.deepEqual(await client.items.changeMany([{ item_id: "absent", title: "A" }]), { missing: ["absent"] });
+  });
+
+  it("a malformed or rejected event is reported, and the rest of its batch is stored", async () => {
+    const errors = [];
+    const tracking = connect({ apiKey: cluster.adminKey, onError: (error) => errors.push(error) });
+    const faults = [{}, { colour: "red" }, {}, { value: "high" }, { item_id: "" }, {}];
+    faults.forEach((fault, position) => {
+      tracking.events.track({ user_id: "cleo", item_id: "card", position: position + 1, ...fault });
+    });
+    await tracking.close();
+    const positionsOf = (events) => events.map((event) => event.position).sort();
+    assert.deepEqual(positionsOf(errors.flatMap((error) => error.unsentEvents)), [2, 4, 5]);
+    assert.deepEqual(positionsOf((await client.users.events("cleo")).events), [1, 3, 6]);
+  });
+
+  it("a queued event outlasts neither an opt-out nor an erasure", async () => {
+    const tracking = connect({ apiKey: cluster.adminKey, flushIntervalMs: TIMEOUT_MS });
+    await client.users.putMany([{ user_id: "dan" }, { user_id: "eve" }]);
+    tracking.events.track({ user_id: "dan", item_id: "card" });
+    tracking.events.track({ user_id: "eve", item_id: "card" });
+    await client.users.setConsent("dan", { collect: false, recommend: true, train: true });
+    const { receipt_id } = await client.users.erase("eve");
+    await tracking.close();
+
+    assert.deepEqual(tracking.events.counts, { queued: 0, delivered: 0, ignored: 2, dropped: 0 });
+    assert.deepEqual((await client.users.export("dan")).events, []);
+    assert.equal((await client.users.erasureReceipt(receipt_id)).receipt_id, receipt_id);
+    await assert.rejects(client.users.get("eve"), { name: "ApiError", status: 404, kind: "not_found" });
+  });
+
+  it("a user token has the bytes of the server's, and acts for its user only", async (context) => {
+    const signingKey = (await client.keys.create({ kind: "signing" })).secret;
+    const keyFile = join(scratchDir, "signing.key");
+    await writeFile(keyFile, signingKey, { mode: 0o600 });
+    const userId = 'zoë "/\\😀';
+    const signFlags = ["keys", "sign", userId, "--signing-key-file", keyFile, "--scenario", "home"];
+    const serverToken = execFileSync(BINARY, signFlags, { encoding: "utf8", stdio: "pipe" }).trim();
+    const { exp } = JSON.parse(Buffer.from(serverToken.split(".")[1], "base64url"));
+    const clock = context.mock.method(Date, "now", () => exp * 1000 - 15 * 60_000);
+    assert.equal(createUserToken(`${signingKey}\n`, userId, { scenarios: ["home"] }), serverToken);
+    clock.mock.mockImplementation(() => 0);
+    const expiredToken = createUserToken(signingKey, "finn");
+    clock.mock.restore();
+
+    await client.events.send([{ user_id: "publishable:v1", item_id: "card" }]);
+    const tokens = [expiredToken, await logIn(client, signingKey, "finn", "v1")];
+    const browser = connect({ userToken: () => tokens.shift() });
+    await browser.events.send([{ user_id: "finn", item_id: "pegs" }]);
+    assert.equal((await client.users.events("finn")).events.length, 2);
+    await assert.rejects(browser.recommend({ user_id: "ada" }), { kind: "permission_denied" });
+
+    assert.throws(() => createUserToken(cluster.adminKey, "finn"), TypeError);
+    assert.throws(() => createUserToken(signingKey, undefined), TypeError);
+    assert.throws(() => createUserToken(signingKey, "finn", { scenario: "home" }), TypeError);
+    assert.throws(() => createUserToken(signingKey, "finn", { expiresInMs: 2 * DAY_MS }), RangeError);
+  });
+
+  it("a mistake with TLS or a key fails without retries, and says what to do", async (context) => {
+    const withoutLimit = { timeoutMs: Infinity };
+    await assert.rejects(connect({ ca: undefined }).popular({}, withoutLimit), { name: "TlsError", message: /set ca/ });
+    const plainUrl = (await startServer(context, () => ({}))).url.replace("http:", "https:");
+    await assert.rejects(connect({ nodes: plainUrl }).popular({}, withoutLimit), TlsError);
+    await assert.rejects(connect({ nodes: cluster.url.replace("https:", "http:") }).popular(), { field: "tls" });
+    await assert.rejects(connect({ apiKey: "wrong" }).popular({}, withoutLimit), { kind: "unauthenticated" });
+  });
+
+  it("a rejected request throws an error with its status, kind and field", async () => {
+    const call = client.recommend({ user_id: "ada", filter: "price <" });
+    await assert.rejects(call, { name: "ApiError", status: 400, kind: "invalid", field: "filter", message: /column/ });
+  });
+});

@@ -70,8 +70,8 @@ const OPTION_NAMES = Object.keys({
 export type ListRequest = Omit<api.RecommendRequest, "list" | "item_ids" | "events">;
 
 /**
- * A client for one Docent cluster. Requests and responses are the API's JSON objects. A call goes to the nodes in turn,
- * and is repeated on another one if that is safe. If it still fails, it throws a `DocentError`.
+ * A client for one Docent cluster. Requests and responses are the API's JSON objects. A call goes to the least busy
+ * node, and is repeated on another one if that is safe. If it still fails, it throws a `DocentError`.
  *
  * @example
  * const client = new DocentClient({ nodes: ["127.0.0.1:7501", "127.0.0.1:7502"] });

@@ -55,6 +55,17 @@ for (const [name, options] of Object.entries({ "node:http": {}, fetch: { fetch }
       });
     }
 
+    it("a node that has not answered one call gets no further ones while another node is idle", async (context) => {
+      const [hung, healthy] = [await startServer(context, hang), await startServer(context, succeed)];
+      const client = connect([hung.url, healthy.url], { maxAttempts: 1, timeoutMs: Infinity });
+      const controller = new AbortController();
+      await Promise.any([1, 2].map(() => client.popular({}, { signal: controller.signal })));
+      for (let call = 0; call < 4; call++) {
+        await client.popular({}, { timeoutMs: 30_000 });
+      }
+      controller.abort();
+    });
+
     it("a call that must not be repeated passes over nodes that are dead or hang", async (context) => {
       const [hung, healthy] = [await startServer(context, hang), await startServer(context, () => ({ id: 1 }))];
       const client = connect([hung.url, DEAD_NODE, healthy.url]);
@@ -162,6 +173,19 @@ describe("addresses and options", () => {
 });
 
 describe("the state that a client keeps", () => {
+  it("a burst of calls waits in the client instead of opening ever more connections", async (context) => {
+    let open;
+    const opened = new Promise((resolve) => (open = resolve));
+    const server = await startServer(context, () => opened);
+    const client = new DocentClient({ nodes: server.url, maxAttempts: 1 });
+    const calls = Array.from({ length: 100 }, () => client.popular());
+    await eventually(() => assert.equal(server.requests.length, 64));
+    await assert.rejects(client.popular({}, { timeoutMs: 50 }), { message: /not sent/, isOutcomeUnknown: false });
+    assert.equal(server.requests.length, 64);
+    open(LIST);
+    await Promise.all(calls);
+  });
+
   it("a deletion whose first response was lost has succeeded", async (context) => {
     const server = await startServer(context, (request, response) =>
       server.requests.length === 1 ? breakConnection(request) : failWith(response, 404, "not_found"),

@@ -5,14 +5,12 @@ import { Buffer } from "node:buffer";
 import * as http from "node:http";
 import * as https from "node:https";
 import type { Socket } from "node:net";
-import { TLSSocket } from "node:tls";
+import { createSecureContext, TLSSocket } from "node:tls";
 import { ConnectionError, TlsError } from "../errors.js";
 import type { HttpClient, HttpRequest, HttpResponse } from "../transport/http.js";
 
 const AGENT_OPTIONS: http.AgentOptions = {
   keepAlive: true,
-  // For each node, which by default serves 256 queries at a time.
-  maxSockets: 128,
   // This closes idle connections before a node does, which is after 90 seconds.
   timeout: 60_000,
 };
@@ -28,7 +26,9 @@ export class NodeHttpClient implements HttpClient {
   /** `ca` is the PEM text of the CAs to trust in place of Node's. */
   constructor(ca: string | undefined) {
     this.hasPrivateCa = ca !== undefined;
-    this.#tlsAgent = new https.Agent({ ...AGENT_OPTIONS, ca });
+    // Without a shared context, each connection would build its own, and parse the CAs again.
+    const secureContext = createSecureContext({ ca });
+    this.#tlsAgent = new https.Agent({ ...AGENT_OPTIONS, secureContext });
   }
 
   send(request: HttpRequest, signal: AbortSignal): Promise<HttpResponse> {
@@ -59,7 +59,6 @@ export class NodeHttpClient implements HttpClient {
       });
       outgoing.once("response", (incoming) => readResponse(incoming).then(resolve, fail));
       outgoing.on("error", fail);
-      // Node's option `signal` would not end a request that is waiting for a free socket.
       signal.addEventListener("abort", () => fail(new Error("the request was aborted")));
       outgoing.end(request.body);
     });

@@ -5,6 +5,7 @@ import { withTimeLimit, type CallBudget } from "./budget.js";
 import type { Credentials } from "./credentials.js";
 import type { HttpClient, HttpRequest, HttpResponse } from "./http.js";
 import type { ClusterNode, NodePool } from "./nodes.js";
+import { RequestSlots } from "./slots.js";
 
 const PROBE_TIMEOUT_MS = 2000;
 
@@ -25,6 +26,7 @@ export class FailoverTransport {
   readonly #pool: NodePool;
   readonly #http: HttpClient;
   readonly #credentials: Credentials;
+  readonly #slots = new RequestSlots();
 
   constructor(pool: NodePool, http: HttpClient, credentials: Credentials) {
     this.#pool = pool;
@@ -35,14 +37,23 @@ export class FailoverTransport {
   /** Returns the body of a successful response. Throws a `DocentError`, or the reason of an aborted signal. */
   async send(request: EncodedRequest, budget: CallBudget): Promise<string> {
     budget.signal?.throwIfAborted();
-    this.#probeSuspectNodes();
+    await this.#slots.acquire(budget);
+    try {
+      this.#probeSuspectNodes();
+      return await this.#sendWithRetries(request, budget);
+    } finally {
+      this.#slots.release();
+    }
+  }
+
+  async #sendWithRetries(request: EncodedRequest, budget: CallBudget): Promise<string> {
     const history = new AttemptHistory(this.#pool.nodes.length);
     for (;;) {
       const credential = await this.#credentials.get(budget);
       const node = this.#pool.pick(history.triedNodes);
       history.triedNodes.add(node);
       try {
-        const body = await this.#attempt(node, request, credential, budget, history);
+        const body = await node.whileInFlight(this.#attempt(node, request, credential, budget, history));
         node.recordSuccess();
         return body;
       } catch (error) {

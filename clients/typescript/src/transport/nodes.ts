@@ -34,11 +34,19 @@ export class ClusterNode {
   readonly url: string;
   /** Whether the node is tried only after all others, because it has failed and not responded since. */
   isSuspect = false;
+  /** The number of attempts that are waiting for this node. */
+  inFlightCount = 0;
   #probeDelayMs = MIN_PROBE_DELAY_MS;
   #nextProbeMs = 0;
 
   constructor(url: string) {
     this.url = url;
+  }
+
+  /** Counts an attempt as in flight until it ends. */
+  whileInFlight<T>(attempt: Promise<T>): Promise<T> {
+    this.inFlightCount++;
+    return attempt.finally(() => this.inFlightCount--);
   }
 
   recordSuccess(): void {
@@ -73,7 +81,10 @@ export class ClusterNode {
   }
 }
 
-/** Spreads attempts over the nodes in round-robin order. */
+/**
+ * Gives each attempt to the node with the fewest in flight, and in round-robin order among equals. A node that hangs
+ * therefore gets few calls even before the first of them has timed out.
+ */
 export class NodePool {
   readonly nodes: readonly ClusterNode[];
   /** The first turn is random, or all short-lived clients would call the same node. */
@@ -88,11 +99,14 @@ export class NodePool {
     this.#nextIndex = Math.floor(Math.random() * this.nodes.length);
   }
 
-  /** Returns the next node that is not in `excluded`, and a suspect one only if there is no other. */
+  /** Returns a node that is not in `excluded`, and a suspect one only if there is no other. */
   pick(excluded: ReadonlySet<ClusterNode>): ClusterNode {
     const inTurn = [...this.nodes.slice(this.#nextIndex), ...this.nodes.slice(0, this.#nextIndex)];
     const candidates = inTurn.filter((node) => !excluded.has(node));
-    const node = candidates.find((candidate) => !candidate.isSuspect) ?? candidates[0];
+    // The sort is stable, so equals stay in turn.
+    const [node] = candidates.sort(
+      (a, b) => Number(a.isSuspect) - Number(b.isSuspect) || a.inFlightCount - b.inFlightCount,
+    );
     if (!node) {
       throw new RangeError("every node is excluded");
     }

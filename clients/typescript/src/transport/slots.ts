@@ -1,0 +1,49 @@
+// Limits the number of requests that a client has in flight.
+
+import { TimeoutError } from "../errors.js";
+import { waitAtMost, type CallBudget } from "./budget.js";
+
+/** Each may need a connection of its own, and a TLS handshake takes the CPU time of many requests. */
+const MAX_REQUESTS_IN_FLIGHT = 64;
+
+/**
+ * A semaphore whose waiters are served in order. Calls wait here, before a node is chosen and its attempt is timed.
+ * If they waited for a connection instead, a burst would look like a hung node, and its retries would add to the burst.
+ */
+export class RequestSlots {
+  #freeCount = MAX_REQUESTS_IN_FLIGHT;
+  readonly #waiters = new Set<() => void>();
+
+  /** Takes a slot, which the caller must `release`. Throws a `TimeoutError` if none is free within the budget. */
+  async acquire(budget: CallBudget): Promise<void> {
+    if (this.#freeCount > 0) {
+      this.#freeCount--;
+      return;
+    }
+    let waiter!: () => void;
+    const granted = new Promise<true>((resolve) => (waiter = () => resolve(true)));
+    this.#waiters.add(waiter);
+    try {
+      if (!(await waitAtMost(granted, budget.remainingMs, budget.signal))) {
+        const reason = `${MAX_REQUESTS_IN_FLIGHT} other requests of this client were in flight`;
+        throw new TimeoutError(`the request was not sent within ${budget.timeoutMs} ms, because ${reason}`);
+      }
+    } catch (error) {
+      // The slot may have been granted just as the wait ended.
+      if (!this.#waiters.delete(waiter)) {
+        this.release();
+      }
+      throw error;
+    }
+  }
+
+  release(): void {
+    const [waiter] = this.#waiters;
+    if (waiter) {
+      this.#waiters.delete(waiter);
+      waiter();
+    } else {
+      this.#freeCount++;
+    }
+  }
+}

@@ -5,7 +5,7 @@
 use super::features::FeatureInput;
 use super::{FittedRanker, ModelRanker, ReplayedUser};
 use crate::channels::vectors::VectorChannel;
-use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain};
+use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain, SIGNIFICANCE_STANDARD_ERRORS};
 use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
 use docent_model::parallel;
 use docent_model::ranker::{FEATURE_COUNT, FeatureVector, RankingExample};
@@ -32,10 +32,11 @@ const MOSTLY_POPULARITY: [ChannelWeights; SCORE_COUNT] =
     [ChannelWeights { base: 1e-3, slope: 0.0 }, ChannelWeights { base: 1e-3, slope: 0.0 }, FULL_WEIGHT];
 /// With fewer users than this, a blend is kept even if popularity did better on them.
 const MIN_USERS_FOR_POPULARITY: f64 = 100.0;
-/// The cross-validated gain, in standard errors, that fitted weights need to replace the initial ones. Every retraining
-/// repeats this test. With two standard errors, weights that are no better would pass in one job of 44, and with three
-/// they pass in one of 740.
-const MIN_GAIN_STANDARD_ERRORS: f64 = 3.0;
+/// The share of the initial weights' NDCG that fitted weights must gain beyond doubt to replace them.
+///
+/// The initial weights did well on six data sets, and a holdout is never quite like later traffic. Weights that gain
+/// less than this on the holdout can lose more than this afterwards, and would come and go between retrainings.
+const MIN_RELATIVE_GAIN: f64 = 0.02;
 
 /// Returns a candidate's raw scores. The blend itself converts them to a common scale.
 pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
@@ -104,7 +105,7 @@ pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings
 }
 
 /// Fits the weights by two-fold cross-validation. The initial weights are kept unless the fitted ones are significantly
-/// better.
+/// better by a [margin](required_gain).
 pub(crate) fn fit_blend(
     users: &[ReplayedUser],
     settings: &AlgorithmSettings,
@@ -124,7 +125,8 @@ pub(crate) fn fit_blend(
     for (examples, fitted) in halves.iter().zip(&cross_fitted) {
         gain.add(ndcg_gains(&initial, &[weights(fitted)], examples, threads)[0]);
     }
-    let mut blend = if is_clear_gain(&gain) {
+    let required_gain = required_gain(&initial, &halves);
+    let mut blend = if exceeds_significantly(&gain, required_gain) {
         search_weights(&initial, &halves.concat(), threads)?
     } else {
         cross_fitted = [initial.clone(), initial.clone()];
@@ -145,16 +147,34 @@ pub(crate) fn fit_blend(
         gains.add(ndcg_gains(fitted, &single_channels, examples, threads));
     }
     let algorithm_names = ["graph", VectorChannel::vector_algorithm(settings)?.name()].map(str::to_owned);
+    let mut metrics = weight_metrics(&blend);
+    metrics.insert("blend.fit.gain".to_owned(), gain.mean());
+    metrics.insert("blend.fit.standard_error".to_owned(), gain.standard_error());
+    metrics.insert("blend.fit.required_gain".to_owned(), required_gain);
     Ok(FittedRanker {
-        metrics: weight_metrics(&blend),
+        metrics,
         standalone_gains: algorithm_names.into_iter().zip(gains.iter().map(NdcgGain::mean)).collect(),
         ranker: ModelRanker::Blend(blend),
         cross_fitted: cross_fitted.map(ModelRanker::Blend),
     })
 }
 
-fn is_clear_gain(gain: &NdcgGain) -> bool {
-    gain.mean() > MIN_GAIN_STANDARD_ERRORS * gain.standard_error()
+/// Returns the gain in NDCG that fitted weights need. It is 0 if the initial blend leaves a model unused, because such
+/// weights are only a start for the search.
+fn required_gain(initial: &Blend, halves: &[Vec<BlendExample>; 2]) -> f64 {
+    let initial_weights = weights(initial);
+    if initial_weights[..MODEL_COUNT].contains(&NO_WEIGHT) {
+        return 0.0;
+    }
+    let examples = halves.iter().flatten();
+    let example_count = examples.clone().count().max(1);
+    let ndcg_sum: f64 = examples.map(|example| example.ndcg(&initial_weights, CUTOFF)).sum();
+    MIN_RELATIVE_GAIN * ndcg_sum / example_count as f64
+}
+
+/// Returns true if the lower confidence bound of `gain` lies above `margin`.
+fn exceeds_significantly(gain: &NdcgGain, margin: f64) -> bool {
+    gain.mean() - SIGNIFICANCE_STANDARD_ERRORS * gain.standard_error() > margin
 }
 
 /// Returns true if popularity alone beats the fitted blends. The search cannot get there, because it keeps the weight
@@ -229,14 +249,38 @@ fn weight_metrics(blend: &Blend) -> BTreeMap<String, f64> {
 mod tests {
     use super::*;
 
+    fn blend_with_vector_weights(vector_weights: ChannelWeights) -> Blend {
+        let channel = |weights| BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights };
+        Blend { channels: vec![channel(FULL_WEIGHT), channel(vector_weights), channel(NO_WEIGHT)] }
+    }
+
+    /// Returns one user in each half whose only candidate is a hit, so that every blend has an NDCG of 1.
+    fn perfectly_ranked_halves(blend: &Blend) -> [Vec<BlendExample>; 2] {
+        let example = BlendExample::new(blend, 5, &[1.0; SCORE_COUNT], vec![true], 1).unwrap();
+        [vec![example.clone()], vec![example]]
+    }
+
+    /// Returns a gain with this mean and a standard error of 0.001.
+    fn measured_gain(mean: f64) -> NdcgGain {
+        let user_count = 10_000.0;
+        NdcgGain { user_count, sum: user_count * mean, sum_of_squares: user_count * (0.01 + mean * mean) }
+    }
+
     #[test]
-    fn a_gain_that_chance_produces_every_few_weeks_does_not_replace_the_initial_weights() {
-        // The differences have a variance of 1, so the standard error is 0.1.
-        let gain =
-            |mean: f64| NdcgGain { user_count: 100.0, sum: 100.0 * mean, sum_of_squares: 100.0 * (1.0 + mean * mean) };
-        assert!(gain(0.25).is_significant());
-        assert!(!is_clear_gain(&gain(0.25)));
-        assert!(is_clear_gain(&gain(0.35)));
-        assert!(!is_clear_gain(&NdcgGain::default()));
+    fn a_gain_that_is_significant_but_small_does_not_replace_the_initial_weights() {
+        let initial = blend_with_vector_weights(FULL_WEIGHT);
+        let margin = required_gain(&initial, &perfectly_ranked_halves(&initial));
+        assert!(measured_gain(0.01).is_significant());
+        assert!(!exceeds_significantly(&measured_gain(0.01), margin));
+        assert!(exceeds_significantly(&measured_gain(0.03), margin));
+        assert!(!exceeds_significantly(&NdcgGain::default(), margin));
+    }
+
+    #[test]
+    fn any_significant_gain_brings_in_a_model_that_starts_without_weight() {
+        let initial = blend_with_vector_weights(NO_WEIGHT);
+        let margin = required_gain(&initial, &perfectly_ranked_halves(&initial));
+        assert!(exceeds_significantly(&measured_gain(0.003), margin));
+        assert!(!exceeds_significantly(&measured_gain(0.001), margin));
     }
 }

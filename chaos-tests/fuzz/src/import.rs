@@ -1,5 +1,5 @@
-//! Fuzzes the readers of `docent import` for CSV and JSON lines, and those of uploads. The first line of an input
-//! names the reader, or holds the options of an upload.
+//! Fuzzes the readers of `docent import` for CSV and JSON lines, and those of uploads and streams. The first line of an
+//! input names the reader, or holds the options of an upload.
 
 use crate::choose_parser;
 use docent_api::uploads::{UploadOptions, UploadedFile};
@@ -10,6 +10,7 @@ use docent_ingest::events::{AdjacencyEventSource, EventDefaults, JsonlEventSourc
 use docent_ingest::file::InputFile;
 use docent_ingest::records::QuoteStyle;
 use docent_ingest::row::ImportSource;
+use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamFormat, StreamMessage, StreamReader};
 use docent_ingest::time::TimestampParser;
 use docent_ingest::upload::inspect_upload;
 use docent_ingest::warnings::ImportWarnings;
@@ -41,7 +42,11 @@ pub(crate) fn run(input: &[u8]) {
         unrated: None,
     };
     let backslashes = CsvDialect { quotes: QuoteStyle::Backslash, ..CsvDialect::default() };
+    let format = StreamFormat { map: Vec::new(), encoding: None, defaults: defaults.clone() };
     match name {
+        "events.message" => read_message(EventStreamReader::new(format), contents),
+        "items.message" => read_message(EntityStreamReader::for_items(format), contents),
+        "users.message" => read_message(EntityStreamReader::for_users(format), contents),
         "events.csv" => read_all(CsvEventSource::open(input, &CsvDialect::default(), defaults)),
         "backslash.csv" => read_all(CsvEventSource::open(input, &backslashes, defaults)),
         "items.csv" => read_all(entities::open_items_csv(input, &EntityReadOptions::default())),
@@ -70,6 +75,11 @@ fn upload(contents: &[u8], options: UploadOptions) {
         assert!(is_first_chunk || has_advanced, "the rest of the file was not read");
         is_first_chunk = false;
     }
+}
+
+fn read_message(reader: Result<impl StreamReader>, value: &[u8]) {
+    let message = StreamMessage { topic: "fuzz", partition: 0, offset: 0, timestamp_ms: Some(1), value };
+    reader.expect("an empty map is valid").read(&message, NOW_MS);
 }
 
 fn read_all(source: Result<impl ImportSource>) {

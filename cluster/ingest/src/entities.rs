@@ -87,7 +87,7 @@ pub(crate) fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectR
     }
 }
 
-fn validate_user(user: &User) -> Result<Option<&'static str>, RejectReason> {
+pub(crate) fn validate_user(user: &User) -> Result<Option<&'static str>, RejectReason> {
     check_user(user)?;
     Ok(None)
 }

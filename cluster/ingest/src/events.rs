@@ -30,6 +30,49 @@ pub struct EventDefaults {
     pub unrated: Option<f32>,
 }
 
+impl EventDefaults {
+    /// Fills in an event's missing type, id and time, and validates it. `is_rating` says whether its value column holds
+    /// ratings. `fallback_time_ms` applies if neither the event nor these defaults have a time.
+    pub(crate) fn complete_event(
+        &self,
+        mut event: Event,
+        is_rating: bool,
+        fallback_time_ms: i64,
+        warnings: &ImportWarnings,
+    ) -> Result<Event, RejectReason> {
+        if event.value == self.unrated {
+            event.value = None;
+        }
+        if event.r#type.is_empty() {
+            event.r#type = self.default_type(is_rating, event.value.is_some(), warnings).to_owned();
+        }
+        if event.event_id.is_empty() {
+            event.event_id = derive_event_id(&event, is_rating || event.r#type == RATING);
+        }
+        if event.timestamp_ms.is_none() {
+            event.timestamp_ms = Some(self.timestamp_ms.unwrap_or(fallback_time_ms));
+        }
+        warn_if_float_id("user_id", &event.user_id, warnings);
+        warn_if_float_id("item_id", &event.item_id, warnings);
+        check_event(&event, self.now_ms)?;
+        Ok(event)
+    }
+
+    /// Returns the type of an event that has none, and warns if a line in a file of ratings has no rating.
+    fn default_type(&self, is_rating: bool, has_value: bool, warnings: &ImportWarnings) -> &str {
+        if !self.event_type.is_empty() {
+            return &self.event_type;
+        }
+        if is_rating && has_value {
+            return RATING;
+        }
+        if is_rating {
+            warnings.record(format!("the line has no rating: the event is of type {INTERACTION}, a like"));
+        }
+        INTERACTION
+    }
+}
+
 /// An input, with the defaults that complete its events.
 pub(crate) struct EventFileContext {
     pub(crate) input: InputFile,
@@ -42,40 +85,10 @@ impl EventFileContext {
         EventFileContext { input, defaults, warnings: ImportWarnings::default() }
     }
 
-    /// Fills in an event's missing type, id and time, and validates it. `is_rating` says whether its value column holds
-    /// ratings.
-    pub(crate) fn complete_event(&self, mut event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
-        let defaults = &self.defaults;
-        if event.value == defaults.unrated {
-            event.value = None;
-        }
-        if event.r#type.is_empty() {
-            event.r#type = self.default_type(is_rating, event.value.is_some()).to_owned();
-        }
-        if event.event_id.is_empty() {
-            event.event_id = derive_event_id(&event, is_rating || event.r#type == RATING);
-        }
-        if event.timestamp_ms.is_none() {
-            event.timestamp_ms = Some(defaults.timestamp_ms.unwrap_or(self.input.modified_ms()));
-        }
-        warn_if_float_id("user_id", &event.user_id, &self.warnings);
-        warn_if_float_id("item_id", &event.item_id, &self.warnings);
-        let record = check_event(&event, defaults.now_ms).map(|()| event);
+    /// Completes an event as [`EventDefaults::complete_event`] does, with the file's modification time as the fallback.
+    pub(crate) fn complete_event(&self, event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
+        let record = self.defaults.complete_event(event, is_rating, self.input.modified_ms(), &self.warnings);
         SourceRow { line, record }
-    }
-
-    /// Returns the type of an event that has none, and warns if a line in a file of ratings has no rating.
-    fn default_type(&self, is_rating: bool, has_value: bool) -> &str {
-        if !self.defaults.event_type.is_empty() {
-            return &self.defaults.event_type;
-        }
-        if is_rating && has_value {
-            return RATING;
-        }
-        if is_rating {
-            self.warnings.record(format!("the line has no rating: the event is of type {INTERACTION}, a like"));
-        }
-        INTERACTION
     }
 
     /// Returns the note that explains which type events get when the file has none.
@@ -128,7 +141,7 @@ fn derive_event_id(event: &Event, is_rating: bool) -> String {
 }
 
 /// Hashes a field after its length, so that bytes cannot move from one field to the next without changing the hash.
-fn hash_field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
+pub(crate) fn hash_field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
     hasher.update(&(bytes.len() as u64).to_le_bytes());
     hasher.update(bytes);
 }

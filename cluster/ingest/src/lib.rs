@@ -36,6 +36,7 @@
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
 //! | [`upload`] | reading a file that arrives in chunks |
+//! | [`stream`] | reading the messages of a stream, such as a Kafka topic |
 //! | `error`, [`messages`] | errors that end the reading of a source, and the formatting of counts and times |
 
 pub mod attributes;
@@ -64,6 +65,7 @@ pub mod properties;
 pub mod rating_scale;
 pub mod records;
 pub mod row;
+pub mod stream;
 #[cfg(test)]
 mod test_support;
 pub mod time;

@@ -1,0 +1,356 @@
+//! Reads events, items and users from the messages of a stream, such as the records of a Kafka topic.
+//!
+//! A message holds one JSON object, which is mapped like a line of a JSON Lines file. The result depends only on the
+//! message, and not on those before it, so a message that is delivered again gives the same records with the same ids.
+
+use crate::columns;
+use crate::convert::{AttributeConverter, AttributeFormats};
+use crate::entities::{validate_item, validate_user};
+use crate::error::Result;
+use crate::events::{EventDefaults, hash_field};
+use crate::json::{self, JsonObject};
+use crate::lines::MAX_LINE_BYTES;
+use crate::object_mapper::ObjectMapper;
+use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
+use crate::warnings::ImportWarnings;
+use docent_proto::v1::{Event, Item, User};
+use docent_types::schema::{AttributeSchema, AttributeTypes, INTERACTION};
+use encoding_rs::Encoding;
+
+/// The header of Confluent's wire format: a zero byte, and the four-byte id of a schema in a registry.
+const SCHEMA_HEADER_BYTES: usize = 5;
+
+/// One message, with its place in the stream.
+#[derive(Clone, Copy, Debug)]
+pub struct StreamMessage<'a> {
+    pub topic: &'a str,
+    pub partition: i32,
+    pub offset: i64,
+    /// The time that the producer or the broker gave the message, in milliseconds since 1970.
+    pub timestamp_ms: Option<i64>,
+    pub value: &'a [u8],
+}
+
+/// How the messages of a stream are written.
+#[derive(Clone, Debug)]
+pub struct StreamFormat {
+    /// Explicit `(field, key)` pairs.
+    pub map: Vec<(String, String)>,
+    /// `None` means UTF-8.
+    pub encoding: Option<&'static Encoding>,
+    /// Items and users use only the `timestamp_parser`. An event for which neither the object nor these defaults have a
+    /// time gets that of its message.
+    pub defaults: EventDefaults,
+}
+
+/// Turns messages into one kind of record.
+pub trait StreamReader: Send + Sync + 'static {
+    type Record: ImportRecord + Sync;
+
+    /// Returns the validated records of a message, and a rejection in place of each one that is invalid. `now_ms` bounds
+    /// future timestamps.
+    fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Self::Record, RejectReason>>;
+
+    /// Returns a key such that records with equal keys must be stored in the order of their messages.
+    fn ordering_key(record: &Self::Record) -> &str;
+
+    /// Makes the reader convert attributes to the types that the cluster's schema declares.
+    fn set_attribute_schema(&mut self, _attributes: AttributeSchema) {}
+
+    /// Returns a shared handle to the warnings collected while reading.
+    fn warnings(&self) -> ImportWarnings;
+}
+
+/// Reads events from messages.
+pub struct EventStreamReader {
+    format: StreamFormat,
+    mapper: ObjectMapper,
+}
+
+impl EventStreamReader {
+    /// # Errors
+    /// The format's `map` names a field that events do not have.
+    pub fn new(format: StreamFormat) -> Result<EventStreamReader> {
+        columns::check_map(&format.map, &columns::EVENT_FIELDS)?;
+        Ok(EventStreamReader { mapper: format.mapper(), format })
+    }
+
+    /// Fills in what the event at `index` of a message lacks, and validates it.
+    fn complete_event(
+        &self,
+        mut event: Event,
+        is_rating: bool,
+        message: &StreamMessage<'_>,
+        index: usize,
+    ) -> Result<Event, RejectReason> {
+        let defaults = &self.format.defaults;
+        let warnings = &self.mapper.warnings;
+        if event.event_id.is_empty() {
+            event.event_id = derive_event_id(message, index);
+        }
+        if event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating {
+            warnings.record(format!("the event has no type, so it is of type {INTERACTION}, a like; see --type"));
+        }
+        if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
+            warnings.record("the event has no timestamp, so it gets that of its record");
+        }
+        // The clock is no fallback: a replay would get a later time, and so bring back the events of an erased user.
+        let Some(timestamp_ms) = event.timestamp_ms.or(defaults.timestamp_ms).or(message.timestamp_ms) else {
+            return Err(RejectReason::for_field("timestamp", "neither the event nor its record has a timestamp"));
+        };
+        defaults.complete_event(event, is_rating, timestamp_ms, warnings)
+    }
+}
+
+impl StreamReader for EventStreamReader {
+    type Record = Event;
+
+    fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Event, RejectReason>> {
+        self.format.defaults.now_ms = now_ms;
+        let mapped = self.format.parse(message.value).and_then(|object| self.mapper.read_event(object));
+        vec![mapped.and_then(|(event, is_rating)| self.complete_event(event, is_rating, message, 0))]
+    }
+
+    /// A later event with the same id replaces the value of an earlier one.
+    fn ordering_key(event: &Event) -> &str {
+        &event.event_id
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.mapper.warnings.clone()
+    }
+}
+
+/// Derives the id of the event at `index` of a message.
+///
+/// The place in the stream tells two equal messages apart. The time and the content tell a message from the one that had
+/// its place before the topic was created anew. 64 bits suffice, because ids need only be unique per user. Changing what
+/// is hashed would make a replay add duplicates.
+fn derive_event_id(message: &StreamMessage<'_>, index: usize) -> String {
+    let mut hasher = blake3::Hasher::new();
+    hash_field(&mut hasher, message.topic.as_bytes());
+    hasher.update(&message.partition.to_le_bytes());
+    hasher.update(&message.offset.to_le_bytes());
+    hasher.update(&message.timestamp_ms.unwrap_or(-1).to_le_bytes());
+    hasher.update(&(index as u64).to_le_bytes());
+    hasher.update(message.value);
+    hasher.finalize().to_hex()[..16].to_owned()
+}
+
+/// Reads updates of items or users from messages.
+pub struct EntityStreamReader<T> {
+    format: StreamFormat,
+    mapper: ObjectMapper,
+    attribute_types: AttributeTypes,
+    read_entity: fn(&ObjectMapper, JsonObject) -> Result<EntityUpdate<T>, RejectReason>,
+    validate: fn(&T) -> Result<Option<&'static str>, RejectReason>,
+}
+
+impl EntityStreamReader<Item> {
+    /// # Errors
+    /// The format's `map` names a field that items do not have.
+    pub fn for_items(format: StreamFormat) -> Result<Self> {
+        columns::check_map(&format.map, &columns::ITEM_FIELDS)?;
+        Ok(EntityStreamReader {
+            mapper: format.mapper(),
+            format,
+            attribute_types: AttributeTypes::new(),
+            read_entity: ObjectMapper::read_item,
+            validate: validate_item,
+        })
+    }
+}
+
+impl EntityStreamReader<User> {
+    /// # Errors
+    /// The format's `map` names a field that users do not have.
+    pub fn for_users(format: StreamFormat) -> Result<Self> {
+        columns::check_map(&format.map, &columns::USER_FIELDS)?;
+        Ok(EntityStreamReader {
+            mapper: format.mapper(),
+            format,
+            attribute_types: AttributeTypes::new(),
+            read_entity: ObjectMapper::read_user,
+            validate: validate_user,
+        })
+    }
+}
+
+impl<T: ImportEntity> EntityStreamReader<T> {
+    fn read_update(&self, value: &[u8]) -> Result<EntityUpdate<T>, RejectReason> {
+        let warnings = &self.mapper.warnings;
+        let mut update = (self.read_entity)(&self.mapper, self.format.parse(value)?)?;
+        if let Some(warning) = (self.validate)(&update.record)? {
+            warnings.record(warning);
+        }
+        update.check_removals()?;
+        warn_if_float_id("the id", update.record.id(), warnings);
+
+        // A converter that had learned from earlier messages would read this one differently after a restart. The types
+        // are checked by the cluster, whose schema may be newer than this reader's.
+        let mut converter = AttributeConverter::with_formats(
+            self.attribute_types.clone(),
+            AttributeFormats::default(),
+            self.mapper.timestamp_parser.clone(),
+            warnings.clone(),
+        );
+        converter.convert(&mut update);
+        Ok(update)
+    }
+}
+
+impl<T: ImportEntity + Sync> StreamReader for EntityStreamReader<T> {
+    type Record = EntityUpdate<T>;
+
+    fn read(&mut self, message: &StreamMessage<'_>, _now_ms: i64) -> Vec<Result<EntityUpdate<T>, RejectReason>> {
+        vec![self.read_update(message.value)]
+    }
+
+    fn ordering_key(update: &EntityUpdate<T>) -> &str {
+        update.record.id()
+    }
+
+    fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
+        self.attribute_types = T::attribute_types(attributes);
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.mapper.warnings.clone()
+    }
+}
+
+impl StreamFormat {
+    fn mapper(&self) -> ObjectMapper {
+        ObjectMapper {
+            map: self.map.clone(),
+            timestamp_parser: self.defaults.timestamp_parser.clone(),
+            warnings: ImportWarnings::default(),
+        }
+    }
+
+    /// Parses the value of a message.
+    fn parse(&self, value: &[u8]) -> Result<JsonObject, RejectReason> {
+        if value.len() > MAX_LINE_BYTES {
+            return Err(RejectReason::for_line(format!("the value is longer than {MAX_LINE_BYTES} bytes")));
+        }
+        if value.trim_ascii().is_empty() {
+            return Err(RejectReason::for_line("the value is empty"));
+        }
+        let bytes = strip_schema_header(value)?;
+        let (text, encoding, has_errors) = self.encoding.unwrap_or(encoding_rs::UTF_8).decode(bytes);
+        if has_errors {
+            return Err(RejectReason::for_line(format!("the value is not JSON: it is not {} text", encoding.name())));
+        }
+        json::parse_object(text.as_bytes())
+    }
+}
+
+/// Removes the header that the serializers of a schema registry put before the JSON, if there is one.
+fn strip_schema_header(value: &[u8]) -> Result<&[u8], RejectReason> {
+    match value.split_at_checked(SCHEMA_HEADER_BYTES) {
+        Some(([0, ..], body)) if body.trim_ascii_start().starts_with(b"{") => Ok(body),
+        Some(([0, ..], _)) => Err(RejectReason::for_line(
+            "the value has the header of a schema registry but is not JSON; Avro and Protobuf are not supported",
+        )),
+        _ => Ok(value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::{event_defaults, owned_pairs};
+    use docent_types::schema::attribute::AttributeType;
+
+    const VIEW: &[u8] = br#"{"user_id":"u","item_id":"i","type":"view"}"#;
+
+    fn format(map: &[(&str, &str)]) -> StreamFormat {
+        let defaults = EventDefaults { timestamp_ms: None, ..event_defaults() };
+        StreamFormat { map: owned_pairs(map), encoding: None, defaults }
+    }
+
+    fn message(value: &[u8]) -> StreamMessage<'_> {
+        StreamMessage { topic: "clicks", partition: 1, offset: 2, timestamp_ms: Some(3_000), value }
+    }
+
+    fn read_event(message: StreamMessage<'_>) -> Result<Event, RejectReason> {
+        EventStreamReader::new(format(&[])).unwrap().read(&message, 1_700_000_000_000).remove(0)
+    }
+
+    #[test]
+    fn a_derived_id_is_the_same_in_a_replay_and_differs_for_any_other_message() {
+        let id = read_event(message(VIEW)).unwrap().event_id;
+        assert_eq!(read_event(message(VIEW)).unwrap().event_id, id);
+        let others = [
+            StreamMessage { topic: "views", ..message(VIEW) },
+            StreamMessage { partition: 2, ..message(VIEW) },
+            StreamMessage { offset: 3, ..message(VIEW) },
+            // The same place in a topic that was created anew.
+            StreamMessage { timestamp_ms: Some(4_000), ..message(VIEW) },
+            message(br#"{"user_id":"u","item_id":"j","type":"view"}"#),
+        ];
+        for other in others {
+            assert_ne!(read_event(other).unwrap().event_id, id, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn an_event_keeps_its_own_id_and_time() {
+        let event = read_event(message(br#"{"eventId":"e1","user":"u","sku":"i","ts":1600000000}"#)).unwrap();
+        assert_eq!(event.event_id, "e1");
+        assert_eq!(event.timestamp_ms, Some(1_600_000_000_000));
+    }
+
+    #[test]
+    fn an_event_without_a_time_takes_that_of_its_message_and_never_the_clock() {
+        assert_eq!(read_event(message(VIEW)).unwrap().timestamp_ms, Some(3_000));
+        let reason = read_event(StreamMessage { timestamp_ms: None, ..message(VIEW) }).unwrap_err();
+        assert_eq!(reason.field.as_deref(), Some("timestamp"));
+    }
+
+    #[test]
+    fn the_limit_on_future_timestamps_follows_the_clock() {
+        let mut reader = EventStreamReader::new(format(&[])).unwrap();
+        let late = StreamMessage { timestamp_ms: Some(3_000_000_000_000), ..message(VIEW) };
+        assert!(reader.read(&late, 2_000_000_000_000)[0].is_err());
+        assert!(reader.read(&late, 3_000_000_000_000)[0].is_ok());
+    }
+
+    #[test]
+    fn json_may_follow_a_schema_header_or_a_byte_order_mark() {
+        for prefix in [&b"\0\0\0\x01\x7b"[..], b"\xef\xbb\xbf"] {
+            assert_eq!(read_event(message(&[prefix, VIEW].concat())).unwrap().item_id, "i");
+        }
+    }
+
+    #[test]
+    fn the_rejection_of_a_value_that_is_not_a_json_object_says_what_it_is() {
+        let huge = vec![b' '; MAX_LINE_BYTES + 1];
+        let cases: [(&[u8], &str); 7] = [
+            (b"", "is empty"),
+            (&huge, "is longer than"),
+            (b"\0\0\0\0\x01\x02u\x02i", "Avro"),
+            (b"\x81\x82", "not UTF-8"),
+            (b"\0", "malformed JSON"),
+            (b"u,i", "malformed JSON"),
+            (b"[]", "must be a JSON object"),
+        ];
+        for (value, expected) in cases {
+            let reason = read_event(message(value)).unwrap_err();
+            assert!(reason.message.contains(expected), "{reason}");
+        }
+    }
+
+    #[test]
+    fn an_item_is_read_the_same_whatever_came_before_it() {
+        let mut reader = EntityStreamReader::for_items(format(&[("item_id", "product.code")])).unwrap();
+        let items = [("sale".to_owned(), AttributeType::Flag)].into();
+        reader.set_attribute_schema(AttributeSchema { items, ..AttributeSchema::default() });
+        let lamp = message(br#"{"product":{"code":"lamp"},"price":"2.50 EUR","sale":"yes"}"#);
+        reader.read(&message(br#"{"product":{"code":"desk"},"price":"on request"}"#), 0).remove(0).unwrap();
+        let item = reader.read(&lamp, 0).remove(0).unwrap().record;
+        assert_eq!(item.item_id, "lamp");
+        assert_eq!(item.attributes["price"], "2.50");
+        assert_eq!(item.attributes["sale"], "true");
+    }
+}

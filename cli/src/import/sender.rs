@@ -222,14 +222,20 @@ fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
     let error = result.error.unwrap_or_default();
     let kind = ErrorKind::from_name(&error.kind);
     let is_transient = kind.is_retryable() || matches!(kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded);
+    // A failing shard says nothing about the event, which must not be reported as bad.
+    let is_cluster_fault = matches!(kind, ErrorKind::Internal | ErrorKind::Corrupt | ErrorKind::Unsupported);
     match result.outcome.as_str() {
         "accepted" => RecordOutcome::Accepted,
         "duplicate" => RecordOutcome::Duplicate,
         "not_collected" => RecordOutcome::NotCollected,
         "expired" => RecordOutcome::Expired,
         "erased" => RecordOutcome::Deleted,
-        "rejected" if !is_transient => {
-            let field = (!error.field.is_empty()).then_some(error.field);
+        "rejected" if !is_transient && !is_cluster_fault => {
+            // The event's index in the request means nothing to the user.
+            let field = match parse_record_path(&error.field, "events") {
+                Some((_, field)) => field,
+                None => (!error.field.is_empty()).then_some(error.field),
+            };
             RecordOutcome::Rejected(RejectReason { field, message: error.message })
         }
         // This covers `unknown`, transient rejections, and outcomes of a newer server. The event id makes a retry safe.
@@ -411,7 +417,8 @@ mod tests {
         assert!(matches!(to_record_outcome(event_result("rejected", "invalid")), RecordOutcome::Rejected(_)));
         let retry = RecordOutcome::Retry { after: Some(Duration::from_millis(5)), reason: String::new() };
         let cases = [("unknown", "unknown"), ("rejected", "overloaded"), ("rejected", "unavailable"), ("new", "")];
-        for (outcome, error_kind) in cases {
+        let failing_shards = [("rejected", "internal"), ("rejected", "corrupt")];
+        for (outcome, error_kind) in cases.into_iter().chain(failing_shards) {
             assert_eq!(to_record_outcome(event_result(outcome, error_kind)), retry, "{outcome} {error_kind}");
         }
     }

@@ -40,16 +40,50 @@ impl Default for PipelineOptions {
     }
 }
 
+/// The records of one request, each with the number by which its rejection is reported.
+pub struct NumberedRecords<T> {
+    numbers: Vec<u64>,
+    records: Vec<T>,
+    bytes: usize,
+}
+
+impl<T> Default for NumberedRecords<T> {
+    fn default() -> Self {
+        NumberedRecords { numbers: Vec::new(), records: Vec::new(), bytes: 0 }
+    }
+}
+
+impl<T: ImportRecord> NumberedRecords<T> {
+    pub fn push(&mut self, number: u64, record: T) {
+        self.bytes += record.size_bytes();
+        self.numbers.push(number);
+        self.records.push(record);
+    }
+
+    /// Returns true if there are `batch_size` records, or a further one might not fit into the request.
+    pub fn is_full(&self, batch_size: usize) -> bool {
+        self.records.len() >= batch_size || self.bytes >= MAX_BATCH_BYTES
+    }
+}
+
+/// The final outcomes of the records that [`send_with_retries`] has sent.
+#[derive(Debug, Default)]
+pub struct SendOutcome {
+    pub counts: ImportCounts,
+    /// The records that the cluster rejected, by their numbers.
+    pub rejected: Vec<(u64, RejectReason)>,
+    /// The cluster's warnings, each with a record count.
+    pub warnings: Vec<(String, u64)>,
+}
+
 /// Parsed records and rejected lines, as passed on by the reader.
 struct RecordBatch<T> {
-    /// The line number of each of `records`.
-    line_numbers: Vec<u64>,
-    records: Vec<T>,
+    /// The records, numbered by their lines.
+    records: NumberedRecords<T>,
     /// The lines that the reader rejected, by line number.
     rejected: Vec<(u64, RejectReason)>,
     /// How far the source had been read at the end of this batch, for the progress bar.
     position: u64,
-    bytes: usize,
     /// Hashes of the records' ordering keys.
     ordering_keys: HashSet<u64>,
 }
@@ -57,21 +91,17 @@ struct RecordBatch<T> {
 impl<T> Default for RecordBatch<T> {
     fn default() -> Self {
         RecordBatch {
-            line_numbers: Vec::new(),
-            records: Vec::new(),
+            records: NumberedRecords::default(),
             rejected: Vec::new(),
             position: 0,
-            bytes: 0,
             ordering_keys: HashSet::new(),
         }
     }
 }
 
-impl<T> RecordBatch<T> {
+impl<T: ImportRecord> RecordBatch<T> {
     fn is_full(&self, batch_size: usize) -> bool {
-        self.records.len() >= batch_size
-            || self.bytes >= MAX_BATCH_BYTES
-            || self.rejected.len() as u64 >= MAX_INITIAL_REJECTIONS
+        self.records.is_full(batch_size) || self.rejected.len() as u64 >= MAX_INITIAL_REJECTIONS
     }
 }
 
@@ -129,7 +159,7 @@ where
         if let Some(batch) = waiting.take_if(|batch| batch.ordering_keys.is_disjoint(&keys_in_flight)) {
             next_node += 1;
             keys_in_flight.extend(batch.ordering_keys.iter().copied());
-            in_flight.push(send_with_retries(sender, next_node, batch, options.retry_timeout));
+            in_flight.push(complete_batch(sender, next_node, batch, options.retry_timeout));
         }
         tokio::select! {
             batch = batch_rx.recv(), if !is_source_exhausted && waiting.is_none() && in_flight.len() < max_in_flight => {
@@ -192,10 +222,8 @@ fn read_batches<S: ImportSource>(
     while let Some(SourceRow { line, record }) = source.next_row()? {
         match record {
             Ok(record) => {
-                batch.bytes += record.size_bytes();
                 batch.ordering_keys.extend(record.ordering_key().map(|key| hasher.hash_one(key)));
-                batch.line_numbers.push(line);
-                batch.records.push(record);
+                batch.records.push(line, record);
             }
             Err(reason) => batch.rejected.push((line, reason)),
         }
@@ -212,17 +240,33 @@ fn read_batches<S: ImportSource>(
     Ok(())
 }
 
-/// Sends a batch, and resends its unresolved records until each has a final outcome. Fails after `retry_timeout`
-/// without progress.
-async fn send_with_retries<T, D: BatchSender<T>>(
+/// Sends a batch's records, and adds the lines that the reader rejected to their outcomes.
+async fn complete_batch<T, D: BatchSender<T>>(
     sender: &D,
-    mut node: usize,
+    node: usize,
     batch: RecordBatch<T>,
     retry_timeout: Duration,
 ) -> Result<CompletedBatch> {
-    let RecordBatch { line_numbers: mut lines, mut records, rejected, position, ordering_keys, .. } = batch;
-    let counts = ImportCounts { rejected: rejected.len() as u64, ..ImportCounts::default() };
-    let mut completed = CompletedBatch { counts, rejected, warnings: Vec::new(), position, ordering_keys };
+    let RecordBatch { records, mut rejected, position, ordering_keys } = batch;
+    let mut sent = send_with_retries(sender, node, records, retry_timeout).await.map_err(with_resume_hint)?;
+    sent.counts.rejected += rejected.len() as u64;
+    rejected.extend(sent.rejected);
+    Ok(CompletedBatch { counts: sent.counts, rejected, warnings: sent.warnings, position, ordering_keys })
+}
+
+/// Sends records, starting at the node with index `node`, and resends the unresolved ones until each has a final
+/// outcome.
+///
+/// # Errors
+/// The cluster refuses the request as a whole, or `retry_timeout` passes without progress.
+pub async fn send_with_retries<T, D: BatchSender<T>>(
+    sender: &D,
+    mut node: usize,
+    records: NumberedRecords<T>,
+    retry_timeout: Duration,
+) -> Result<SendOutcome> {
+    let NumberedRecords { numbers: mut lines, mut records, .. } = records;
+    let mut completed = SendOutcome::default();
     if records.is_empty() {
         return Ok(completed);
     }
@@ -245,7 +289,7 @@ async fn send_with_retries<T, D: BatchSender<T>>(
                 backoff = (backoff * 2).min(MAX_RETRY_DELAY);
                 continue;
             }
-            Err(error) => return Err(with_resume_hint(CliError::from(error))),
+            Err(error) => return Err(CliError::from(error)),
         };
         let sent_count = records.len();
         let mut unresolved = Vec::new();
@@ -278,7 +322,7 @@ async fn send_with_retries<T, D: BatchSender<T>>(
             last_progress = Instant::now();
         }
         if last_progress.elapsed() >= retry_timeout {
-            return Err(with_resume_hint(CliError::unreachable(reason)));
+            return Err(CliError::unreachable(reason));
         }
         tokio::time::sleep(delay).await;
         (lines, records) = unresolved.into_iter().unzip();

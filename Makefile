@@ -25,8 +25,10 @@ build: setup ## Build the binary for production, with link-time optimisation: ta
 programs: setup ## Build docent, the benchmarks and the chaos tools: target/release
 	cargo build --release --locked --workspace --bins
 
-demo: setup ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
-	cargo build --profile demo --locked -p docent
+# Without the feature `kafka`, because librdkafka takes minutes to compile.
+demo: ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
+	@.ci/setup demo
+	cargo build --profile demo --locked -p docent --no-default-features --features faiss
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
 # Runs the tests of the targets $(1) on $(2) threads with the further arguments $(3), and then the doctests.
@@ -127,6 +129,13 @@ test-upgrade: ## Upgrade a cluster of another commit's docent of the same format
 
 bench-drain: programs ## Drains of the node that leads most shards, and its return, under load
 	target/release/docent-bench failover --drain $(ARGS)
+
+.PHONY: test-kafka bench-kafka
+test-kafka: test-binary ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
+	DOCENT_ROUNDS=36 cargo test --locked --workspace --test cluster -- kafka::faults:: --nocapture --test-threads 1
+
+bench-kafka: programs ## The Kafka connector's rate beside that of `docent import`. DOCENT_EVENTS=N, DOCENT_ROUNDS=N
+	cargo test --release --locked --workspace --test cluster -- kafka::rate:: --ignored --nocapture
 
 .PHONY: chaos chaos-smoke
 chaos: programs ## 200 simulated clusters and every scenario on real processes: at most 30 minutes on two cores. ARGS="--help"

@@ -1,9 +1,9 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
 use crate::commands::{
-    audience, backup, completions, data_dir, data_key, data_quality, demo, evaluate, experiments, export, features,
-    generate, import, imports, items, jobs, keys, member, models, placement, profile, purge, recommend, recover,
-    report, rows, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    audience, backup, completions, connect, data_dir, data_key, data_quality, demo, evaluate, experiments, export,
+    features, generate, import, imports, items, jobs, keys, member, models, placement, profile, purge, recommend,
+    recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -152,6 +152,9 @@ enum CliCommand {
     /// List past imports or undo one
     #[command(subcommand)]
     Imports(imports::ImportsCommand),
+    /// Store the events, items or users of a stream continuously
+    #[command(subcommand)]
+    Connect(connect::ConnectCommand),
     /// Look for problems in a sample of the stored events and items
     DataQuality,
     /// Generate a synthetic dataset
@@ -251,6 +254,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Export(args) => export::run(flags, &args).await,
         CliCommand::Import(args) => import::run(flags, &args).await,
         CliCommand::Imports(command) => imports::run(flags, &command).await,
+        CliCommand::Connect(command) => connect::run(flags, &command).await,
         CliCommand::DataQuality => data_quality::run(flags).await,
         CliCommand::Generate(args) => generate::run(&args),
         CliCommand::Profile(command) => profile::run(flags, &command),

@@ -7,7 +7,10 @@ use clap::Command;
 /// The headings of the help page, each with its commands in the order in which they are listed.
 const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Run a cluster", &["demo", "up", "coordinator", "node", "secret", "data-key", "token"]),
-    ("Manage data", &["import", "imports", "data-quality", "export", "schema", "users", "items", "generate"]),
+    (
+        "Manage data",
+        &["import", "imports", "connect", "data-quality", "export", "schema", "users", "items", "generate"],
+    ),
     ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule", "experiments"]),
     (
         "Recommend",

@@ -20,6 +20,7 @@
 //! | [`schema`], [`scenarios`], [`schedules`], [`erasures`] | the file formats of these parts of a cluster's state |
 //! | [`http_types`], [`json_lines`] | the JSON of `--output json`, and of exported and generated files |
 //! | [`import`] | the pipeline that sends files to a cluster |
+//! | `kafka` | the connector that sends Kafka topics to a cluster; only with the feature `kafka` |
 //! | [`backup`] | creating, verifying and restoring backups |
 //! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
 //! | [`generate`] | the deterministic data generator |
@@ -38,6 +39,8 @@ pub mod http_types;
 pub mod import;
 mod job_progress;
 pub mod json_lines;
+#[cfg(feature = "kafka")]
+mod kafka;
 pub mod local;
 mod local_path;
 mod model_summary;

@@ -42,6 +42,7 @@ mod hybrid;
 mod import_updates;
 mod importing;
 mod invalid_input;
+mod kafka;
 mod limits;
 mod malformed_requests;
 mod member_security;

@@ -48,7 +48,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
 }
 
 /// Formats an event for display.
-fn describe_event(event: &Event) -> String {
+pub(crate) fn describe_event(event: &Event) -> String {
     let Event { user_id, item_id, r#type, value, timestamp_ms, .. } = event;
     let value = value.map(|value| format!(" {value}")).unwrap_or_default();
     format!("user {user_id}, item {item_id}, {type}{value}, {}", output::format_time(timestamp_ms.unwrap_or_default()))

@@ -85,11 +85,11 @@ impl From<TimestampUnitFlag> for TimestampUnit {
 
 /// Flags for a file's encoding and time formats.
 #[derive(Debug, clap::Args)]
-pub(super) struct TextFlags {
+pub struct TextFlags {
     /// Character encoding, such as latin1 or windows-1251 [default: utf-8, or utf-16 if the file has its byte order
     /// mark]
     #[arg(long, value_parser = file::parse_encoding)]
-    encoding: Option<&'static encoding_rs::Encoding>,
+    pub(crate) encoding: Option<&'static encoding_rs::Encoding>,
     /// Unit of numeric timestamps
     #[arg(long, value_enum, default_value_t)]
     timestamp_unit: TimestampUnitFlag,
@@ -114,7 +114,7 @@ impl TextFlags {
 
 /// Defaults for every event of a file.
 #[derive(Debug, clap::Args)]
-pub(super) struct EventFlags {
+pub struct EventFlags {
     /// Type for events without one [default: rating if the value is a rating, otherwise interaction]
     #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     event_type: String,
@@ -128,7 +128,7 @@ pub(super) struct EventFlags {
 }
 
 impl EventFlags {
-    pub(super) fn defaults(&self, text: &TextFlags) -> Result<EventDefaults> {
+    pub(crate) fn defaults(&self, text: &TextFlags) -> Result<EventDefaults> {
         let timestamp_parser = text.timestamp_parser();
         let mut timestamp_ms = None;
         if let Some(timestamp) = &self.timestamp {

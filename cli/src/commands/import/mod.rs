@@ -13,6 +13,7 @@ mod files;
 mod full_export;
 
 pub use datasets::{import_generated, import_movielens};
+pub use file_flags::{EventFlags, TextFlags};
 
 use crate::commands::generate::DatasetSizeFlags;
 use crate::error::{CliError, Result};
@@ -30,7 +31,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The upper limit of `--parallel`.
-const MAX_CONCURRENT_BATCHES: usize = 64;
+pub(super) const MAX_CONCURRENT_BATCHES: usize = 64;
 
 /// Flags of `docent import`.
 #[derive(Debug, clap::Args)]
@@ -158,7 +159,7 @@ impl ImportArgs {
     }
 }
 
-fn check_range(flag: &str, value: usize, max: usize) -> Result<()> {
+pub(super) fn check_range(flag: &str, value: usize, max: usize) -> Result<()> {
     if (1..=max).contains(&value) {
         return Ok(());
     }

@@ -1,0 +1,17 @@
+//! Tests `docent connect kafka` as a real process, between a real cluster and librdkafka's mock brokers.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `fixture` | the brokers, a producer, and connector processes |
+//! | `proxy` | what the mock brokers lack: TLS, SASL, and the list of aborted transactions |
+//! | `records` | mapping, event ids, dead letters, items and users, and where reading starts |
+//! | `security` | TLS, SASL and aborted transactions, and the messages for wrong settings |
+//! | `faults` | outages, kills and rebalances |
+//! | `rate` | the benchmark against `docent import` |
+
+mod faults;
+mod fixture;
+mod proxy;
+mod rate;
+mod records;
+mod security;

@@ -1,0 +1,187 @@
+//! The Kafka connector: stores the records of topics in a cluster.
+//!
+//! A record's offset is committed only after the cluster has acknowledged what it holds, or its dead letter is durable.
+//! After a crash or a rebalance some records are therefore read again, which event ids make harmless.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `config` | librdkafka's settings, from the flags and the properties file |
+//! | `client_context` | librdkafka's callbacks: logs, errors and rebalances |
+//! | `offsets` | checking the topics, and looking up their offsets and the group's |
+//! | `group_member` | polling the assigned partitions, and handing them back |
+//! | `batch` | the records that are stored and committed together |
+//! | `delivery` | sending batches to the cluster, and releasing their offsets in order |
+//! | `dead_letters` | the topic or file for bad records |
+//! | `monitor` | lag, progress, and the end of `--until-end` |
+//! | `report`, `metrics_server` | counts, metrics, warnings and the final summary |
+//! | `dry_run` | showing how the first records would be read |
+
+mod batch;
+mod client_context;
+mod config;
+mod dead_letters;
+mod delivery;
+mod dry_run;
+mod group_member;
+mod metrics_server;
+mod monitor;
+mod offsets;
+mod report;
+
+use crate::commands::connect::{KafkaArgs, RecordKind, StartPosition};
+use crate::commands::member::ShutdownSignals;
+use crate::error::{CliError, Result, is_transient};
+use crate::global_flags::GlobalFlags;
+use crate::import::sender::{BatchSender, ImportTarget};
+use crate::schema;
+use config::KafkaConfig;
+use dead_letters::DeadLetterSink;
+use delivery::DeliveryOptions;
+use docent_client::ClusterClient;
+use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamReader};
+use docent_runtime::Supervisor;
+use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
+use docent_types::schema::AttributeSchema;
+use group_member::GroupMember;
+use monitor::LagMonitor;
+use offsets::{OffsetClient, PartitionOffsets};
+use report::{ConnectorReport, ProblemSource};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinError, spawn_blocking};
+
+/// The time between a signal and the exit. It is below the 30 seconds after which Kubernetes kills a process.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+/// The pause between two attempts to reach the cluster at the start.
+const CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs `docent connect kafka`.
+pub(crate) async fn run(flags: &GlobalFlags, args: &KafkaArgs) -> Result<()> {
+    let format = args.stream_format()?;
+    match args.kind {
+        RecordKind::Events => run_with_reader(flags, args, EventStreamReader::new(format)?).await,
+        RecordKind::Items => run_with_reader(flags, args, EntityStreamReader::for_items(format)?).await,
+        RecordKind::Users => run_with_reader(flags, args, EntityStreamReader::for_users(format)?).await,
+    }
+}
+
+async fn run_with_reader<R>(flags: &GlobalFlags, args: &KafkaArgs, mut reader: R) -> Result<()>
+where
+    R: StreamReader<Record: dry_run::Describe>,
+    for<'a> ImportTarget<'a>: BatchSender<R::Record>,
+{
+    let config = KafkaConfig::from_args(args)?;
+    let cluster = flags.cluster_client()?;
+    let log_format = if flags.is_json() { LogFormat::Json } else { LogFormat::Text };
+    let log_settings = TelemetrySettings { format: log_format, ..TelemetrySettings::default() };
+    let exporter = telemetry::start(&log_settings).map_err(CliError::failed)?;
+    let report = Arc::new(ConnectorReport::new(reader.warnings()));
+    let offsets = Arc::new(OffsetClient::new(&config, report.clone(), cluster.timeout())?);
+    if args.dry_run {
+        return dry_run::run(&offsets, reader, flags.output);
+    }
+
+    // Its shutdown is the request to stop, which all threads of the connector watch.
+    let supervisor = Supervisor::new();
+    if let Some(address) = args.metrics_listen {
+        metrics_server::start(address, exporter, &supervisor).await?;
+    }
+    let mut signals = ShutdownSignals::listen()?;
+    let startup = async {
+        let end_offsets = prepare_topics(args, offsets.clone()).await?;
+        let dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
+        reader.set_attribute_schema(wait_for_cluster(&cluster, &report).await?);
+        Ok::<_, CliError>((end_offsets, dead_letters))
+    };
+    let (end_offsets, dead_letters) = tokio::select! {
+        prepared = startup => prepared?,
+        signal = signals.next() => return stopped_by_signal(args, signal),
+    };
+
+    tracing::info!("reading {} as group {}; bad records go to {dead_letters}", config.topics.join(", "), config.group);
+    let options = DeliveryOptions { batch_size: args.batch, max_in_flight: args.parallel, replace: args.replace };
+    let member = GroupMember::new(&config, cluster, dead_letters, options, report.clone(), supervisor.clone())?;
+    let monitor = LagMonitor::new(offsets, end_offsets, report.clone(), supervisor.clone());
+    let mut consuming = spawn_blocking(move || member.run(reader));
+    let mut monitoring = spawn_blocking(move || monitor.run());
+
+    let result = tokio::select! {
+        consumed = &mut consuming => {
+            supervisor.shutdown(SHUTDOWN_TIMEOUT).await;
+            consumed.map_err(thread_failed).flatten()
+        }
+        end_reached = &mut monitoring => {
+            stop(&supervisor, consuming, &mut signals).await.and(end_reached.map_err(thread_failed))
+        }
+        signal = signals.next() => {
+            tracing::info!("{signal} received; committing and leaving the group");
+            stop(&supervisor, consuming, &mut signals).await.and(stopped_by_signal(args, signal))
+        }
+    };
+    report.print_summary(flags.output);
+    result
+}
+
+/// Checks that the topics exist, and applies `--start`. With `--until-end`, returns the offsets at which to stop.
+async fn prepare_topics(args: &KafkaArgs, offsets: Arc<OffsetClient>) -> Result<Option<PartitionOffsets>> {
+    let dead_letter_topic = args.dead_letter_topic.clone();
+    let starts_at_end = args.start == StartPosition::Latest;
+    let stops_at_end = args.until_end;
+    let preparation = spawn_blocking(move || {
+        offsets.check_topics(dead_letter_topic.as_deref())?;
+        if starts_at_end {
+            offsets.skip_to_end_of_new_topics()?;
+        }
+        stops_at_end.then(|| offsets.fetch_end_offsets()).transpose()
+    });
+    preparation.await.map_err(thread_failed)?
+}
+
+/// Waits until the cluster responds, and returns the attribute types of its schema.
+///
+/// # Errors
+/// The cluster refuses the key, or disagrees about TLS.
+async fn wait_for_cluster(cluster: &ClusterClient, report: &ConnectorReport) -> Result<AttributeSchema> {
+    loop {
+        match schema::fetch_attribute_types(cluster).await {
+            Ok(attributes) => return Ok(attributes),
+            Err(error) if is_transient(&error) => {
+                report.record_problem(ProblemSource::Cluster, "start", &format!("{error}; trying again"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(CLUSTER_RETRY_DELAY).await;
+    }
+}
+
+/// Tells the consumer to finish, and waits until it has left the group, the time is up, or another signal arrives.
+async fn stop(
+    supervisor: &Supervisor,
+    consuming: tokio::task::JoinHandle<Result<()>>,
+    signals: &mut ShutdownSignals,
+) -> Result<()> {
+    let stopped = async {
+        supervisor.shutdown(SHUTDOWN_TIMEOUT).await;
+        consuming.await.map_err(thread_failed)?
+    };
+    tokio::select! {
+        result = stopped => return result,
+        () = tokio::time::sleep(SHUTDOWN_TIMEOUT) => {}
+        _ = signals.next() => {}
+    }
+    Err(CliError::failed("stopped before Kafka had confirmed the last commit")
+        .with_hint("nothing is lost: the group reads the uncommitted records again"))
+}
+
+/// A signal is the normal end of a connector, but a script that uses `--until-end` must not take it for success.
+fn stopped_by_signal(args: &KafkaArgs, signal: &str) -> Result<()> {
+    if !args.until_end {
+        return Ok(());
+    }
+    Err(CliError::failed(format!("stopped by {signal} before the end of the topics"))
+        .with_hint("run the same command again to continue"))
+}
+
+fn thread_failed(error: JoinError) -> CliError {
+    CliError::failed(format!("a thread of the connector failed: {error}"))
+}

@@ -21,7 +21,6 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const QUERIES_PER_S: usize = 100;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The histories from which the model is trained. Their events have no value.
 const HISTORIES: TrafficSpec = TrafficSpec {
@@ -36,6 +35,7 @@ const HISTORIES: TrafficSpec = TrafficSpec {
 /// The size of a run. Each change of a node's state begins a step, which lasts until enough events have been sent.
 pub(crate) struct FaultPlan {
     events_per_s: usize,
+    queries_per_s: usize,
     events_per_step: usize,
     /// How many of the three nodes are restarted in turn, before one hangs and is killed.
     restart_count: usize,
@@ -43,12 +43,17 @@ pub(crate) struct FaultPlan {
 }
 
 impl FaultPlan {
-    /// The form for `make test`.
+    /// The form for `make test`. Its rates are low, because other tests run beside it.
     pub(crate) const SHORT: FaultPlan =
-        FaultPlan { events_per_s: 1_000, events_per_step: 300, restart_count: 1, should_train: false };
+        FaultPlan { events_per_s: 300, queries_per_s: 20, events_per_step: 100, restart_count: 1, should_train: false };
     /// The form for `make test-clients`: at least 100,000 events in ten steps.
-    pub(crate) const FULL: FaultPlan =
-        FaultPlan { events_per_s: 1_500, events_per_step: 10_000, restart_count: 3, should_train: true };
+    pub(crate) const FULL: FaultPlan = FaultPlan {
+        events_per_s: 1_500,
+        queries_per_s: 100,
+        events_per_step: 10_000,
+        restart_count: 3,
+        should_train: true,
+    };
 }
 
 /// What a load program has done since it started.
@@ -71,7 +76,7 @@ struct LoadProgram {
 impl LoadProgram {
     fn start(mut command: Command, cluster: &TestCluster, plan: &FaultPlan) -> LoadProgram {
         credentials::direct_cli_to(&mut command, &cluster.addresses());
-        command.args([plan.events_per_s.to_string(), QUERIES_PER_S.to_string()]);
+        command.args([plan.events_per_s.to_string(), plan.queries_per_s.to_string()]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         LoadProgram { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child }
     }

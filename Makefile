@@ -88,6 +88,18 @@ typescript-types: setup-web test-binary ## Generate the TypeScript client's type
 	(cd clients/typescript && $(NPM_INSTALL) && npm run generate)
 	echo "The console's bundle is built from these types too: run \`make console\`."
 
+.PHONY: test-clients python-types bench-frames
+test-clients: setup-web test-binary ## The Python and TypeScript clients send 100,000 events each while nodes restart and crash; mypy, Jupyter
+	cargo test --locked --workspace --tests --quiet -- _client:: --ignored --nocapture --test-threads 1
+
+python-types: test-binary ## Generate the Python client's types from the OpenAPI document
+	python_path=$$(.ci/python-client slow target/python-client)
+	PYTHONPATH="$$python_path" python3 clients/python/scripts/generate_types.py
+
+bench-frames: programs ## A frame of a million events from Python, beside `docent import` of the same events. ARGS=--help
+	python_path=$$(.ci/python-client slow target/python-client)
+	PYTHONPATH="$$python_path" DOCENT_BINARY=target/release/docent python3 clients/python/scripts/benchmark_frames.py $(ARGS)
+
 quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
 	target/release/docent-bench quality $(ARGS)
 

@@ -57,6 +57,7 @@ mod popular;
 mod proof;
 mod pseudonyms;
 mod purge;
+mod python_client;
 mod questions;
 mod quorum;
 mod readme;

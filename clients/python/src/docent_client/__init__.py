@@ -1,0 +1,55 @@
+"""A client for Docent, the distributed recommender.
+
+    from docent_client import Client
+
+    with Client(["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"]) as docent:
+        docent.track("ada", "dune", "purchase")
+        print(docent.recommend("ada", n=5))
+
+`AsyncClient` has the same methods for asyncio. `docent_client.types` has the JSON types of the HTTP API.
+"""
+
+from ._client import AsyncClient, Client
+from ._errors import (
+    ApiError,
+    DeliveryError,
+    DocentError,
+    FailedEvent,
+    NotFoundError,
+    QueueFullError,
+    TlsError,
+    TrainingError,
+    UnavailableError,
+)
+from ._event_queue import BatchingOptions
+from ._frames import to_pandas, to_polars
+from ._lists import ListOptions, Recommendation, Recommendations
+from ._reports import RejectedRow, SendReport
+from ._tokens import create_user_token
+from ._transport import ApiResponse
+from ._values import quote_id
+
+__all__ = [
+    "ApiError",
+    "ApiResponse",
+    "AsyncClient",
+    "BatchingOptions",
+    "Client",
+    "DeliveryError",
+    "DocentError",
+    "FailedEvent",
+    "ListOptions",
+    "NotFoundError",
+    "QueueFullError",
+    "Recommendation",
+    "Recommendations",
+    "RejectedRow",
+    "SendReport",
+    "TlsError",
+    "TrainingError",
+    "UnavailableError",
+    "create_user_token",
+    "quote_id",
+    "to_pandas",
+    "to_polars",
+]

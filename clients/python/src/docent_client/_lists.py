@@ -1,0 +1,234 @@
+"""Lists of recommended items: the options of a request, and the result with its forms for people and for frames."""
+
+import html
+import unicodedata
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypedDict, overload
+
+from . import types
+from ._frames import add_attribute_columns, build_pandas_frame, build_polars_frame
+from ._values import Id, Time
+
+if TYPE_CHECKING:
+    import pandas
+    import polars
+
+_MAX_TERMINAL_CELL_LENGTH = 48
+
+
+class ListOptions(TypedDict, total=False):
+    """The options of every list. `types.RecommendRequest` describes each. `None` is the same as leaving one out."""
+
+    n: int | None
+    scenario: str | None
+    filter: str | None
+    exclude_ids: Iterable[Id] | None
+    candidates: Iterable[Id] | None
+    boost: Sequence[types.Boost] | None
+    pins: Sequence[types.Pin] | None
+    reserve: Sequence[types.Reserve] | None
+    caps: Sequence[types.Cap] | None
+    diversity: float | None
+    exploration: float | None
+    serendipity: float | None
+    exclude_own: str | None
+    include_seen: bool | None
+    backfill: bool | None
+    shown: bool | None
+    window: str | None
+    context: Mapping[str, Any] | None
+    at: Time | None
+    session_id: Id | None
+    cursor: str | None
+    explain: bool | None
+    profile: bool | None
+    deadline_ms: int | None
+    session: str | None
+
+
+@dataclass(frozen=True)
+class Recommendation:
+    """One item of a list.
+
+    Attributes:
+        id: The item's id.
+        position: Its place in this page of the list, counted from 1.
+        score: Comparable only within one list.
+        source: Where it came from, such as `model` or `popular`.
+        title, categories, attributes: Its metadata. They are empty if it has none, or if its shard was too slow.
+        reasons: With `explain=True`, the items of the user's history that contributed most.
+        probability: With `exploration`, the probability of this item in this position.
+    """
+
+    id: str
+    position: int
+    score: float
+    source: str
+    title: str | None
+    categories: Sequence[str]
+    attributes: Mapping[str, Any]
+    reasons: Sequence[types.Reason]
+    probability: float | None
+
+
+def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommendation:
+    metadata = entry.get("item") or {}
+    return Recommendation(
+        id=entry["id"],
+        position=position,
+        score=entry["score"],
+        source=entry["source"],
+        title=metadata.get("title"),
+        categories=metadata.get("categories", []),
+        attributes=metadata.get("attributes", {}),
+        reasons=entry["reasons"],
+        probability=entry.get("probability"),
+    )
+
+
+class Recommendations(Sequence[Recommendation]):
+    """A list of items, best first. It prints as a table, in a terminal and in a notebook.
+
+    Attributes:
+        response: The whole response of the HTTP API.
+    """
+
+    def __init__(self, response: types.RecommendResponse) -> None:
+        self.response = response
+        self._items = [_to_recommendation(position, entry) for position, entry in enumerate(response["items"], 1)]
+
+    @property
+    def ids(self) -> list[str]:
+        """The ids of the items."""
+        return [item.id for item in self._items]
+
+    @property
+    def recommendation_id(self) -> str:
+        """The id of this list. Pass it to `track` with the events that result from it."""
+        return self.response["recommendation_id"]
+
+    @property
+    def cursor(self) -> str | None:
+        """The option `cursor` for the next page, or `None` on the last one."""
+        return self.response.get("cursor")
+
+    @property
+    def session(self) -> str:
+        """A token for the option `session` of another client, whose list is then at least as fresh as this one."""
+        return self.response["session"]
+
+    @property
+    def model_version(self) -> int:
+        """The model that ranked the items, or 0 if none is live."""
+        return self.response["model"]["version"]
+
+    @property
+    def is_degraded(self) -> bool:
+        """Whether a shard was missing or stale. `response["coverage"]` has the details."""
+        return bool(self.response["coverage"]["degraded"])
+
+    @property
+    def warnings(self) -> Sequence[str]:
+        """The parts of the request that had no effect, and the reason for a short list."""
+        return self.response["warnings"]
+
+    @overload
+    def __getitem__(self, index: int) -> Recommendation: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> list[Recommendation]: ...
+
+    def __getitem__(self, index: int | slice) -> Recommendation | list[Recommendation]:
+        return self._items[index]
+
+    def __iter__(self) -> Iterator[Recommendation]:
+        return iter(self._items)
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def to_pandas(self) -> "pandas.DataFrame":
+        """Returns a row for each item, with `position`, `item_id`, `score`, `source`, its metadata and attributes."""
+        return build_pandas_frame(self._frame_columns())
+
+    def to_polars(self) -> "polars.DataFrame":
+        """Returns the same columns as `to_pandas`."""
+        return build_polars_frame(self._frame_columns())
+
+    def _frame_columns(self) -> dict[str, list[Any]]:
+        columns: dict[str, list[Any]] = {
+            "position": [item.position for item in self],
+            "item_id": self.ids,
+            "score": [item.score for item in self],
+            "source": [item.source for item in self],
+            "title": [item.title for item in self],
+            "categories": [item.categories for item in self],
+        }
+        if any(item.probability is not None for item in self):
+            columns["probability"] = [item.probability for item in self]
+        if any(item.reasons for item in self):
+            columns["reasons"] = [[reason["item_id"] for reason in item.reasons] for item in self]
+        add_attribute_columns(columns, [item.attributes for item in self])
+        return columns
+
+    def _table_rows(self) -> list[tuple[str, ...]]:
+        """Returns the header and the rows of the printed table, without the columns that are empty."""
+        columns = [
+            ["#", *(str(item.position) for item in self)],
+            ["item", *self.ids],
+            ["title", *(item.title or "" for item in self)],
+            ["categories", *(", ".join(item.categories) for item in self)],
+            ["score", *(f"{item.score:.4f}" for item in self)],
+            ["source", *(item.source for item in self)],
+            [
+                "because of",
+                *("; ".join(each.get("title") or each["item_id"] for each in item.reasons) for item in self),
+            ],
+        ]
+        return list(zip(*(column for column in columns if any(column[1:])), strict=True))
+
+    def _footer_lines(self) -> list[str]:
+        count = "1 item" if len(self) == 1 else f"{len(self)} items"
+        model = f"model version {self.model_version}" if self.model_version else "no live model"
+        lines = [f"{count}, {model}"]
+        lines += [f"degraded: {each['kind']} in {each['shard']}" for each in self.response["coverage"]["degraded"]]
+        return lines + [f"warning: {warning}" for warning in self.warnings]
+
+    def __repr__(self) -> str:
+        rows = [[_shorten(_printable(cell)) for cell in row] for row in self._table_rows()]
+        widths = [max(map(_terminal_width, column)) for column in zip(*rows, strict=True)]
+        lines = []
+        for row in rows:
+            cells = [cell + " " * (width - _terminal_width(cell)) for cell, width in zip(row, widths, strict=True)]
+            lines.append("  ".join(cells).rstrip())
+        return "\n".join(lines + [_printable(line) for line in self._footer_lines()])
+
+    def _repr_html_(self) -> str:
+        """Returns the table that Jupyter shows."""
+        rows = self._table_rows()
+        header = "".join(_html_row("th", row) for row in rows[:1])
+        body = "".join(_html_row("td", row) for row in rows[1:])
+        footer = "<br>".join(map(html.escape, self._footer_lines()))
+        # These classes keep Jupyter from typesetting the text between two dollar signs as a formula.
+        table = f'<table class="tex2jax_ignore mathjax_ignore"><thead>{header}</thead><tbody>{body}</tbody></table>'
+        return f"{table}<p>{footer}</p>"
+
+
+def _html_row(tag: str, cells: Iterable[str]) -> str:
+    html_cells = "".join(f'<{tag} style="text-align: left">{html.escape(cell)}</{tag}>' for cell in cells)
+    return f"<tr>{html_cells}</tr>"
+
+
+def _printable(text: str) -> str:
+    """Replaces control characters, with which the title of an item could give commands to a terminal."""
+    return "".join(character if character.isprintable() else " " for character in text)
+
+
+def _shorten(text: str) -> str:
+    return text if len(text) <= _MAX_TERMINAL_CELL_LENGTH else text[: _MAX_TERMINAL_CELL_LENGTH - 3] + "..."
+
+
+def _terminal_width(text: str) -> int:
+    spacing_characters = [character for character in text if not unicodedata.combining(character)]
+    return sum(2 if unicodedata.east_asian_width(character) in "WF" else 1 for character in spacing_characters)

@@ -1,0 +1,677 @@
+"""The methods of both clients, written once. `_io` explains how the blocking client runs them."""
+
+import logging
+import math
+import os
+import ssl
+import string
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from typing import Any, Unpack
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from . import types
+from ._batches import Batch, events_route
+from ._entities import ITEM_UPDATES, ITEMS, USERS, EntityFormat, batch_entities
+from ._errors import ApiError, DocentError, QueueFullError, TrainingError
+from ._event_queue import BatchingOptions, EventQueue
+from ._events import DEFAULT_TYPE, EventBatcher, encode_tracked_event
+from ._frames import FrameReader, Rows, open_rows
+from ._io import BlockingIo, Io, PerProcess
+from ._list_requests import ListRequester, to_query
+from ._lists import ListOptions, Recommendations
+from ._nodes import NodePool
+from ._reports import SendReport
+from ._settings import resolve_settings
+from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Deadline, Transport
+from ._values import Id, Time, quote_id, to_id, to_json, without_none
+
+logger = logging.getLogger("docent_client")
+
+_CONCURRENT_EVENT_BATCHES = 4
+_DEFAULT_BATCH_TIMEOUT_S = 60.0
+_FULL_QUEUE_POLL_INTERVAL_S = 0.005
+_STATUS_POLL_INTERVAL_S = 0.25
+_PAGE_SIZE = 1_000
+_AUDIENCE_SCAN_MS = 2_000
+_MAX_AUDIENCE_SIZE = 1_000_000
+_MAX_AUDIENCE_CHECK_SIZE = 10_000
+
+
+class Operations(ABC):
+    """What a client can do. Every method that calls the cluster may raise `ApiError`."""
+
+    def __init__(
+        self,
+        nodes: str | Sequence[str] | None = None,
+        *,
+        api_key: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        profile: str | None = None,
+        timeout: float = 30.0,
+        batching: BatchingOptions | None = None,
+    ) -> None:
+        if not 0 < timeout < math.inf:
+            raise ValueError("timeout must be a finite number of seconds above 0")
+        settings = resolve_settings(nodes, api_key, ca_file, profile)
+        node_pool = NodePool(settings.addresses)
+        batching = batching or BatchingOptions()
+        background_transport = Transport(BlockingIo(settings.tls_context), node_pool, settings.api_key)
+
+        self._timeout_s = timeout
+        self._batching = batching
+        self._io = self._create_io(settings.tls_context)
+        self._transport = Transport(self._io, node_pool, settings.api_key)
+        self._lists = ListRequester(self._transport)
+        # A forked child starts with an empty queue, and leaves the waiting events to its parent.
+        self._queue = PerProcess(lambda: EventQueue(background_transport, batching))
+        self._is_closed = False
+
+    @abstractmethod
+    def _create_io(self, tls_context: ssl.SSLContext) -> Io: ...
+
+    # Lists
+
+    async def recommend(
+        self,
+        user_id: Id | None = None,
+        *,
+        item_ids: Iterable[Id] | None = None,
+        events: Sequence[types.BasketEvent] | None = None,
+        **options: Unpack[ListOptions],
+    ) -> Recommendations:
+        """Recommends items for a user, for a basket of `item_ids`, or for a session of `events` that are not stored.
+
+        An unknown user gets popular items. With the option `candidates`, only those items are ranked.
+        """
+        return await self._fetch_list(options, user_id=user_id, item_ids=item_ids, events=events)
+
+    async def similar(
+        self, item_id: Id, *, user_id: Id | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns alternatives to an item, ordered by the taste of the user if one is given."""
+        return await self._fetch_list(options, list="similar", item_ids=[item_id], user_id=user_id)
+
+    async def bought_together(
+        self, item_ids: Id | Iterable[Id], *, user_id: Id | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns what completes an order with one item, or with a cart of up to 200."""
+        return await self._fetch_list(options, list="bought_together", item_ids=item_ids, user_id=user_id)
+
+    async def buy_again(
+        self, user_id: Id, *, event_types: Sequence[str] | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns a user's earlier purchases, or items with events of `event_types`, the most needed first."""
+        return await self._fetch_list(options, list="buy_again", user_id=user_id, event_types=event_types)
+
+    async def popular(
+        self, *, category: str | None = None, user_id: Id | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns the most liked items, of all time or of the option `window`, such as `7d`."""
+        return await self._fetch_list(options, list="popular", category=category, user_id=user_id)
+
+    async def trending(
+        self, *, category: str | None = None, user_id: Id | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns the items whose likes most exceed their earlier rate, in the last day or in the option `window`."""
+        return await self._fetch_list(options, list="trending", category=category, user_id=user_id)
+
+    async def onboarding(
+        self,
+        user_id: Id | None = None,
+        *,
+        n: int | None = None,
+        scenario: str | None = None,
+        filter: str | None = None,
+        exclude_ids: Iterable[Id] | None = None,
+        cursor: str | None = None,
+    ) -> Recommendations:
+        """Returns popular and varied items to ask a new user about."""
+        fields = dict(user_id=user_id, n=n, scenario=scenario, filter=filter, exclude_ids=exclude_ids, cursor=cursor)
+        return Recommendations(await self._call("GET", "/v1/onboarding", params=to_query(fields)))
+
+    async def recommend_rows(
+        self,
+        user_id: Id | None,
+        rows: Sequence[types.RecommendRequest],
+        *,
+        session_id: Id | None = None,
+        context: Mapping[str, Any] | None = None,
+        at: Time | None = None,
+        deadline_ms: int | None = None,
+        session: str | None = None,
+    ) -> list[Recommendations | ApiError]:
+        """Fills up to 10 rows of a page, such as `[{"list": "buy_again"}, {"n": 8}]`, without an item twice.
+
+        A row that fails has its error in place of its list, and leaves the others intact.
+        """
+        page = dict(user_id=user_id, session_id=session_id, context=context, at=at, deadline_ms=deadline_ms)
+        queries = [to_query(row) for row in rows]
+        return await self._lists.fetch_rows(to_query(page | {"session": session}), queries, self._start_call())
+
+    async def recommend_batch(self, queries: Iterable[types.RecommendRequest]) -> list[Recommendations | ApiError]:
+        """Returns any number of independent lists, in order. One that fails has its error in place of its list."""
+        self._check_open()
+        return await self._lists.fetch_batch([to_query(query) for query in queries], self._timeout_s)
+
+    async def explain(self, user_id: Id, item_id: Id, **options: Unpack[ListOptions]) -> types.Explanation:
+        """Says why an item is or is not among a user's recommendations with these options."""
+        body = {"item_id": to_id(item_id), "request": to_query({**options, "user_id": user_id})}
+        explanation: types.Explanation = await self._call("POST", "/v1/explain", body)
+        return explanation
+
+    async def audience(self, item_id: Id, n: int = 100) -> list[types.AudienceMember]:
+        """Returns up to `n` users who should hear of an item, best first. Scanning all users can take minutes."""
+        if not 1 <= n <= _MAX_AUDIENCE_SIZE:
+            raise ValueError(f"n must be from 1 to {_MAX_AUDIENCE_SIZE:,}")
+        path = f"/v1/items/{quote_id(item_id)}/users"
+        # The extra users replace those who opt out or get the item during the scan.
+        kept_count = min(n + n // 10 + 10, _MAX_AUDIENCE_SIZE)
+        best_users: list[types.AudienceMember] = []
+        async for page in self._read_pages(path, {"n": kept_count, "scan_ms": _AUDIENCE_SCAN_MS}):
+            best_users = sorted(best_users + page["users"], key=lambda user: -user["score"])[:kept_count]
+            for warning in page["warnings"]:
+                logger.warning("audience: %s", warning)
+
+        eligible_ids: set[str] = set()
+        for start in range(0, len(best_users), _MAX_AUDIENCE_CHECK_SIZE):
+            user_ids = [user["user_id"] for user in best_users[start : start + _MAX_AUDIENCE_CHECK_SIZE]]
+            checked = await self._call("POST", f"{path}:check", {"user_ids": user_ids})
+            eligible_ids.update(checked["user_ids"])
+        return [user for user in best_users if user["user_id"] in eligible_ids][:n]
+
+    # Events
+
+    async def track(
+        self,
+        user_id: Id | None,
+        item_id: Id,
+        type: str = DEFAULT_TYPE,
+        *,
+        value: float | None = None,
+        timestamp: Time | None = None,
+        event_id: Id | None = None,
+        session_id: Id | None = None,
+        recommendation_id: str | None = None,
+        position: int | None = None,
+        context: Mapping[str, Any] | None = None,
+    ) -> str:
+        """Queues an event to be sent in the background, and returns its id.
+
+        The id and the time are fixed now, so no retry can store the event twice. A visitor has a `session_id` and
+        `None` as `user_id`. The call waits only if the queue is full. `BatchingOptions` says how failures are reported.
+
+        Raises:
+            QueueFullError: The queue stayed full for the option `wait_timeout`.
+        """
+        self._check_open()
+        fields = {
+            "event_id": event_id,
+            "user_id": user_id,
+            "item_id": item_id,
+            "type": type,
+            "value": value,
+            "timestamp": timestamp,
+            "session_id": session_id,
+            "recommendation_id": recommendation_id,
+            "position": position,
+            "context": context,
+        }
+        fixed_id, event = encode_tracked_event(fields)
+        deadline = Deadline(self._batching.wait_timeout)
+        while not self._queue.get().offer(event):
+            if deadline.remaining_s() <= 0:
+                raise QueueFullError("the event was not queued, because the queue is full; the cluster is slow or down")
+            await self._io.sleep(_FULL_QUEUE_POLL_INTERVAL_S)
+        return fixed_id
+
+    async def flush(self) -> None:
+        """Waits until the events that were tracked so far are stored. Every later list then reflects them.
+
+        Raises:
+            DeliveryError: Events have failed since the last flush, and there is no `on_error`.
+            UnavailableError: No batch was delivered for the option `wait_timeout`. The events stay queued.
+        """
+        await self._io.call_blocking(self._queue.get().flush)
+
+    async def send_events(
+        self,
+        events: Rows,
+        *,
+        columns: Mapping[str, str] | None = None,
+        type: str | None = None,
+        context: Sequence[str] = (),
+        replace: bool = False,
+        timeout: float = _DEFAULT_BATCH_TIMEOUT_S,
+    ) -> SendReport:
+        """Stores any number of events, and waits for their outcomes. Invalid rows are reported and the others stored.
+
+        An event without an `event_id` gets one from its content, as in `docent import`, so sending it again adds
+        nothing, also after this call has failed halfway. The exception is a dictionary that has no `timestamp` either:
+        it is a new event each time, as in `track`.
+
+        Args:
+            events: A pandas or polars frame, or dictionaries with the fields of `types.Event`.
+            columns: For a frame, the column of each field that has another name, such as `{"user_id": "customer"}`. A
+                column `rating` is the value of events of that type.
+            type: The type of events that have none. Default: `view`.
+            context: For a frame, the columns that are stored as the events' context.
+            replace: Whether an event replaces a stored one with the same id and another value, to correct a rating.
+            timeout: The seconds for which each batch is retried.
+        """
+        self._check_open()
+        report = SendReport()
+        batcher = EventBatcher.for_call(events_route(replace), type, report.warnings)
+        rows = open_rows(events, columns)
+        if isinstance(rows, FrameReader):
+            batches = batcher.from_frame(rows, [context] if isinstance(context, str) else context)
+        elif context:
+            raise TypeError("`context` names the columns of a DataFrame; a dictionary has its own key `context`")
+        else:
+            batches = batcher.from_dictionaries(rows)
+        batch_reports = []
+
+        async def deliver(batch: Batch) -> None:
+            await batch.deliver(self._transport, lambda: Deadline(timeout))
+            batch_reports.append(batch.report)
+
+        await self._io.for_each(batches, deliver, _CONCURRENT_EVENT_BATCHES)
+        for batch_report in batch_reports:
+            report.add(batch_report)
+        return _finish_report(report, "events")
+
+    async def list_events(self, user_id: Id) -> AsyncIterator[types.Event]:
+        """Iterates over a user's events, in an arbitrary order."""
+        path = f"/v1/users/{quote_id(user_id)}/events"
+        async for page in self._read_pages(path, {"n": _PAGE_SIZE}, cursor_parameter="after", cursor_field="next"):
+            for event in page["events"]:
+                yield event
+
+    async def delete_event(self, user_id: Id, event_id: Id) -> None:
+        """Deletes one of a user's events."""
+        await self._send_tracked_events_first()
+        await self._call("DELETE", f"/v1/users/{quote_id(user_id)}/events/{quote_id(event_id)}")
+
+    async def delete_events(self, user_id: Id, item_id: Id) -> None:
+        """Deletes all of a user's events for one item."""
+        await self._send_tracked_events_first()
+        await self._call("DELETE", f"/v1/users/{quote_id(user_id)}/events", params={"item_id": to_id(item_id)})
+
+    # Items
+
+    async def put_item(
+        self,
+        item_id: Id,
+        *,
+        title: str | None = None,
+        categories: Sequence[str] | None = None,
+        description: str | None = None,
+        published: Time | None = None,
+        available_from: Time | None = None,
+        expires_at: Time | None = None,
+        attributes: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Creates an item, or replaces all of its metadata."""
+        item = {
+            "item_id": item_id,
+            "title": title,
+            "categories": categories,
+            "description": description,
+            "published": published,
+            "available_from": available_from,
+            "expires_at": expires_at,
+            "attributes": attributes,
+        }
+        await self._call("PUT", f"/v1/items/{quote_id(item_id)}", ITEMS.convert(item))
+
+    async def put_items(
+        self, items: Rows, *, columns: Mapping[str, str] | None = None, timeout: float = _DEFAULT_BATCH_TIMEOUT_S
+    ) -> SendReport:
+        """Creates any number of items, or replaces all of their metadata. Invalid rows are reported and skipped.
+
+        Args:
+            items: A pandas or polars frame, or dictionaries with the fields of `types.Item`. The other columns of a
+                frame become attributes.
+            columns: For a frame, the column of each field that has another name, such as `{"item_id": "sku"}`.
+            timeout: The seconds for which each batch is retried.
+        """
+        return await self._send_entities(ITEMS, items, columns, timeout)
+
+    async def update_item(self, item_id: Id, changes: Mapping[str, Any]) -> None:
+        """Changes the given fields and attributes, as in `{"attributes": {"price": 9.5}}`. `None` removes one."""
+        await self._call(
+            "PATCH", f"/v1/items/{quote_id(item_id)}", ITEM_UPDATES.convert({"item_id": item_id, **changes})
+        )
+
+    async def update_items(
+        self, changes: Rows, *, columns: Mapping[str, str] | None = None, timeout: float = _DEFAULT_BATCH_TIMEOUT_S
+    ) -> SendReport:
+        """Like `put_items`, but changes only the given fields of existing items. A missing value removes its field."""
+        return await self._send_entities(ITEM_UPDATES, changes, columns, timeout)
+
+    async def get_item(self, item_id: Id) -> types.Item:
+        """Returns an item, or raises `NotFoundError`."""
+        item: types.Item = await self._call("GET", f"/v1/items/{quote_id(item_id)}")
+        return item
+
+    async def list_items(self) -> AsyncIterator[types.Item]:
+        """Iterates over all items, in an arbitrary order."""
+        async for page in self._read_pages("/v1/items", {"limit": _PAGE_SIZE}):
+            for item in page["items"]:
+                yield item
+
+    async def delete_item(self, item_id: Id) -> None:
+        """Deletes an item. Only `put_item` or `put_items` brings it back."""
+        await self._call("DELETE", f"/v1/items/{quote_id(item_id)}")
+
+    async def take_down_item(self, item_id: Id) -> None:
+        """Hides an item from all lists, on every node, until it is restored."""
+        await self._call("POST", f"/v1/items/{quote_id(item_id)}:take-down")
+
+    async def restore_item(self, item_id: Id) -> None:
+        """Makes an item that was taken down visible again."""
+        await self._call("POST", f"/v1/items/{quote_id(item_id)}:restore")
+
+    # Users
+
+    async def put_user(self, user_id: Id, attributes: Mapping[str, Any]) -> None:
+        """Creates a user, or replaces all of their attributes. Consent and blocks stay unchanged."""
+        user = USERS.convert({"user_id": user_id, "attributes": attributes})
+        await self._call("PUT", f"/v1/users/{quote_id(user_id)}", user)
+
+    async def put_users(
+        self, users: Rows, *, columns: Mapping[str, str] | None = None, timeout: float = _DEFAULT_BATCH_TIMEOUT_S
+    ) -> SendReport:
+        """Like `put_items`, for users with a `user_id` and attributes. It also creates erased users again."""
+        return await self._send_entities(USERS, users, columns, timeout)
+
+    async def update_user(
+        self,
+        user_id: Id,
+        *,
+        attributes: Mapping[str, Any] | None = None,
+        block: Iterable[Id] = (),
+        unblock: Iterable[Id] = (),
+    ) -> None:
+        """Changes the given attributes, where `None` removes one, and blocks or unblocks items for the user."""
+        change = {"attributes": attributes or {}, "block": block, "unblock": unblock}
+        await self._call("PATCH", f"/v1/users/{quote_id(user_id)}", change)
+
+    async def get_user(self, user_id: Id) -> types.User:
+        """Returns a user with their attributes, consent, blocks and aliases, or raises `NotFoundError`."""
+        user: types.User = await self._call("GET", f"/v1/users/{quote_id(user_id)}")
+        return user
+
+    async def list_users(self) -> AsyncIterator[types.User]:
+        """Iterates over all users, in an arbitrary order."""
+        async for page in self._read_pages("/v1/users", {"limit": _PAGE_SIZE}):
+            for user in page["users"]:
+                yield user
+
+    async def get_consent(self, user_id: Id) -> types.Consent:
+        """Returns whether a user's events are collected, and used for recommendations and for training."""
+        consent: types.Consent = await self._call("GET", f"/v1/users/{quote_id(user_id)}/consent")
+        return consent
+
+    async def set_consent(
+        self, user_id: Id, *, collect: bool | None = None, recommend: bool | None = None, train: bool | None = None
+    ) -> None:
+        """Changes the given flags of a user's consent. Once this returns, every node obeys them."""
+        consent = without_none({"collect": collect, "recommend": recommend, "train": train})
+        if not consent:
+            raise ValueError("give at least one of collect, recommend and train")
+        if collect:
+            await self._send_tracked_events_first()
+        await self._call("PATCH", f"/v1/users/{quote_id(user_id)}", {"consent": consent})
+
+    async def merge_user(self, user_id: Id, *, visitor_id: Id) -> types.MergeUserResponse:
+        """Merges a visitor into a user's account, and makes the visitor's id an alias. This cannot be undone.
+
+        A visitor who was tracked by `session_id` is `session:ID`, and one with a publishable key `publishable:ID`.
+        """
+        path = f"/v1/users/{quote_id(user_id)}/merge"
+        counts: types.MergeUserResponse = await self._call("POST", path, {"from": to_id(visitor_id)})
+        return counts
+
+    async def export_user(self, user_id: Id) -> types.UserExport:
+        """Returns everything that is stored about a person, with all of their events."""
+        pages = [page async for page in self._read_pages(f"/v1/users/{quote_id(user_id)}/export", {})]
+        export: types.UserExport = pages[0]
+        export["events"] = [event for page in pages for event in page["events"]]
+        export.pop("next_cursor", None)
+        return export
+
+    async def erase_user(self, user_id: Id) -> types.DeleteUserResponse:
+        """Erases a person under all of their ids, and returns the id of the receipt."""
+        await self._send_tracked_events_first()
+        result: types.DeleteUserResponse = await self._call("DELETE", f"/v1/users/{quote_id(user_id)}")
+        return result
+
+    async def get_erasure_receipt(self, receipt_id: str) -> types.ErasureReceipt:
+        """Returns where an erased person's data has been purged, and where it may remain."""
+        receipt: types.ErasureReceipt = await self._call("GET", f"/v1/receipts/{quote_id(receipt_id)}")
+        return receipt
+
+    # Training
+
+    async def train(self, **settings: Unpack[types.TrainSettings]) -> types.Model:
+        """Trains a model and waits for it, like `docent train --wait`. See `wait_for_model`."""
+        job = await self.start_training(**settings)
+        return await self.wait_for_model(job["id"])
+
+    async def start_training(self, **settings: Unpack[types.TrainSettings]) -> types.Job:
+        """Queues a training job. Without settings, it derives them from the data."""
+        await self._send_tracked_events_first()
+        job: types.Job = (await self.request("POST", "/v1/jobs", json=settings)).json()
+        return job
+
+    async def wait_for_model(self, job_id: int, *, timeout: float = math.inf) -> types.Model:
+        """Waits until a job's model is live, or staged if the job does not activate it. Progress is logged as INFO.
+
+        Raises:
+            TrainingError: The job failed or was cancelled, or the model was held back, for example for being worse
+                than the live one. `activate_model` with `force` then makes it live anyway.
+            TimeoutError: `timeout` seconds have passed. The job goes on.
+        """
+        deadline = Deadline(timeout)
+        job = await self._wait_for_job(job_id, deadline)
+        version = job.get("version") or 0
+        should_activate = job["settings"].get("activate", True)
+        while True:
+            models = {model["version"]: model for model in await self.list_models()}
+            if version in models and _is_model_ready(models[version], should_activate):
+                return models[version]
+            if any(other["state"] == "live" and other["version"] > version for other in models.values()):
+                raise TrainingError(f"version {version} is not live, because a newer one has taken its place")
+            await self._pause_polling(deadline, f"the model of job {job_id} is not ready yet")
+
+    async def get_job(self, job_id: int) -> types.Job:
+        """Returns a training job with its state and progress."""
+        job: types.Job = await self._call("GET", f"/v1/jobs/{quote_id(job_id)}")
+        return job
+
+    async def cancel_job(self, job_id: int) -> types.Job:
+        """Cancels a training job."""
+        job: types.Job = await self._call("POST", f"/v1/jobs/{quote_id(job_id)}:cancel")
+        return job
+
+    async def list_models(self) -> list[types.Model]:
+        """Returns the model versions that the cluster retains, oldest first."""
+        models: list[types.Model] = (await self._call("GET", "/v1/models"))["models"]
+        return models
+
+    async def activate_model(self, version: int, *, force: bool = False) -> None:
+        """Makes a version live. With `force`, it does so even if the version is worse than the live one."""
+        await self._call("POST", f"/v1/models/{quote_id(version)}:activate", params={"force": force})
+
+    async def rollback_model(self) -> types.ActivateModelResponse:
+        """Returns to the version that was live before."""
+        result: types.ActivateModelResponse = (await self.request("POST", "/v1/models:rollback")).json()
+        return result
+
+    # The cluster
+
+    async def status(self) -> types.Cluster:
+        """Returns the members, shards and problems of the cluster, as one node sees them."""
+        cluster: types.Cluster = await self._call("GET", "/v1/cluster")
+        return cluster
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        *,
+        json: object = None,
+        params: Mapping[str, object] | None = None,
+        headers: Mapping[str, str] | None = None,
+        idempotent: bool | None = None,
+        timeout: float | None = None,
+    ) -> ApiResponse:
+        """Calls any operation of the HTTP API, with the same failover as the other methods.
+
+        Args:
+            path: The path, such as `/v1/scenarios/home`. Pass ids in it through `quote_id`.
+            json: The body.
+            params: The query parameters. A list repeats its parameter.
+            headers: Further headers, such as `If-Match`.
+            idempotent: Whether the request may be sent again when its outcome is unknown. By default it may, unless it
+                is a `POST` or has `If-Match`.
+            timeout: Replaces the client's timeout for this call. One node may take half of it.
+        """
+        if not path.startswith("/"):
+            raise ValueError("the path must start with a slash")
+        method = method.upper()
+        headers = {name.lower(): value for name, value in (headers or {}).items()}
+        if idempotent is None:
+            idempotent = method != "POST" and "if-match" not in headers
+        request = ApiRequest(
+            method,
+            quote(path, safe=string.punctuation) + _to_query_string(params or {}),
+            body=None if json is None else msgspec.json.encode(to_json(json)),
+            headers=headers,
+            is_idempotent=idempotent,
+            attempt_timeout_s=DEFAULT_ATTEMPT_TIMEOUT_S if timeout is None else timeout,
+        )
+        return await self._transport.send(request, self._start_call(timeout))
+
+    async def close(self) -> None:
+        """Sends the tracked events that are still queued, and closes the connections.
+
+        Raises:
+            DeliveryError: Events have failed since the last flush, and there is no `on_error`.
+        """
+        self._is_closed = True
+        try:
+            await self._io.call_blocking(self._queue.get().close)
+        finally:
+            await self._io.close()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise DocentError("the client is closed")
+
+    def _start_call(self, timeout_s: float | None = None) -> Deadline:
+        self._check_open()
+        return Deadline(self._timeout_s if timeout_s is None else timeout_s)
+
+    async def _call(self, method: str, path: str, body: object = None, params: Mapping[str, Any] | None = None) -> Any:
+        """Sends an idempotent request, and returns the JSON of its response."""
+        return (await self.request(method, path, json=body, params=params, idempotent=True)).json()
+
+    async def _fetch_list(self, options: ListOptions, **subject: object) -> Recommendations:
+        return await self._lists.fetch(to_query({**options, **subject}), self._start_call())
+
+    async def _read_pages(
+        self, path: str, params: dict[str, Any], cursor_parameter: str = "cursor", cursor_field: str = "next_cursor"
+    ) -> AsyncIterator[Any]:
+        while True:
+            page = await self._call("GET", path, params=params)
+            cursor = page.get(cursor_field)
+            yield page
+            if cursor is None:
+                return
+            params = params | {cursor_parameter: cursor}
+
+    async def _send_tracked_events_first(self) -> None:
+        """Keeps a call from overtaking the events that were tracked before it, unless their delivery is stuck.
+
+        Otherwise a deleted event could be stored after its deletion, or one from the time of an opt-out after its end.
+        """
+        if await self._io.call_blocking(self._queue.get().wait_until_settled):
+            logger.warning("continuing although tracked events are still waiting to be stored")
+
+    async def _send_entities(
+        self, entity_format: EntityFormat, rows: Rows, columns: Mapping[str, str] | None, timeout_s: float
+    ) -> SendReport:
+        """Sends one batch at a time, so that the last of several rows with the same id wins."""
+        self._check_open()
+        report = SendReport()
+        for batch in batch_entities(entity_format, open_rows(rows, columns), report.warnings):
+            _stop_if_all_are_invalid(report)
+            await batch.deliver(self._transport, lambda: Deadline(timeout_s))
+            report.add(batch.report)
+        return _finish_report(report, entity_format.route.list_field)
+
+    async def _wait_for_job(self, job_id: int, deadline: Deadline) -> types.Job:
+        logged_activity = None
+        while True:
+            job = await self.get_job(job_id)
+            if job["state"] == "succeeded":
+                return job
+            if job["state"] == "failed":
+                raise TrainingError(f"job {job_id} failed: {job.get('error')}")
+            if job["state"] == "cancelled":
+                raise TrainingError(f"job {job_id} was cancelled")
+            progress = job.get("progress")
+            activity = f"step {progress['step']} of {progress['steps']}: {progress['activity']}" if progress else None
+            if activity is not None and activity != logged_activity:
+                logger.info("job %d, %s", job_id, activity)
+                logged_activity = activity
+            await self._pause_polling(deadline, f"job {job_id} is still {job['state']}")
+
+    async def _pause_polling(self, deadline: Deadline, state: str) -> None:
+        if deadline.remaining_s() <= 0:
+            raise TimeoutError(state)
+        await self._io.sleep(_STATUS_POLL_INTERVAL_S)
+
+
+def _is_model_ready(model: types.Model, should_activate: bool) -> bool:
+    """Returns true if the model has reached its final state. Raises `TrainingError` if it never will."""
+    version = model["version"]
+    if model["state"] == "failed":
+        raise TrainingError(f"version {version} failed: {model.get('error')}")
+    if model["state"] == "staged" and should_activate and model.get("held_back"):
+        advice = f"activate_model({version}, force=True) makes it live anyway"
+        raise TrainingError(f"version {version} is staged and not live: {model.get('held_back')}; {advice}")
+    # A retired version was live, and another one replaced it between two polls.
+    return model["state"] in ("live", "retired") or (model["state"] == "staged" and not should_activate)
+
+
+def _to_query_string(params: Mapping[str, object]) -> str:
+    pairs = []
+    for name, value in without_none(to_json(params)).items():
+        for entry in value if isinstance(value, list) else [value]:
+            pairs.append((name, str(entry).lower() if isinstance(entry, bool) else entry))
+    return f"?{urlencode(pairs)}" if pairs else ""
+
+
+def _stop_if_all_are_invalid(report: SendReport) -> None:
+    """Each invalid item or user costs a request, so a mistake in a whole column would take very long to list."""
+    if report.accepted > 0 or not report.rejected or any(each.error.kind != "invalid" for each in report.rejected):
+        return
+    first = min(report.rejected, key=lambda rejected: rejected.row)
+    message = f"stopped because the first {len(report.rejected):,} rows are all invalid; row {first.row}: {first.error}"
+    raise ApiError(message, kind="invalid", field=first.error.field)
+
+
+def _finish_report(report: SendReport, kind: str) -> SendReport:
+    """Orders the rejected rows, and logs the problems for a caller who does not look at the report."""
+    report.rejected.sort(key=lambda rejected: rejected.row)
+    if report.rejected:
+        first = report.rejected[0]
+        logger.warning("%d of the %s were rejected; row %d: %s", len(report.rejected), kind, first.row, first.error)
+    for message, count in report.warnings.items():
+        logger.warning("%d of the %s: %s", count, kind, message)
+    return report

@@ -261,7 +261,7 @@ impl Drop for ErasureListWriter {
 }
 
 /// Returns true if `new` is a later state of the same cluster as `old`. A cluster never forgets an erasure.
-fn supersedes(new: &ErasureListSummary, old: &ErasureListSummary) -> bool {
+pub fn supersedes(new: &ErasureListSummary, old: &ErasureListSummary) -> bool {
     new.data_key_fingerprint == old.data_key_fingerprint
         && new.placement_key_fingerprint == old.placement_key_fingerprint
         && new.log_position >= old.log_position

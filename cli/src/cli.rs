@@ -8,8 +8,8 @@ use crate::commands::{
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
 use crate::help;
-use crate::local_path;
 use crate::output;
+use crate::path_arguments;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use docent_api::errors::ErrorResponse;
 use std::process::ExitCode;
@@ -168,7 +168,7 @@ enum CliCommand {
 
 /// Parses the process's command line, runs the command and returns the exit code.
 pub fn main() -> ExitCode {
-    let command = help::with_grouped_commands(local_path::reject_urls(Cli::command()));
+    let command = help::with_grouped_commands(path_arguments::reject_urls(Cli::command()));
     let matches = command.get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let is_json = cli.flags.is_json();

@@ -9,7 +9,6 @@ use docent_ingest::file::InputFile;
 use docent_proto::v1;
 use docent_types::user::Consent;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
 
 /// The number of erasure marks in one request. A mark takes at most 4 KiB.
 const BATCH_SIZE: usize = 250;
@@ -56,19 +55,19 @@ fn parse_line(bytes: &[u8]) -> Result<v1::Erasure, String> {
 ///
 /// # Errors
 /// An invalid line aborts the import, because continuing could bring back that user's erased data.
-pub async fn import(cluster: &ClusterClient, path: &Path, data_key: &str, is_dry_run: bool) -> Result<u64> {
-    let mut lines = InputFile::open_or_empty(path)?.lines()?;
+pub async fn import(cluster: &ClusterClient, file: &InputFile, data_key: &str, is_dry_run: bool) -> Result<u64> {
+    let mut lines = file.lines()?;
     let mut count = 0;
     let mut batch = Vec::new();
     loop {
-        let line = lines.next_line().map_err(|error| CliError::io("read", path, &error))?;
+        let line = lines.next_line().map_err(|error| CliError::io("read", file.path(), &error))?;
         let Some(line) = line else { break };
         if line.is_blank() {
             continue;
         }
 
         let mark = parse_line(&line.bytes).map_err(|reason| {
-            CliError::failed(format!("{}, line {}: {reason}", path.display(), line.number))
+            CliError::failed(format!("{}, line {}: {reason}", file.name(), line.number))
                 .with_hint("no users or events were imported; export again")
         })?;
         count += 1;
@@ -83,11 +82,6 @@ pub async fn import(cluster: &ClusterClient, path: &Path, data_key: &str, is_dry
         send(cluster, data_key, batch).await?;
     }
     Ok(count)
-}
-
-/// Returns true if the file exists and holds at least one line.
-pub fn has_any(path: &Path) -> bool {
-    std::fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0)
 }
 
 /// Asks the cluster whether it has the data key with this fingerprint, by importing no erasures under it.

@@ -1,6 +1,7 @@
 //! The error type of all commands: a message, a hint on what to do next, and the process's exit code.
 
 use docent_client::AddressError;
+use docent_storage::Location;
 use docent_types::{Error, ErrorKind};
 use std::fmt;
 use std::path::Path;
@@ -60,6 +61,14 @@ impl CliError {
     /// Creates the error for a failed file operation. `action` is a verb, such as `read`.
     pub fn io(action: &str, path: &Path, error: &std::io::Error) -> CliError {
         CliError::failed(format!("cannot {action} {}: {error}", path.display()))
+    }
+
+    /// Like [`CliError::io`], for a file that may lie in a bucket. Its kind is `Unavailable` if the bucket's server is
+    /// unreachable or failing, which says nothing about the file.
+    pub fn storage(action: &str, location: &Location, error: &std::io::Error) -> CliError {
+        let is_unavailable = error.kind() == std::io::ErrorKind::NotConnected;
+        let kind = if is_unavailable { ErrorKind::Unavailable } else { ErrorKind::Conflict };
+        CliError::new(ExitStatusCode::Failed, kind, format!("cannot {action} {location}: {error}"))
     }
 
     /// Sets the hint that tells the user what to do next.

@@ -1,9 +1,10 @@
 //! The file in which a full export names its data key, so that an import can refuse it before sending anything.
 
 use crate::error::{CliError, Result};
+use crate::output_file::OutputFile;
 use crate::settings_file;
+use docent_storage::Location;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
 
 /// The manifest's name in an export directory.
 pub const MANIFEST_FILE: &str = "export.json";
@@ -20,19 +21,14 @@ pub struct ExportManifest {
 
 impl ExportManifest {
     /// Writes the manifest into an export directory.
-    pub fn write(&self, dir: &Path) -> Result<()> {
-        let path = dir.join(MANIFEST_FILE);
-        let text = format!("{}\n", serde_json::json!(self));
-        std::fs::write(&path, text).map_err(|error| CliError::io("write", &path, &error))
+    pub fn write(&self, dir: &Location) -> Result<()> {
+        OutputFile::write_text(&dir.join(MANIFEST_FILE), &format!("{}\n", serde_json::json!(self)))
     }
 
     /// Reads the manifest of an export directory, if it has one.
-    pub fn read(dir: &Path) -> Result<Option<ExportManifest>> {
-        let path = dir.join(MANIFEST_FILE);
-        if !path.exists() {
-            return Ok(None);
-        }
-        serde_json::from_str(&settings_file::read(&path)?)
-            .map_err(|error| CliError::failed(format!("{} is damaged: {error}", path.display())))
+    pub fn read(dir: &Location) -> Result<Option<ExportManifest>> {
+        let file = dir.join(MANIFEST_FILE);
+        let Some(text) = settings_file::read_if_exists(&file)? else { return Ok(None) };
+        serde_json::from_str(&text).map_err(|error| CliError::failed(format!("{file} is damaged: {error}")))
     }
 }

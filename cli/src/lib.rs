@@ -16,7 +16,7 @@
 //! | `page_stream` | reading the pages of a gRPC stream with a timeout |
 //! | [`paging`] | the flags of commands that list in pages |
 //! | [`output_file`] | files that are either complete or absent |
-//! | `local_path`, `settings_file` | checks on the paths and small files that commands take |
+//! | `path_arguments`, `settings_file` | checks on the paths and small files that commands take |
 //! | [`schema`], [`scenarios`], [`schedules`], [`erasures`] | the file formats of these parts of a cluster's state |
 //! | [`http_types`], [`json_lines`] | the JSON of `--output json`, and of exported and generated files |
 //! | [`import`] | the pipeline that sends files to a cluster |
@@ -42,7 +42,6 @@ pub mod json_lines;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod local;
-mod local_path;
 mod model_summary;
 mod model_versions;
 pub mod omissions;
@@ -50,6 +49,7 @@ pub mod output;
 pub mod output_file;
 mod page_stream;
 pub mod paging;
+mod path_arguments;
 mod profiles;
 pub mod scenarios;
 pub mod schedules;

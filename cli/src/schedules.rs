@@ -3,10 +3,11 @@
 //! Unlike the schema and scenarios they are not saved as TOML, because a seed may exceed the range of TOML's integers.
 
 use crate::error::{CliError, Result};
-use crate::output;
+use crate::{output, settings_file};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::convert::metadata;
 use docent_proto::v1;
+use docent_storage::Location;
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -65,13 +66,12 @@ pub fn parse(file: &Path, text: &str) -> Result<Vec<SavedSchedule>> {
 }
 
 /// Reads the schedules of an export. Exports from earlier versions have no such file, which yields an empty list.
-pub fn read_file(file: &Path) -> Result<Vec<SavedSchedule>> {
-    if !file.exists() {
-        output::print_note(format!("{} does not exist, so no schedule is restored", file.display()));
+pub fn read_file(file: &Location) -> Result<Vec<SavedSchedule>> {
+    let Some(text) = settings_file::read_if_exists(file)? else {
+        output::print_note(format!("{file} does not exist, so no schedule is restored"));
         return Ok(Vec::new());
-    }
-    let text = std::fs::read_to_string(file).map_err(|error| CliError::io("read", file, &error))?;
-    parse(file, &text)
+    };
+    parse(&file.to_path_buf(), &text)
 }
 
 /// Creates the schedules that the cluster does not have. Returns a message for each one that was created or conflicts.

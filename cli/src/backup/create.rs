@@ -1,8 +1,9 @@
-//! Creates a backup. It is written to a hidden directory, synced, and renamed when it is complete.
+//! Creates a backup. Its files are written to a [`PendingBackup`], which is committed when they are complete.
 
-use crate::backup::manifest::{self, BackupManifest, ManifestModel, ShardFile};
+use crate::backup::manifest::{self, BackupManifest, ManifestHash, ManifestModel, ShardFile};
+use crate::backup::pending::PendingBackup;
 use crate::backup::settings::BackupSettings;
-use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, shard_file, sync_dir};
+use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, shard_file};
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
 use crate::output::{self, ProgressReporter};
@@ -11,14 +12,11 @@ use crate::{model_summary, omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::entropy;
+use docent_storage::Location;
 use docent_types::backup::ClusterLineage;
 use docent_types::{Error, ErrorKind};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use std::fs::DirBuilder;
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The number of shards to download concurrently. A node serves up to four streams.
@@ -26,36 +24,17 @@ const MAX_CONCURRENT_SHARDS: usize = 3;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Removes the directory of an incomplete backup on drop.
-struct PartialDirGuard {
-    dir: PathBuf,
-    is_complete: bool,
-}
-
-impl Drop for PartialDirGuard {
-    fn drop(&mut self) {
-        if !self.is_complete {
-            // Ignore a failure: the error that caused this cleanup is the one to report.
-            let _ = std::fs::remove_dir_all(&self.dir);
-        }
-    }
-}
-
-/// Backs up the cluster into `dir/name`, writes its erasure list into `dir`, and returns the backup's path and
+/// Backs up the cluster into `dir/name`, writes its erasure list into `dir`, and returns the backup's location and
 /// manifest. A failure leaves no partial backup.
 pub async fn create_backup(
     cluster: &ClusterClient,
-    dir: &Path,
+    dir: &Location,
     name: &str,
     created_ms: i64,
-) -> Result<(PathBuf, BackupManifest)> {
+) -> Result<(Location, BackupManifest)> {
     check_name(name)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| CliError::io("use", dir, &error))?;
-    let target = dir.join(name);
-    if target.exists() {
-        let message = format!("{} already exists", target.display());
-        return Err(CliError::usage(message).with_hint("choose another --name; a backup is never overwritten"));
-    }
+    let id = u64::from_be_bytes(entropy::bytes().map_err(|error| CliError::failed(error.to_string()))?);
+    let pending = PendingBackup::start(dir, name, id)?;
 
     let placement = cluster
         .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: true })
@@ -65,14 +44,9 @@ pub async fn create_backup(
     let schema = schema::fetch(cluster).await?;
     let omissions = omissions::describe(cluster, &schema).await?;
 
-    let partial_dir = dir.join(format!(".{name}.{}.partial", std::process::id()));
-    let mut cleanup = PartialDirGuard { dir: partial_dir.clone(), is_complete: false };
-    DirBuilder::new().mode(0o700).create(&partial_dir).map_err(|error| CliError::io("create", &partial_dir, &error))?;
-
-    let id = u64::from_be_bytes(entropy::bytes().map_err(|error| CliError::failed(error.to_string()))?);
     let shards = with_snapshot(cluster, async |snapshot| {
         let request = v1::BackupShardRequest { shard: String::new(), snapshot: Some(snapshot.clone()), backup_id: id };
-        download_all_shards(cluster, &partial_dir, &placement.shards, &request).await
+        download_all_shards(cluster, pending.files(), &placement.shards, &request).await
     })
     .await?;
     // Read the import registry last. It then covers every import number in the backup's events, so none of them is
@@ -93,21 +67,19 @@ pub async fn create_backup(
         shards,
     };
     let settings = BackupSettings { schema: schema::to_toml(&schema), scenarios, schedules, imports };
-    write_manifest(cluster, &partial_dir, &manifest, &settings).await?;
-    sync_dir(&partial_dir)?;
+    let (manifest_text, manifest_hash) = manifest.encode()?;
+    write_settings_and_hashes(cluster, pending.files(), &settings, manifest_hash).await?;
     // The list is written before the backup appears, so that there is never a backup that is newer than the list.
     let list = erasure_list::write_list(cluster, dir).await;
     list.map_err(|failure| failure.with_hint("no backup was written; run the command again"))?;
-    std::fs::rename(&partial_dir, &target).map_err(|error| CliError::io("write", &target, &error))?;
-    cleanup.is_complete = true;
-    sync_dir(dir)?;
+    let target = pending.commit(&manifest, &manifest_text)?;
     Ok((target, manifest))
 }
 
 /// Writes the file of every shard into `dir`. `template` is the request for each, apart from the shard's id.
 async fn download_all_shards(
     cluster: &ClusterClient,
-    dir: &Path,
+    dir: &Location,
     shards: &[v1::Shard],
     template: &v1::BackupShardRequest,
 ) -> Result<Vec<ShardFile>> {
@@ -153,28 +125,17 @@ fn to_manifest_model(model: v1::Model) -> ManifestModel {
     }
 }
 
-async fn write_manifest(
+async fn write_settings_and_hashes(
     cluster: &ClusterClient,
-    dir: &Path,
-    manifest: &BackupManifest,
+    dir: &Location,
     settings: &BackupSettings,
+    manifest_hash: ManifestHash,
 ) -> Result<()> {
-    let (text, manifest_hash) = manifest.encode()?;
     let settings_file = settings.write(cluster, dir, manifest_hash).await?;
     let hashes = manifest::hash_line(manifest::MANIFEST_FILE, &manifest_hash)
         + &manifest::hash_line(manifest::SETTINGS_FILE, &settings_file.blake3);
-    for (name, text) in [(manifest::MANIFEST_FILE, &text), (manifest::HASH_FILE, &hashes)] {
-        let path = dir.join(name);
-        write_private_file(&path, text).map_err(|error| CliError::io("write", &path, &error))?;
-    }
-    Ok(())
-}
-
-/// Creates a file that only its owner can read, and syncs it to disk.
-fn write_private_file(path: &Path, text: &str) -> std::io::Result<()> {
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+    let file = dir.join(manifest::HASH_FILE);
+    file.write_new(hashes.as_bytes()).map_err(|error| CliError::storage("write", &file, &error))
 }
 
 /// The combined progress of all shard downloads.
@@ -223,7 +184,7 @@ async fn fetch_successors(cluster: &ClusterClient, shard: &v1::Shard) -> Result<
 /// Downloads one shard into its file. The download restarts after a transient error, such as a change of leader.
 async fn download_shard(
     cluster: &ClusterClient,
-    dir: &Path,
+    dir: &Location,
     shard: v1::Shard,
     template: &v1::BackupShardRequest,
     progress: &Mutex<BackupProgress>,
@@ -240,8 +201,6 @@ async fn download_shard(
             Err(DownloadError::Stream(error)) if attempt < MAX_ATTEMPTS && is_transient(&error) => {
                 let successors = fetch_successors(cluster, &shard).await.unwrap_or_default();
                 if !successors.is_empty() {
-                    let path = dir.join(&file);
-                    std::fs::remove_file(&path).map_err(|error| CliError::io("remove", &path, &error))?;
                     return Ok(ShardDownloadOutcome::Split(successors));
                 }
                 output::print_note(format!("{}: {}; retrying", shard.id, error.message));

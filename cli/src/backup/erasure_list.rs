@@ -4,19 +4,19 @@ use crate::backup::manifest::BackupManifest;
 use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, restore};
 use crate::error::{CliError, Result, is_transient};
 use crate::output::{self, ProgressReporter};
+use crate::path_arguments::LocationParser;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::convert::error::from_status;
 use docent_proto::v1;
 use docent_runtime::disk::RealDisk;
-use docent_security::erasure_list::{
-    ErasureListHeader, ErasureListReader, ErasureListSummary, ErasureListWriter, FILE_EXTENSION,
-};
+use docent_security::erasure_list::{ErasureListHeader, ErasureListReader, ErasureListSummary, FILE_EXTENSION};
+use docent_storage::Location;
+use docent_storage::erasure_list::{ErasureListPublisher, find_lists};
 use docent_types::backup::RestoreId;
 use docent_types::{Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Seek;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,18 +30,18 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Flags that choose the erasure lists of a restore.
 #[derive(Debug, clap::Args)]
 pub struct ErasureListArgs {
-    /// File with a list of erasures and opt-outs to apply; may be repeated [default: the *.erasures files beside the
-    /// backup]
-    #[arg(long, value_name = "FILE")]
-    erasure_list: Vec<PathBuf>,
+    /// File or s3:// URL with a list of erasures and opt-outs to apply; may be repeated [default: the *.erasures files
+    /// beside the backup]
+    #[arg(long, value_name = "FILE", value_parser = LocationParser)]
+    erasure_list: Vec<Location>,
     /// Restore even if no list of this cluster is as new as the backup. People who were erased since the backup come
     /// back, and their later opt-outs are lost
     #[arg(long)]
     allow_missing_erasure_list: bool,
 }
 
-/// Writes the cluster's current list into `dir`, and returns its path. A failure leaves the previous list in place.
-pub async fn write_list(cluster: &ClusterClient, dir: &Path) -> Result<PathBuf> {
+/// Writes the cluster's current list into `dir`, and returns its location. A failure leaves the previous list in place.
+pub async fn write_list(cluster: &ClusterClient, dir: &Location) -> Result<Location> {
     let mut attempt = 1;
     loop {
         let writer = create_writer(dir).await?;
@@ -61,13 +61,13 @@ fn is_worth_retrying(error: &Error) -> bool {
     is_transient(error) || error.kind == ErrorKind::NotFound
 }
 
-async fn create_writer(dir: &Path) -> Result<ErasureListWriter> {
+async fn create_writer(dir: &Location) -> Result<ErasureListPublisher> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut progress = ProgressReporter::new("waiting", 0);
     loop {
-        match ErasureListWriter::create(Arc::new(RealDisk), dir) {
+        match ErasureListPublisher::create(Arc::new(RealDisk), dir) {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && Instant::now() < deadline => {
-                progress.update(0, format!("another process is writing an erasure list to {}", dir.display()));
+                progress.update(0, format!("another process is writing an erasure list to {dir}"));
                 tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
             created => return created.map_err(|error| write_error(dir, &error)),
@@ -75,7 +75,7 @@ async fn create_writer(dir: &Path) -> Result<ErasureListWriter> {
     }
 }
 
-async fn download_list(cluster: &ClusterClient, dir: &Path, mut writer: ErasureListWriter) -> Result<PathBuf> {
+async fn download_list(cluster: &ClusterClient, dir: &Location, mut writer: ErasureListPublisher) -> Result<Location> {
     let mut parts = cluster.call_idempotent(GrpcClient::export_erasure_list, v1::ExportErasureListRequest {}).await?;
     loop {
         let part = match tokio::time::timeout(PAGE_TIMEOUT, parts.message()).await {
@@ -86,40 +86,42 @@ async fn download_list(cluster: &ClusterClient, dir: &Path, mut writer: ErasureL
         };
         if !part.header.is_empty() {
             let header = ErasureListHeader::parse(part.header.as_bytes())?;
-            return writer.finish(&header).map_err(|error| write_error(dir, &error));
+            let published = writer.finish(&header).map_err(|error| write_error(dir, &error))?;
+            published.warnings.iter().for_each(output::print_note);
+            return Ok(published.location);
         }
         writer.write_page(&part.page).map_err(|error| write_error(dir, &error))?;
     }
 }
 
-fn write_error(dir: &Path, error: &std::io::Error) -> CliError {
-    CliError::io("write the erasure list to", dir, error)
+fn write_error(dir: &Location, error: &std::io::Error) -> CliError {
+    CliError::storage("write the erasure list to", dir, error)
 }
 
-/// A list on disk. Its file stays open, so the list that is sent is the one that was verified, even if a purge replaces
+/// A stored list. Its file stays open, so the list that is sent is the one that was verified, even if a purge replaces
 /// it in between.
 pub struct ErasureListFile {
-    pub path: PathBuf,
+    pub location: Location,
     pub summary: ErasureListSummary,
     file: File,
 }
 
 impl ErasureListFile {
-    fn open(path: &Path) -> Result<ErasureListFile> {
-        let file = File::open(path).map_err(|error| CliError::io("read", path, &error))?;
+    fn open(path: &Location) -> Result<ErasureListFile> {
+        let file = path.open_pinned().map_err(|error| CliError::storage("read", path, &error))?;
         let summary = ErasureListReader::new(&file).map_err(|error| list_error(path, error))?.header.summary;
-        Ok(ErasureListFile { path: path.to_owned(), summary, file })
+        Ok(ErasureListFile { location: path.clone(), summary, file })
     }
 
     fn reader(&self) -> Result<ErasureListReader<&File>> {
-        (&self.file).rewind().map_err(|error| CliError::io("read", &self.path, &error))?;
-        ErasureListReader::new(&self.file).map_err(|error| list_error(&self.path, error))
+        (&self.file).rewind().map_err(|error| CliError::storage("read", &self.location, &error))?;
+        ErasureListReader::new(&self.file).map_err(|error| list_error(&self.location, error))
     }
 
     /// Checks the pages against the hash in the header, and returns the header.
     pub fn verify_checksum(&self) -> Result<ErasureListHeader> {
         let mut reader = self.reader()?;
-        while reader.next_page().map_err(|error| list_error(&self.path, error))?.is_some() {}
+        while reader.next_page().map_err(|error| list_error(&self.location, error))?.is_some() {}
         Ok(reader.header)
     }
 
@@ -128,7 +130,7 @@ impl ErasureListFile {
         let request = v1::VerifyErasureListRequest { header: self.verify_checksum()?.to_json() };
         match cluster.call_idempotent(GrpcClient::verify_erasure_list, request).await {
             Ok(_) => Ok(()),
-            Err(error) if error.kind == ErrorKind::Corrupt => Err(list_error(&self.path, error)),
+            Err(error) if error.kind == ErrorKind::Corrupt => Err(list_error(&self.location, error)),
             Err(error) => Err(error.into()),
         }
     }
@@ -169,7 +171,7 @@ impl ErasureListFile {
     pub fn describe(&self, now_ms: i64) -> String {
         format!(
             "erasure list {} is {} old (written {}), with {} and {}",
-            self.path.display(),
+            self.location,
             self.format_age(now_ms),
             output::format_time(self.summary.created_ms),
             output::pluralize(self.summary.erasures, "erased id"),
@@ -178,21 +180,29 @@ impl ErasureListFile {
     }
 }
 
-fn list_error(path: &Path, error: Error) -> CliError {
-    CliError::failed(format!("{}: {}", path.display(), error.message))
+fn list_error(path: &Location, error: Error) -> CliError {
+    CliError::failed(format!("{path}: {}", error.message))
         .with_hint("write a new list with `docent purge --backup-dir DIR`, or name a good copy with --erasure-list")
 }
 
 /// Opens the lists in a backup location, sorted by name. Each fails by itself.
-pub fn open_lists(location: &Path) -> Result<Vec<Result<ErasureListFile>>> {
-    let mut paths = BTreeSet::new();
-    for entry in std::fs::read_dir(location).map_err(|error| CliError::io("read", location, &error))? {
-        let path = entry.map_err(|error| CliError::io("read", location, &error))?.path();
-        if path.extension().is_some_and(|extension| extension == FILE_EXTENSION) && !path.is_dir() {
-            paths.insert(path);
+pub fn open_lists(location: &Location) -> Result<Vec<Result<ErasureListFile>>> {
+    let find = || find_lists(location).map_err(|error| CliError::storage("read", location, &error));
+    let mut files = find()?;
+    let mut attempt = 1;
+    loop {
+        let lists: Vec<_> = files.iter().map(|file| ErasureListFile::open(&file.location)).collect();
+        if attempt == MAX_ATTEMPTS || lists.iter().all(Result::is_ok) {
+            return Ok(lists);
         }
+        // In a bucket, a writer may have removed a list since the listing, and added its successor under another name.
+        let current_files = find()?;
+        if current_files == files {
+            return Ok(lists);
+        }
+        files = current_files;
+        attempt += 1;
     }
-    Ok(paths.iter().map(|path| ErasureListFile::open(path)).collect())
 }
 
 /// How a list relates to a backup.
@@ -234,17 +244,13 @@ fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation 
 /// Fails if a list cannot be read, or if none is current and the flags do not allow that.
 pub fn choose_lists(
     args: &ErasureListArgs,
-    backup_dir: &Path,
+    backup_dir: &Location,
     backup: &BackupManifest,
 ) -> Result<Vec<ErasureListFile>> {
-    let backup_dir = backup_dir.canonicalize().map_err(|error| CliError::io("read", backup_dir, &error))?;
-    let location = backup_dir.parent().unwrap_or(&backup_dir);
+    let location = backup_dir.parent().map_err(|error| CliError::storage("read", backup_dir, &error))?;
     let is_named = !args.erasure_list.is_empty();
-    let opened = if is_named {
-        args.erasure_list.iter().map(|path| ErasureListFile::open(path)).collect()
-    } else {
-        open_lists(location)?
-    };
+    let opened =
+        if is_named { args.erasure_list.iter().map(ErasureListFile::open).collect() } else { open_lists(&location)? };
 
     let mut lists = Vec::new();
     let mut rejections = Vec::new();
@@ -257,7 +263,7 @@ pub fn choose_lists(
             }
             list => list?,
         };
-        let path = list.path.display().to_string();
+        let path = &list.location;
         match relation(&list.summary, backup) {
             ListRelation::Unrelated if is_named => {
                 return Err(CliError::usage(format!(
@@ -281,7 +287,7 @@ pub fn choose_lists(
     }
 
     if rejections.is_empty() {
-        rejections.push(format!("{} has no *.{FILE_EXTENSION} file", location.display()));
+        rejections.push(format!("{location} has no *.{FILE_EXTENSION} file"));
     }
     let problem = format!("there is no current erasure list for this backup: {}", rejections.join("; "));
     if !args.allow_missing_erasure_list {

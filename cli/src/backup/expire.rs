@@ -1,15 +1,17 @@
-//! Chooses and removes the backups that have passed their retention period.
+//! Chooses and removes the backups that have passed their retention period, and those that were never finished.
 
-use crate::backup::manifest::{self, BackupManifest};
+use crate::backup::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE};
+use crate::backup::pending::{self, IncompleteBackup};
 use crate::error::{CliError, Result};
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use docent_storage::Location;
 
 /// What an expiry does with the backups in a location.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ExpiryPlan {
     /// The backups to remove, newest first.
-    pub expired: Vec<PathBuf>,
+    pub expired: Vec<Location>,
+    /// The incomplete backups to remove.
+    pub abandoned: Vec<IncompleteBackup>,
     /// For each backup that is kept although it may be too old, a sentence that says why.
     pub notes: Vec<String>,
 }
@@ -17,45 +19,42 @@ pub struct ExpiryPlan {
 /// Chooses the backups in `location` that were created before `cutoff_ms`.
 ///
 /// A backup expires only if a newer one of the same cluster is intact. Backups of a restored copy do not count, because
-/// the original may still be in use.
-pub fn plan_expiry(location: &Path, cutoff_ms: i64) -> Result<ExpiryPlan> {
+/// the original may still be in use. An incomplete backup expires if none of its files was written since `cutoff_ms`.
+pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
     let mut plan = ExpiryPlan::default();
     let mut backups = Vec::new();
     for path in manifest::list_backups(location)? {
         match manifest::read(&path) {
-            Ok((manifest, _)) => backups.push((path, manifest)),
-            Err(failure) => plan.notes.push(format!(
-                "keeping {}, whose age is unknown; remove it yourself: {}",
-                path.display(),
-                failure.error.message
-            )),
+            Ok(backup) => backups.push(backup),
+            Err(failure) => plan
+                .notes
+                .push(format!("keeping {path}, whose age is unknown; remove it yourself: {}", failure.error.message)),
         }
     }
-    let entries = std::fs::read_dir(location).map_err(|error| CliError::io("read", location, &error))?;
-    for path in entries.flatten().map(|entry| entry.path()) {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with('.') && name.ends_with(".partial") && path.is_dir() {
-            plan.notes
-                .push(format!("keeping {}, an incomplete backup; remove it unless it is running", path.display()));
+    for incomplete in pending::find_incomplete_backups(location)? {
+        if incomplete.modified_ms < cutoff_ms {
+            plan.abandoned.push(incomplete);
+        } else {
+            plan.notes.push(format!("keeping {}, an incomplete backup that may be running", incomplete.files));
         }
     }
-    backups.sort_by_key(|(_, manifest)| std::cmp::Reverse(manifest.created_ms));
+    backups.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.created_ms));
 
     let mut intact: Vec<&BackupManifest> = Vec::new();
-    for (path, manifest) in &backups {
-        let is_too_old = manifest.created_ms < cutoff_ms;
-        if intact.iter().any(|newer| is_same_cluster(newer, manifest)) {
+    for backup in &backups {
+        let is_too_old = backup.manifest.created_ms < cutoff_ms;
+        if intact.iter().any(|newer| is_same_cluster(newer, &backup.manifest)) {
             if is_too_old {
-                plan.expired.push(path.clone());
+                plan.expired.push(backup.location.clone());
             }
             continue;
         }
-        if manifest.verify_files(path, &mut |_| ()).is_ok() {
-            intact.push(manifest);
+        if backup.verify_files(&mut |_| ()).is_ok() {
+            intact.push(&backup.manifest);
         }
         if is_too_old {
-            plan.notes
-                .push(format!("keeping {}, because its cluster has no newer backup that is intact", path.display()));
+            let path = &backup.location;
+            plan.notes.push(format!("keeping {path}, because its cluster has no newer backup that is intact"));
         }
     }
     Ok(plan)
@@ -70,19 +69,30 @@ fn is_same_cluster(newer: &BackupManifest, older: &BackupManifest) -> bool {
 ///
 /// # Errors
 /// Fails if the directory also holds other files, which are kept.
-pub fn remove_backup(dir: &Path) -> Result<()> {
-    let (manifest, _) = manifest::read(dir)?;
-    let shard_files: BTreeSet<&str> = manifest.shards.iter().map(|shard| shard.file.as_str()).collect();
-    for name in shard_files.into_iter().chain([manifest::SETTINGS_FILE, manifest::MANIFEST_FILE, manifest::HASH_FILE]) {
-        let path = dir.join(name);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(CliError::io("remove", &path, &error));
-            }
-            _ => {}
-        }
+pub fn remove_backup(location: &Location) -> Result<()> {
+    let backup = manifest::read(location)?;
+    // The manifest cannot be read without the file of hashes, so that one stays until the manifest is gone.
+    let data_files = backup.manifest.file_names().filter(|name| *name != HASH_FILE).map(|name| backup.files.join(name));
+    for file in data_files.chain([location.join(MANIFEST_FILE), backup.files.join(HASH_FILE)]) {
+        file.remove_file().map_err(|error| CliError::storage("remove", &file, &error))?;
     }
-    std::fs::remove_dir(dir).map_err(|error| CliError::io("remove", dir, &error))
+    if backup.files != *location {
+        remove_folder(&backup.files)?;
+    }
+    location.remove_empty_folder().map_err(|error| CliError::storage("remove", location, &error))
+}
+
+/// Removes an incomplete backup. Returns false instead if it has grown or was completed since the plan was made.
+pub fn remove_abandoned(planned: &IncompleteBackup) -> Result<bool> {
+    let is_unchanged = pending::inspect_folder(&planned.files)?.as_ref() == Some(planned);
+    if is_unchanged {
+        remove_folder(&planned.files)?;
+    }
+    Ok(is_unchanged)
+}
+
+fn remove_folder(folder: &Location) -> Result<()> {
+    folder.remove_folder_with_files().map_err(|error| CliError::storage("remove", folder, &error))
 }
 
 #[cfg(test)]
@@ -103,11 +113,31 @@ mod tests {
         }
         std::fs::write(location.path().join("damaged/users-0.part"), "x").unwrap();
 
-        assert_eq!(plan_expiry(location.path(), 1).unwrap(), ExpiryPlan::default());
-        let plan = plan_expiry(location.path(), 5).unwrap();
-        assert_eq!(plan.expired, [location.path().join("oldest")]);
+        let location = Location::from(location.path());
+        assert_eq!(plan_expiry(&location, 1).unwrap(), ExpiryPlan::default());
+        let plan = plan_expiry(&location, 5).unwrap();
+        assert_eq!(plan.expired, [location.join("oldest")]);
         assert_eq!(plan.notes.len(), 2, "{plan:?}");
         remove_backup(&plan.expired[0]).unwrap();
-        assert!(!plan.expired[0].exists());
+        assert!(!plan.expired[0].is_folder().unwrap());
+    }
+
+    #[test]
+    fn an_incomplete_backup_expires_unless_it_is_still_growing() {
+        let dir = tempfile::tempdir().unwrap();
+        let location = Location::from(dir.path());
+        let files = location.join(".monday.01.partial");
+        files.create_new_folder().unwrap();
+        let old_file = std::fs::File::create(files.join("users-0.part").to_path_buf()).unwrap();
+        old_file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert_eq!(plan_expiry(&location, 0).unwrap().abandoned, []);
+
+        let plan = plan_expiry(&location, 1).unwrap();
+        files.join("users-1.part").write_new(b"").unwrap();
+        assert!(!remove_abandoned(&plan.abandoned[0]).unwrap());
+
+        let plan = plan_expiry(&location, i64::MAX).unwrap();
+        assert!(remove_abandoned(&plan.abandoned[0]).unwrap());
+        assert_eq!(location.list().unwrap(), []);
     }
 }

@@ -1,16 +1,17 @@
-//! The manifest of a backup, and the functions that find, read and verify backups on disk.
+//! The manifest of a backup, and the functions that find, read and verify backups.
 
-use crate::backup::{decode_hex, decode_hex_bytes, encode_hex, shard_file};
+use crate::backup::{decode_hex, decode_hex_bytes, encode_hex, pending, shard_file};
 use crate::error::{CliError, Result};
 use docent_placement::split::initial_shard_count;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
+use docent_storage::Location;
 use docent_types::backup::ClusterLineage;
 use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
 use docent_types::{Keyspace, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The name of the manifest's file.
 pub const MANIFEST_FILE: &str = "manifest.json";
@@ -167,7 +168,7 @@ impl BackupManifest {
     }
 
     /// Checks the constraints that deserialization does not. In particular, no file name can point outside the backup.
-    fn validate(&self, path: &Path) -> Result<()> {
+    fn validate(&self, path: &Location) -> Result<()> {
         if self.shards.is_empty() {
             return Err(corruption_error(path, "it lists no shards"));
         }
@@ -187,15 +188,34 @@ impl BackupManifest {
         Ok(())
     }
 
-    /// Checks the size and hash of every file in `dir`, calling `progress` with the bytes of each read.
+    /// Returns the names of the backup's files, apart from the manifest itself.
+    pub fn file_names(&self) -> impl Iterator<Item = &str> {
+        self.shards.iter().map(|shard| shard.file.as_str()).chain([SETTINGS_FILE, HASH_FILE])
+    }
+}
+
+/// A backup whose manifest has been read and validated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredBackup {
+    /// The folder that holds the manifest.
+    pub location: Location,
+    /// The folder that holds the other files. It is `location` unless the backup was written to a bucket.
+    pub files: Location,
+    pub manifest: BackupManifest,
+    pub manifest_hash: ManifestHash,
+}
+
+impl StoredBackup {
+    /// Checks the size and hash of every file, calling `progress` with the bytes of each read.
     ///
     /// # Errors
     /// Names the first file that is missing or differs from the manifest.
-    pub fn verify_files(&self, dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<()> {
-        for file in &self.shards {
-            shard_file::verify(&dir.join(&file.file), file.bytes, &file.blake3, progress)?;
+    pub fn verify_files(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        for file in &self.manifest.shards {
+            shard_file::verify(&self.files.join(&file.file), file.bytes, &file.blake3, progress)?;
         }
-        read_checked(dir, SETTINGS_FILE).map(drop)
+        let settings = self.files.join(SETTINGS_FILE);
+        check_hash(&self.files, &settings, &read_bounded(&settings)?)
     }
 }
 
@@ -210,66 +230,75 @@ pub fn shard_file_name(shard: &str) -> Option<String> {
     Some(format!("{}.part", shard.to_string().replace('/', "-")))
 }
 
-fn corruption_error(path: &Path, reason: &str) -> CliError {
-    CliError::failed(format!("{} is damaged: {reason}", path.display()))
-        .with_hint("use another backup; nothing was sent")
+fn corruption_error(file: &Location, reason: &str) -> CliError {
+    CliError::failed(format!("{file} is damaged: {reason}")).with_hint("use another backup; nothing was sent")
+}
+
+/// Returns true if the folder has a manifest, which only a complete backup has.
+pub fn is_backup(folder: &Location) -> Result<bool> {
+    match folder.join(MANIFEST_FILE).find_file() {
+        Ok(manifest) => Ok(manifest.is_some()),
+        // A volume's root has folders of other owners, such as lost+found.
+        Err(_) if matches!(folder, Location::Local(_)) => Ok(false),
+        Err(error) => Err(CliError::storage("read", folder, &error)),
+    }
 }
 
 /// Returns `dir` if it is a backup, or else the only backup in it. It fails if there is none or more than one.
-pub fn locate_backup(dir: &Path) -> Result<PathBuf> {
-    if dir.join(MANIFEST_FILE).is_file() {
-        return Ok(dir.to_owned());
-    }
-    let found = list_backups(dir)?;
-    match found.as_slice() {
+pub fn locate_backup(dir: &Location) -> Result<Location> {
+    match list_backups(dir)?.as_slice() {
         [backup] => Ok(backup.clone()),
-        [] => Err(CliError::usage(format!("{} holds no backup (no {MANIFEST_FILE})", dir.display()))),
+        [] => Err(CliError::usage(format!("{dir} holds no backup (no {MANIFEST_FILE})"))),
         several => {
-            let names: Vec<String> = several.iter().map(|path| path.display().to_string()).collect();
-            let message = format!("{} holds {} backups", dir.display(), several.len());
+            let names: Vec<String> = several.iter().map(Location::to_string).collect();
+            let message = format!("{dir} holds {} backups", several.len());
             Err(CliError::usage(message).with_hint(format!("name one: {}", names.join(", "))))
         }
     }
 }
 
 /// Lists the backups in `dir`, sorted by name. If `dir` is itself a backup, it is the only result.
-pub fn list_backups(dir: &Path) -> Result<Vec<PathBuf>> {
-    if dir.join(MANIFEST_FILE).is_file() {
-        return Ok(vec![dir.to_owned()]);
+pub fn list_backups(dir: &Location) -> Result<Vec<Location>> {
+    if is_backup(dir)? {
+        return Ok(vec![dir.clone()]);
     }
-    let entries = std::fs::read_dir(dir).map_err(|error| CliError::io("read", dir, &error))?;
     let mut found = Vec::new();
-    for entry in entries {
-        let entry = entry.map_err(|error| CliError::io("read", dir, &error))?;
+    for folder in dir.list_folders().map_err(|error| CliError::storage("read", dir, &error))? {
         // Skip hidden directories, which hold backups that are still being written.
-        if !entry.file_name().to_string_lossy().starts_with('.') && entry.path().join(MANIFEST_FILE).is_file() {
-            found.push(entry.path());
+        if !folder.name().starts_with('.') && is_backup(&folder)? {
+            found.push(folder);
         }
     }
-    found.sort();
     Ok(found)
 }
 
-/// Reads and validates the manifest of the backup in `dir`, and returns it with its hash. The shard files are
-/// not read.
-pub fn read(dir: &Path) -> Result<(BackupManifest, ManifestHash)> {
-    let path = dir.join(MANIFEST_FILE);
-    let bytes = read_checked(dir, MANIFEST_FILE)?;
+/// Reads and validates the manifest of the backup in `location`. The shard files are not read.
+pub fn read(location: &Location) -> Result<StoredBackup> {
+    let path = location.join(MANIFEST_FILE);
+    let bytes = read_bounded(&path)?;
 
-    // Read the version first, so that a backup in another format is not reported as corrupt.
+    // Read these fields first, so that a backup in another format is not reported as corrupt.
     #[derive(Deserialize)]
     struct ManifestHeader {
         format: u32,
+        #[serde(default)]
+        id: u64,
     }
     let header: ManifestHeader =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
+    // Either layout is read anywhere, so that backups can be copied between directories and buckets.
+    let upload = pending::upload_folder(location, header.id);
+    let has_upload_folder = upload.is_folder().map_err(|error| read_error(&upload, &error))?;
+    let files = if has_upload_folder { upload } else { location.clone() };
+
+    check_hash(&files, &path, &bytes)?;
     if header.format != BACKUP_FORMAT_VERSION {
-        return Err(CliError::usage(unsupported_format_error(&path.display().to_string(), header.format).message));
+        return Err(CliError::usage(unsupported_format_error(&path.to_string(), header.format).message));
     }
     let manifest: BackupManifest =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
     manifest.validate(&path)?;
-    Ok((manifest, blake3::hash(&bytes).into()))
+    Ok(StoredBackup { location: location.clone(), files, manifest, manifest_hash: blake3::hash(&bytes).into() })
 }
 
 /// Writes the line of [`HASH_FILE`] for one file.
@@ -277,27 +306,25 @@ pub fn hash_line(name: &str, hash: &[u8; 32]) -> String {
     format!("{}  {name}\n", encode_hex(hash))
 }
 
-/// Reads a file of the backup in `dir`, and checks it against its line in [`HASH_FILE`].
-fn read_checked(dir: &Path, name: &str) -> Result<Vec<u8>> {
-    let path = dir.join(name);
-    let bytes = read_bounded(&path)?;
-    let hashes = read_bounded(&dir.join(HASH_FILE))?;
-    if !String::from_utf8_lossy(&hashes).contains(&hash_line(name, blake3::hash(&bytes).as_bytes())) {
-        return Err(corruption_error(&path, &format!("its hash differs from the one in {HASH_FILE}")));
+/// Checks the content of `file` against its line in the [`HASH_FILE`] of the folder `files`.
+fn check_hash(files: &Location, file: &Location, content: &[u8]) -> Result<()> {
+    let hashes = read_bounded(&files.join(HASH_FILE))?;
+    if !String::from_utf8_lossy(&hashes).contains(&hash_line(&file.name(), blake3::hash(content).as_bytes())) {
+        return Err(corruption_error(file, &format!("its hash differs from the one in {HASH_FILE}")));
+    }
+    Ok(())
+}
+
+fn read_bounded(file: &Location) -> Result<Vec<u8>> {
+    let bytes = file.read_up_to(MAX_FILE_BYTES + 1).map_err(|error| read_error(file, &error))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(corruption_error(file, "it is too large"));
     }
     Ok(bytes)
 }
 
-fn read_bounded(path: &Path) -> Result<Vec<u8>> {
-    let metadata = std::fs::metadata(path).map_err(|error| read_error(path, &error))?;
-    if metadata.len() > MAX_FILE_BYTES {
-        return Err(corruption_error(path, "it is too large"));
-    }
-    std::fs::read(path).map_err(|error| read_error(path, &error))
-}
-
-fn read_error(path: &Path, error: &std::io::Error) -> CliError {
-    CliError::io("read", path, error).with_hint("use another backup; nothing was sent")
+fn read_error(file: &Location, error: &std::io::Error) -> CliError {
+    CliError::storage("read", file, error).with_hint("use another backup; nothing was sent")
 }
 
 #[cfg(test)]
@@ -350,8 +377,10 @@ pub(crate) mod tests {
     fn a_manifest_is_found_and_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let id = write_backup(dir.path(), &sample_manifest());
-        assert_eq!(read(dir.path()).unwrap(), (sample_manifest(), id));
-        assert_eq!(locate_backup(dir.path()).unwrap(), dir.path());
+        let location = Location::from(dir.path());
+        let backup = read(&location).unwrap();
+        assert_eq!((backup.manifest, backup.manifest_hash), (sample_manifest(), id));
+        assert_eq!(locate_backup(&location).unwrap(), location);
     }
 
     #[test]
@@ -361,7 +390,7 @@ pub(crate) mod tests {
         let path = dir.path().join(MANIFEST_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replace("\"log_index\": 7", "\"log_index\": 8")).unwrap();
-        let error = read(dir.path()).unwrap_err().to_string();
+        let error = read(&dir.path().into()).unwrap_err().to_string();
         assert!(error.contains("manifest.json is damaged"), "{error}");
         assert!(error.contains("manifest.blake3"), "{error}");
     }
@@ -371,7 +400,7 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let format = BACKUP_FORMAT_VERSION + 1;
         write_backup(dir.path(), &BackupManifest { format, ..sample_manifest() });
-        let error = read(dir.path()).unwrap_err().to_string();
+        let error = read(&dir.path().into()).unwrap_err().to_string();
         assert!(error.contains(&format!("has format {format}")), "{error}");
     }
 
@@ -381,19 +410,20 @@ pub(crate) mod tests {
         let mut manifest = sample_manifest();
         manifest.shards[0].file = "../secret".into();
         write_backup(dir.path(), &manifest);
-        assert!(read(dir.path()).unwrap_err().to_string().contains("wrong file"));
+        assert!(read(&dir.path().into()).unwrap_err().to_string().contains("wrong file"));
     }
 
     #[test]
     fn one_backup_of_several_has_to_be_named() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(locate_backup(dir.path()).unwrap_err().to_string().contains("holds no backup"));
+        assert!(locate_backup(&dir.path().into()).unwrap_err().to_string().contains("holds no backup"));
         for name in ["b", "a", ".c.partial"] {
             let backup = dir.path().join(name);
             std::fs::create_dir(&backup).unwrap();
             write_backup(&backup, &sample_manifest());
         }
-        assert_eq!(list_backups(dir.path()).unwrap(), [dir.path().join("a"), dir.path().join("b")]);
-        assert!(locate_backup(dir.path()).unwrap_err().to_string().contains("holds 2 backups"));
+        let location = Location::from(dir.path());
+        assert_eq!(list_backups(&location).unwrap(), [location.join("a"), location.join("b")]);
+        assert!(locate_backup(&dir.path().into()).unwrap_err().to_string().contains("holds 2 backups"));
     }
 }

@@ -8,6 +8,8 @@
 //! DIR/ID.erasures            the latest encrypted list of one cluster's erasures and opt-outs
 //! ```
 //!
+//! In a bucket, all files of a backup but its manifest lie in `DIR/NAME/upload-ID/`; [`pending`] explains why.
+//!
 //! Each file holds the exact state of a shard at one index of its log. User shards are read from one snapshot, and item
 //! shards afterwards, so that the backup has every item that its events refer to. The nodes encrypt and decrypt, so the
 //! CLI needs the data key only to read the placement key for a new cluster (decision 0068).
@@ -18,7 +20,8 @@
 //! | [`shard_file`] | the format of one shard's file |
 //! | [`settings`] | the schema, scenarios, schedules and imports |
 //! | [`erasure_list`] | writing the erasure list, and choosing the lists for a restore |
-//! | [`create`] | backing up a cluster into a directory |
+//! | [`pending`] | making a backup appear at once, and finding incomplete ones |
+//! | [`create`] | backing up a cluster into a directory or a bucket |
 //! | [`restore`] | restoring a backup into an empty cluster |
 //! | [`expire`] | removing old backups |
 
@@ -26,24 +29,17 @@ pub mod create;
 pub mod erasure_list;
 pub mod expire;
 pub mod manifest;
+pub mod pending;
 pub mod restore;
 pub mod settings;
 pub mod shard_file;
 
-use crate::error::{CliError, Result};
-use std::path::Path;
 use std::time::Duration;
 
 /// The maximum number of attempts for one download. It restarts when a shard's leader fails.
 const MAX_ATTEMPTS: u32 = 5;
 /// The delay before a download restarts. An election takes about two seconds.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-
-/// Syncs a directory, so that the files created or renamed in it survive a power loss.
-fn sync_dir(dir: &Path) -> Result<()> {
-    let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|error| CliError::io("sync", dir, &error))
-}
 
 /// Encodes bytes as lower-case hexadecimal digits.
 pub fn encode_hex(bytes: &[u8]) -> String {

@@ -2,7 +2,7 @@
 //! found to be empty, and no record is sent before the shards hold the erasure list.
 
 use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
-use crate::backup::manifest::{self, BackupManifest, ManifestHash, ShardFile};
+use crate::backup::manifest::{self, BackupManifest, ShardFile, StoredBackup};
 use crate::backup::settings::BackupSettings;
 use crate::backup::{decode_hex, shard_file};
 use crate::error::{CliError, Result, is_transient};
@@ -13,12 +13,12 @@ use docent_client::{ClusterClient, GrpcClient};
 use docent_placement::split::can_reach_by_splits;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
+use docent_storage::Location;
 use docent_types::backup::{RestoreId, restore_id, restored_backup_id};
 use docent_types::{Error, ErrorKind, Keyspace};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,7 +45,8 @@ type RestoreStatusByShard = BTreeMap<String, v1::RestoreStatus>;
 /// A restore in progress.
 struct BackupRestorer<'a> {
     cluster: &'a ClusterClient,
-    dir: &'a Path,
+    /// The folder of the shard files.
+    dir: &'a Location,
     manifest: &'a BackupManifest,
     restore_id: RestoreId,
     progress: Mutex<ByteProgress>,
@@ -68,30 +69,29 @@ impl ByteProgress {
     }
 }
 
-/// Restores the backup in `dir`, or resumes an interrupted restore of the same backup.
+/// Restores a backup, or resumes an interrupted restore of the same backup.
 ///
 /// # Errors
 /// Fails before sending anything if a file is not authentic, if there is no current erasure list, or if the cluster has
 /// other data, other shards or another placement key or data key.
 pub async fn restore_backup(
     cluster: &ClusterClient,
-    dir: &Path,
-    manifest: &BackupManifest,
-    manifest_hash: ManifestHash,
+    backup: &StoredBackup,
     list_args: &ErasureListArgs,
 ) -> Result<RestoreResult> {
+    let StoredBackup { files: dir, manifest, .. } = backup;
     let mut progress = ByteProgress::new("verifying", manifest);
-    manifest.verify_files(dir, &mut |bytes| progress.add(bytes))?;
+    backup.verify_files(&mut |bytes| progress.add(bytes))?;
     drop(progress);
     let shards = check_target(cluster, manifest).await?;
-    let settings = BackupSettings::read(cluster, dir, manifest_hash).await?;
-    let saved_schedules = schedules::parse(&dir.join(manifest::SETTINGS_FILE), &settings.schedules)?;
+    let settings = BackupSettings::read(cluster, dir, backup.manifest_hash).await?;
+    let saved_schedules = schedules::parse(&dir.join(manifest::SETTINGS_FILE).to_path_buf(), &settings.schedules)?;
 
     let statuses = fetch_restore_statuses(cluster, &shards).await?;
     let result = if statuses.values().all(|status| status.state == "restored" && is_from_backup(status, manifest.id)) {
         RestoreResult::AlreadyRestored
     } else {
-        let lists = erasure_list::choose_lists(list_args, dir, manifest)?;
+        let lists = erasure_list::choose_lists(list_args, &backup.location, manifest)?;
         for list in &lists {
             list.authenticate(cluster).await?;
         }
@@ -110,7 +110,7 @@ fn is_from_backup(status: &v1::RestoreStatus, backup_id: u64) -> bool {
 
 async fn restore_shards(
     cluster: &ClusterClient,
-    dir: &Path,
+    dir: &Location,
     manifest: &BackupManifest,
     settings: &BackupSettings,
     lists: &[ErasureListFile],
@@ -136,7 +136,7 @@ async fn restore_shards(
         .collect();
 
     // Restore the metadata first. Once all shards are restored, a repeated run returns early and would never send it.
-    let settings_path = dir.join(manifest::SETTINGS_FILE);
+    let settings_path = dir.join(manifest::SETTINGS_FILE).to_path_buf();
     schema::apply(cluster, schema::parse(&settings_path, &settings.schema)?, false).await?;
     scenarios::restore(cluster, &settings_path, &settings.scenarios).await?;
     for import in &settings.imports {
@@ -261,7 +261,7 @@ impl BackupRestorer<'_> {
         let mut next_seq = if is_same_backup { status.next_seq.max(1) } else { 1 };
         let mut reader = shard_file::ShardFileReader::open(&self.dir.join(&file.file))?;
         for _ in 1..next_seq {
-            reader.skip_page()?;
+            reader.next_page()?;
         }
         while let Some(records) = reader.next_page()? {
             let bytes = records.len() as u64;

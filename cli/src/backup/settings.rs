@@ -6,10 +6,10 @@ use crate::backup::shard_file::{ShardFileReader, ShardFileSummary, ShardFileWrit
 use crate::error::{CliError, Result};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_storage::Location;
 use docent_types::ErrorKind;
 use docent_types::import::ImportEntry;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
 
 /// The size limit of the settings as JSON. Scenarios can take 4 MB, or seven times that if every character must be
 /// escaped.
@@ -32,7 +32,12 @@ pub struct BackupSettings {
 
 impl BackupSettings {
     /// Has the cluster encrypt the settings, and writes them into the backup in `dir`.
-    pub async fn write(&self, cluster: &ClusterClient, dir: &Path, manifest: ManifestHash) -> Result<ShardFileSummary> {
+    pub async fn write(
+        &self,
+        cluster: &ClusterClient,
+        dir: &Location,
+        manifest: ManifestHash,
+    ) -> Result<ShardFileSummary> {
         let json = serde_json::to_vec(self).map_err(|error| CliError::failed(error.to_string()))?;
         if json.len() > MAX_SETTINGS_BYTES {
             let message =
@@ -53,7 +58,7 @@ impl BackupSettings {
     ///
     /// # Errors
     /// Fails if the settings or the manifest were altered, or were written under another data key.
-    pub async fn read(cluster: &ClusterClient, dir: &Path, manifest: ManifestHash) -> Result<BackupSettings> {
+    pub async fn read(cluster: &ClusterClient, dir: &Location, manifest: ManifestHash) -> Result<BackupSettings> {
         let mut reader = ShardFileReader::open(&dir.join(SETTINGS_FILE))?;
         let mut json = Vec::new();
         let mut number = 0;
@@ -78,8 +83,8 @@ fn settings_page(manifest: ManifestHash, number: u64, content: Vec<u8>) -> v1::B
     v1::BackupSettingsPage { manifest_hash: manifest.to_vec().into(), number, content: content.into() }
 }
 
-fn rejection(dir: &Path, reason: &str) -> CliError {
-    CliError::failed(format!("{}: {reason}", dir.display())).with_hint("use another backup; nothing was sent")
+fn rejection(dir: &Location, reason: &str) -> CliError {
+    CliError::failed(format!("{dir}: {reason}")).with_hint("use another backup; nothing was sent")
 }
 
 #[cfg(test)]

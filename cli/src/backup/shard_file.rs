@@ -3,10 +3,8 @@
 
 use crate::backup::encode_hex;
 use crate::error::{CliError, Result};
-use std::fs::{File, OpenOptions};
+use docent_storage::{FilePurpose, FileWriter, Location};
 use std::io::{BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
 
 /// The first bytes of every file. The last of them is the format version.
 const MAGIC: &[u8; 8] = b"docentB\x02";
@@ -17,8 +15,8 @@ const BUFFER_BYTES: usize = 1 << 18;
 
 /// Writes a shard file and hashes it along the way.
 pub struct ShardFileWriter {
-    path: PathBuf,
-    out: BufWriter<File>,
+    location: Location,
+    out: BufWriter<FileWriter>,
     hasher: blake3::Hasher,
     bytes: u64,
     pages: u64,
@@ -34,13 +32,14 @@ pub struct ShardFileSummary {
 }
 
 impl ShardFileWriter {
-    /// Creates a file with mode 0600, truncating what an earlier attempt may have left.
-    pub fn create(path: &Path) -> Result<ShardFileWriter> {
-        let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
-        let file = opened.map_err(|error| CliError::io("write", path, &error))?;
+    /// Starts a file that only its owner can read. It appears, or replaces that of an earlier attempt, once it is
+    /// finished.
+    pub fn create(location: &Location) -> Result<ShardFileWriter> {
+        let created = FileWriter::create(location, FilePurpose::Backup);
+        let file = created.map_err(|error| CliError::storage("write", location, &error))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer =
-            ShardFileWriter { path: path.to_owned(), out, hasher: blake3::Hasher::new(), bytes: 0, pages: 0 };
+            ShardFileWriter { location: location.clone(), out, hasher: blake3::Hasher::new(), bytes: 0, pages: 0 };
         writer.write(MAGIC)?;
         Ok(writer)
     }
@@ -48,7 +47,7 @@ impl ShardFileWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.hasher.update(bytes);
         self.bytes += bytes.len() as u64;
-        self.out.write_all(bytes).map_err(|error| CliError::io("write", &self.path, &error))
+        self.out.write_all(bytes).map_err(|error| CliError::storage("write", &self.location, &error))
     }
 
     /// Writes a page. An empty page is skipped, because it would mark the end of the file.
@@ -64,46 +63,50 @@ impl ShardFileWriter {
         self.write(records)
     }
 
-    /// Writes the end marker and syncs the file to disk.
+    /// Writes the end marker and makes the file durable.
     pub fn finish(mut self) -> Result<ShardFileSummary> {
         self.write(&0u32.to_le_bytes())?;
-        self.out.flush().map_err(|error| CliError::io("write", &self.path, &error))?;
-        self.out.get_ref().sync_all().map_err(|error| CliError::io("write", &self.path, &error))?;
+        self.out.flush().map_err(|error| CliError::storage("write", &self.location, &error))?;
+        let (file, _) = self.out.into_parts();
+        file.finish().map_err(|error| CliError::storage("write", &self.location, &error))?;
         Ok(ShardFileSummary { bytes: self.bytes, pages: self.pages, blake3: *self.hasher.finalize().as_bytes() })
     }
 }
 
 /// Reads the pages of a shard file in order.
 pub struct ShardFileReader {
-    path: PathBuf,
-    input: BufReader<File>,
-    /// The number of pages read or skipped so far.
+    location: Location,
+    input: BufReader<Box<dyn Read + Send>>,
+    /// The number of pages read so far.
     page_number: u64,
 }
 
-fn corruption_error(path: &Path, reason: &str) -> CliError {
-    CliError::failed(format!("{} does not match the manifest: {reason}", path.display()))
+fn corruption_error(location: &Location, reason: &str) -> CliError {
+    CliError::failed(format!("{location} does not match the manifest: {reason}"))
         .with_hint("use another backup; a restore sends nothing before every file is verified")
 }
 
 impl ShardFileReader {
     /// Opens a file and checks its magic number.
-    pub fn open(path: &Path) -> Result<ShardFileReader> {
-        let file = File::open(path).map_err(|error| CliError::io("read", path, &error))?;
+    pub fn open(location: &Location) -> Result<ShardFileReader> {
+        let file = location.open().map_err(|error| CliError::storage("read", location, &error))?;
         let input = BufReader::with_capacity(BUFFER_BYTES, file);
-        let mut reader = ShardFileReader { path: path.to_owned(), input, page_number: 0 };
+        let mut reader = ShardFileReader { location: location.clone(), input, page_number: 0 };
         let mut magic = [0; MAGIC.len()];
         reader.read_exact(&mut magic)?;
         if magic != *MAGIC {
-            return Err(corruption_error(path, "its header is not in a backup format that this Docent binary reads"));
+            return Err(corruption_error(
+                location,
+                "its header is not in a backup format that this Docent binary reads",
+            ));
         }
         Ok(reader)
     }
 
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<()> {
         self.input.read_exact(bytes).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => corruption_error(&self.path, "it is truncated"),
-            _ => CliError::io("read", &self.path, &error),
+            std::io::ErrorKind::UnexpectedEof => corruption_error(&self.location, "it is truncated"),
+            _ => CliError::storage("read", &self.location, &error),
         })
     }
 
@@ -113,15 +116,9 @@ impl ShardFileReader {
         self.page_number += 1;
         let length = u32::from_le_bytes(bytes);
         if length > MAX_PAGE_BYTES {
-            return Err(corruption_error(&self.path, &format!("page {} is too large", self.page_number)));
+            return Err(corruption_error(&self.location, &format!("page {} is too large", self.page_number)));
         }
         Ok(length)
-    }
-
-    /// Skips the next page without reading its records.
-    pub fn skip_page(&mut self) -> Result<()> {
-        let length = self.read_page_length()?;
-        self.input.seek_relative(i64::from(length)).map_err(|error| CliError::io("read", &self.path, &error))
     }
 
     /// Returns the records of the next page, or `None` at the end of the file.
@@ -138,16 +135,21 @@ impl ShardFileReader {
 
 /// Checks a file's size and its BLAKE3 hash, which is given in hexadecimal. Calls `progress` with the bytes of each
 /// read.
-pub fn verify(path: &Path, expected_bytes: u64, expected_hash: &str, progress: &mut dyn FnMut(u64)) -> Result<()> {
-    let mut file = File::open(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => corruption_error(path, "it is missing"),
-        _ => CliError::io("read", path, &error),
+pub fn verify(
+    location: &Location,
+    expected_bytes: u64,
+    expected_hash: &str,
+    progress: &mut dyn FnMut(u64),
+) -> Result<()> {
+    let mut file = location.open().map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => corruption_error(location, "it is missing"),
+        _ => CliError::storage("read", location, &error),
     })?;
     let mut hasher = blake3::Hasher::new();
     let mut bytes = 0;
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let read_count = file.read(&mut buffer).map_err(|error| CliError::io("read", path, &error))?;
+        let read_count = file.read(&mut buffer).map_err(|error| CliError::storage("read", location, &error))?;
         if read_count == 0 {
             break;
         }
@@ -156,10 +158,10 @@ pub fn verify(path: &Path, expected_bytes: u64, expected_hash: &str, progress: &
         progress(read_count as u64);
     }
     if bytes != expected_bytes {
-        return Err(corruption_error(path, &format!("it has {bytes} bytes, not {expected_bytes}")));
+        return Err(corruption_error(location, &format!("it has {bytes} bytes, not {expected_bytes}")));
     }
     if encode_hex(hasher.finalize().as_bytes()) != expected_hash {
-        return Err(corruption_error(path, "its bytes were altered"));
+        return Err(corruption_error(location, "its bytes were altered"));
     }
     Ok(())
 }
@@ -168,6 +170,7 @@ pub fn verify(path: &Path, expected_bytes: u64, expected_hash: &str, progress: &
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
+    use std::path::PathBuf;
 
     /// A shard file to which the pages `one`, an empty one and `three` were written.
     struct SampleFile {
@@ -180,7 +183,7 @@ mod tests {
         fn new() -> SampleFile {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("users-0.part");
-            let mut writer = ShardFileWriter::create(&path).unwrap();
+            let mut writer = ShardFileWriter::create(&path.as_path().into()).unwrap();
             for page in ["one", "", "three"] {
                 writer.write_page(page.as_bytes()).unwrap();
             }
@@ -188,7 +191,7 @@ mod tests {
         }
 
         fn verify(&self) -> Result<()> {
-            verify(&self.path, self.summary.bytes, &encode_hex(&self.summary.blake3), &mut |_| ())
+            verify(&self.path.as_path().into(), self.summary.bytes, &encode_hex(&self.summary.blake3), &mut |_| ())
         }
     }
 
@@ -197,8 +200,8 @@ mod tests {
         let file = SampleFile::new();
         assert_eq!(file.summary.pages, 2);
         file.verify().unwrap();
-        let mut reader = ShardFileReader::open(&file.path).unwrap();
-        reader.skip_page().unwrap();
+        let mut reader = ShardFileReader::open(&file.path.as_path().into()).unwrap();
+        assert_eq!(reader.next_page().unwrap().unwrap(), b"one");
         assert_eq!(reader.next_page().unwrap().unwrap(), b"three");
         assert_eq!(reader.next_page().unwrap(), None);
     }
@@ -227,7 +230,7 @@ mod tests {
         std::fs::write(&file.path, bytes).unwrap();
         assert!(file.verify().unwrap_err().to_string().contains("bytes, not"));
 
-        let mut reader = ShardFileReader::open(&file.path).unwrap();
+        let mut reader = ShardFileReader::open(&file.path.as_path().into()).unwrap();
         reader.next_page().unwrap();
         reader.next_page().unwrap();
         assert!(reader.next_page().unwrap_err().to_string().contains("truncated"));

@@ -5,10 +5,11 @@ use crate::global_flags::GlobalFlags;
 use crate::json_lines::write_line;
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
+use crate::path_arguments::LocationParser;
 use docent_api::audience::{AudienceMember, AudienceResponse};
 use docent_proto::v1;
+use docent_storage::Location;
 use docent_types::audience::{DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_SIZE};
-use std::path::PathBuf;
 
 /// The number of steps in which progress is shown.
 const PROGRESS_STEPS: u16 = 1_000;
@@ -23,9 +24,9 @@ pub struct AudienceArgs {
     #[arg(short, default_value_t = DEFAULT_AUDIENCE_SIZE)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_AUDIENCE_SIZE)))]
     n: u32,
-    /// Write the users to this file, atomically, one per line: {"user_id": ..., "score": ...}
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
+    /// Write the users to this file or s3:// URL, atomically, one per line: {"user_id": ..., "score": ...}
+    #[arg(long, value_name = "FILE", value_parser = LocationParser)]
+    out: Option<Location>,
     /// Show pseudonyms instead of user ids
     #[arg(long)]
     pseudonymous: bool,
@@ -35,7 +36,7 @@ pub struct AudienceArgs {
 pub async fn run(flags: &GlobalFlags, args: &AudienceArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     // The file is opened first, so that a wrong path does not waste a long scan.
-    let file = args.out.as_deref().map(|path| OutputFile::open(Some(path))).transpose()?;
+    let file = args.out.as_ref().map(|path| OutputFile::open(Some(path))).transpose()?;
     let request = v1::GetAudienceRequest {
         item_id: args.item.clone(),
         n: args.n,

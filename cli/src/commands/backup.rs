@@ -6,8 +6,11 @@ use crate::backup::{create, expire, manifest, restore};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::output;
+use crate::path_arguments::LocationParser;
 use docent_api::keys::parse_lifetime_ms;
 use docent_runtime::{Clock, SystemClock};
+use docent_storage::Location;
+use docent_types::ErrorKind;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -17,21 +20,24 @@ pub enum BackupCommand {
     /// Back up every shard into DIR/NAME, encrypted under the data key, and update the list of erasures and opt-outs in
     /// DIR
     Create {
-        /// Directory that holds backups; created with mode 0700
-        dir: PathBuf,
+        /// Directory or s3:// URL that holds backups; a directory is created with mode 0700
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
         /// Name of the backup [default: the current time in UTC]
         #[arg(long)]
         name: Option<String>,
     },
     /// Verify the checksums of every backup and erasure list in DIR, and list them. This needs no data key
     List {
-        /// Directory that holds backups, or a single backup
-        dir: PathBuf,
+        /// Directory or s3:// URL that holds backups, or a single backup
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
     },
     /// Show a backup's manifest
     Show {
-        /// Directory of the backup
-        dir: PathBuf,
+        /// Directory or s3:// URL of the backup
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
         /// Print the coordinator settings that a cluster needs to restore this backup
         #[arg(long)]
         settings: bool,
@@ -42,15 +48,18 @@ pub enum BackupCommand {
     /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. It applies the
     /// list of erasures and opt-outs first. If interrupted, run it again to resume
     Restore {
-        /// Directory of the backup
-        dir: PathBuf,
+        /// Directory or s3:// URL of the backup
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
         #[command(flatten)]
         lists: ErasureListArgs,
     },
-    /// Remove old backups from DIR. A cluster's newest intact backup and the erasure lists are always kept
+    /// Remove old and interrupted backups from DIR. A cluster's newest intact backup and the erasure lists are always
+    /// kept
     Expire {
-        /// Directory that holds backups
-        dir: PathBuf,
+        /// Directory or s3:// URL that holds backups
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
         /// Age above which a backup is removed, such as 36h or 30d
         #[arg(long, value_name = "DURATION", value_parser = parse_lifetime_ms)]
         older_than: u64,
@@ -71,7 +80,7 @@ pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
     }
 }
 
-async fn run_create(flags: &GlobalFlags, dir: &Path, name: Option<&str>) -> Result<()> {
+async fn run_create(flags: &GlobalFlags, dir: &Location, name: Option<&str>) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let now_ms = SystemClock::default().now_ms();
     let name = match name {
@@ -83,10 +92,9 @@ async fn run_create(flags: &GlobalFlags, dir: &Path, name: Option<&str>) -> Resu
         output::print_json(&backup_json(&path, &manifest, None));
     } else {
         output::print_line(format!(
-            "backed up {} of {} into {} ({})",
+            "backed up {} of {} into {path} ({})",
             output::pluralize(manifest.total_records(), "record"),
             output::pluralize(manifest.shards.len() as u64, "shard"),
-            path.display(),
             output::format_bytes(manifest.total_bytes())
         ));
         manifest.omissions.iter().for_each(output::print_note);
@@ -95,7 +103,7 @@ async fn run_create(flags: &GlobalFlags, dir: &Path, name: Option<&str>) -> Resu
 }
 
 /// Describes a backup for `--output json`. `damage` is the error of its verification, if that failed.
-fn backup_json(path: &Path, manifest: &manifest::BackupManifest, damage: Option<&CliError>) -> Value {
+fn backup_json(path: &Location, manifest: &manifest::BackupManifest, damage: Option<&CliError>) -> Value {
     let shards = manifest.shards.iter().map(|file| {
         json!({
             "shard": file.shard, "log_index": file.log_index, "records": file.records, "bytes": file.bytes,
@@ -103,7 +111,7 @@ fn backup_json(path: &Path, manifest: &manifest::BackupManifest, damage: Option<
         })
     });
     json!({
-        "path": path.display().to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
+        "path": path.to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
         "created_ms": manifest.created_ms, "records": manifest.total_records(), "bytes": manifest.total_bytes(),
         "live_model": manifest.live_model.as_ref().map(|model| model.version),
         "omissions": manifest.omissions, "data_key_fingerprint": manifest.data_key_fingerprint,
@@ -114,21 +122,22 @@ fn backup_json(path: &Path, manifest: &manifest::BackupManifest, damage: Option<
 /// Describes an erasure list for `--output json`.
 fn erasure_list_json(list: &ErasureListFile, now_ms: i64) -> Value {
     json!({
-        "path": list.path.display().to_string(), "created_ms": list.summary.created_ms, "age_s": list.age_s(now_ms),
+        "path": list.location.to_string(), "created_ms": list.summary.created_ms, "age_s": list.age_s(now_ms),
         "erasures": list.summary.erasures, "opt_outs": list.summary.opt_outs,
     })
 }
 
-fn run_list(flags: &GlobalFlags, dir: &Path) -> Result<()> {
+fn run_list(flags: &GlobalFlags, dir: &Location) -> Result<()> {
     let mut rows = Vec::new();
     let mut json_entries = Vec::new();
     let mut damage_messages = Vec::new();
     for path in manifest::list_backups(dir)? {
-        let name = path.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
+        let name = path.name();
         let damage = match manifest::read(&path) {
-            Ok((manifest, _)) => {
-                let damage = manifest.verify_files(&path, &mut |_| ()).err();
-                json_entries.push(backup_json(&path, &manifest, damage.as_ref()));
+            Ok(backup) => {
+                let damage = backup.verify_files(&mut |_| ()).err();
+                let manifest = &backup.manifest;
+                json_entries.push(backup_json(&path, manifest, damage.as_ref()));
                 rows.push(vec![
                     name,
                     output::format_time(manifest.created_ms),
@@ -140,13 +149,16 @@ fn run_list(flags: &GlobalFlags, dir: &Path) -> Result<()> {
                 damage
             }
             Err(damage) => {
-                json_entries.push(json!({ "path": path.display().to_string(), "error": damage.to_string() }));
+                json_entries.push(json!({ "path": path.to_string(), "error": damage.to_string() }));
                 rows.push(vec![name, String::new(), String::new(), String::new(), String::new(), "damaged".to_owned()]);
                 Some(damage)
             }
         };
-        if let Some(damage) = damage {
-            damage_messages.push(damage.error.message);
+        match damage {
+            // A backup that cannot be reached is not damaged.
+            Some(failure) if failure.error.kind == ErrorKind::Unavailable => return Err(failure),
+            Some(damage) => damage_messages.push(damage.error.message),
+            None => {}
         }
     }
 
@@ -175,9 +187,9 @@ fn run_list(flags: &GlobalFlags, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn run_show(dir: &Path, settings: bool, data_key_file: &Path) -> Result<()> {
+fn run_show(dir: &Location, settings: bool, data_key_file: &Path) -> Result<()> {
     let path = manifest::locate_backup(dir)?;
-    let (manifest, _) = manifest::read(&path)?;
+    let manifest = manifest::read(&path)?.manifest;
     if settings {
         let (users, items) = manifest.shard_counts();
         let key = manifest.placement_key(data_key_file)?;
@@ -190,13 +202,14 @@ fn run_show(dir: &Path, settings: bool, data_key_file: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn run_restore(flags: &GlobalFlags, dir: &Path, list_args: &ErasureListArgs) -> Result<()> {
+async fn run_restore(flags: &GlobalFlags, dir: &Location, list_args: &ErasureListArgs) -> Result<()> {
     let path = manifest::locate_backup(dir)?;
-    let (manifest, manifest_hash) = manifest::read(&path)?;
+    let backup = manifest::read(&path)?;
+    let manifest = &backup.manifest;
     let cluster = flags.cluster_client()?;
-    let result = restore::restore_backup(&cluster, &path, &manifest, manifest_hash, list_args).await?;
+    let result = restore::restore_backup(&cluster, &backup, list_args).await?;
     if flags.is_json() {
-        let mut value = backup_json(&path, &manifest, None);
+        let mut value = backup_json(&path, manifest, None);
         value["restored"] = Value::from("before");
         if let RestoreResult::Restored(lists) = &result {
             let now_ms = SystemClock::default().now_ms();
@@ -213,7 +226,7 @@ async fn run_restore(flags: &GlobalFlags, dir: &Path, list_args: &ErasureListArg
     );
     match result {
         RestoreResult::Restored(lists) => {
-            output::print_line(format!("restored {contents} from {}; every digest matches the backup", path.display()));
+            output::print_line(format!("restored {contents} from {path}; every digest matches the backup"));
             if let Some(newest) = lists.iter().max_by_key(|list| list.summary.created_ms) {
                 output::print_line(format!(
                     "left out the erased users and applied the opt-outs; repeat those made in the last {}, since {}",
@@ -224,32 +237,41 @@ async fn run_restore(flags: &GlobalFlags, dir: &Path, list_args: &ErasureListArg
             manifest.omissions.iter().for_each(output::print_note);
         }
         RestoreResult::AlreadyRestored => {
-            output::print_line(format!(
-                "this cluster was restored from {} before; nothing was done to its shards",
-                path.display()
-            ));
+            output::print_line(format!("this cluster was restored from {path} before; nothing was done to its shards"));
         }
     }
     Ok(())
 }
 
-fn run_expire(flags: &GlobalFlags, dir: &Path, max_age_ms: u64, is_dry_run: bool) -> Result<()> {
+fn run_expire(flags: &GlobalFlags, dir: &Location, max_age_ms: u64, is_dry_run: bool) -> Result<()> {
     let cutoff_ms = SystemClock::default().now_ms().saturating_sub_unsigned(max_age_ms);
     let plan = expire::plan_expiry(dir, cutoff_ms)?;
     plan.notes.iter().for_each(output::print_note);
-    for path in &plan.expired {
+    let action = if is_dry_run { "would remove" } else { "removed" };
+    for backup in &plan.expired {
         if !is_dry_run {
-            expire::remove_backup(path)?;
+            expire::remove_backup(backup)?;
         }
         if !flags.is_json() {
-            let action = if is_dry_run { "would remove" } else { "removed" };
-            output::print_line(format!("{action} {}", path.display()));
+            output::print_line(format!("{action} {backup}"));
         }
     }
+    let mut incomplete = Vec::new();
+    for abandoned in &plan.abandoned {
+        if is_dry_run || expire::remove_abandoned(abandoned)? {
+            incomplete.push(abandoned.files.to_string());
+        }
+    }
+
     if flags.is_json() {
-        let paths: Vec<String> = plan.expired.iter().map(|path| path.display().to_string()).collect();
-        output::print_json(&json!({ "expired": paths, "is_dry_run": is_dry_run }));
-    } else if plan.expired.is_empty() {
+        let expired: Vec<String> = plan.expired.iter().map(Location::to_string).collect();
+        output::print_json(&json!({ "expired": expired, "incomplete": incomplete, "is_dry_run": is_dry_run }));
+        return Ok(());
+    }
+    for files in &incomplete {
+        output::print_line(format!("{action} {files}, an incomplete backup"));
+    }
+    if plan.expired.is_empty() {
         output::print_line("no backup has expired");
     }
     Ok(())

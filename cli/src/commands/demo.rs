@@ -154,7 +154,7 @@ async fn import_data(args: &DemoArgs, cluster: &ClusterClient, node: &str) -> Re
     match &args.data {
         Some(dir) => {
             print_heading(&format!("Importing {} through {node}", dir.display()));
-            import::import_movielens(target, dir, PipelineOptions::default(), &mut report).await?;
+            import::import_movielens(target, &dir.as_path().into(), PipelineOptions::default(), &mut report).await?;
         }
         None => {
             let DatasetSizeFlags { users, items, events, .. } = args.size;

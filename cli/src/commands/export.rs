@@ -1,30 +1,35 @@
 //! `docent export all|events|items|users|vectors|recommendations|stored-recommendations`.
 
+mod parquet_tables;
+mod record_writer;
 mod stored_recommendations;
+
+pub use record_writer::NestedFormat;
 
 use crate::error::{CliError, Result};
 use crate::export_manifest::ExportManifest;
-use crate::generate::event_writer::{EventFileFormat, EventWriter};
+use crate::generate::event_writer::{EVENT_COLUMNS, format_csv_record};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::json_lines::{ItemLine, lossless_types, write_line};
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::page_stream::next_page;
+use crate::path_arguments::LocationParser;
 use crate::snapshot::with_snapshot;
 use crate::{erasures, omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_storage::Location;
+use record_writer::{ListFormat, RecordWriter, TableFormat, WrittenCount, choose_format};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::io;
 use tonic::Streaming;
 
-/// The users in a full export.
-pub const USERS_FILE: &str = "users.jsonl";
-/// The items in a full export.
-pub const ITEMS_FILE: &str = "items.jsonl";
-/// The events in a full export.
-pub const EVENTS_FILE: &str = "events.jsonl";
+/// The names of the tables in a full export, without the extension of their format.
+pub const USERS_TABLE: &str = "users";
+pub const ITEMS_TABLE: &str = "items";
+pub const EVENTS_TABLE: &str = "events";
 /// The marks of erased users in a full export.
 pub const ERASURES_FILE: &str = "erasures.jsonl";
 /// The schema's file name in an export directory.
@@ -39,9 +44,9 @@ pub const SCHEDULES_FILE: &str = "schedules.json";
 pub struct ExportArgs {
     #[command(subcommand)]
     command: ExportCommand,
-    /// Output file, written atomically [default: stdout]. For `all`, the directory to create
-    #[arg(long, global = true, value_name = "FILE")]
-    out: Option<PathBuf>,
+    /// Output file or s3:// URL, written atomically [default: stdout]. For `all`, the directory to create
+    #[arg(long, global = true, value_name = "FILE", value_parser = LocationParser)]
+    out: Option<Location>,
     /// Write pseudonyms instead of user, session and event ids; without the role for personal data, an export always
     /// does
     #[arg(long, global = true)]
@@ -51,17 +56,29 @@ pub struct ExportArgs {
 #[derive(Debug, clap::Subcommand)]
 enum ExportCommand {
     /// Export users, items, events, erasures, the schema, scenarios and schedules for `docent import all`
-    All,
+    All {
+        /// File format of the users, items and events
+        #[arg(long, value_enum, default_value_t = NestedFormat::Jsonl)]
+        format: NestedFormat,
+    },
     /// Export all stored events in the format that `docent import jsonl` (or csv) reads
     Events {
         /// File format [default: from the file extension, otherwise jsonl]
         #[arg(long, value_enum)]
-        format: Option<EventFileFormat>,
+        format: Option<TableFormat>,
     },
     /// Export all items, with take-downs marked, in the format that `docent import items` reads
-    Items,
+    Items {
+        /// File format [default: from the file extension, otherwise jsonl]
+        #[arg(long, value_enum)]
+        format: Option<NestedFormat>,
+    },
     /// Export all users with attributes, consent and blocks, in the format that `docent import users` reads
-    Users,
+    Users {
+        /// File format [default: from the file extension, otherwise jsonl]
+        #[arg(long, value_enum)]
+        format: Option<NestedFormat>,
+    },
     /// Export a model version's vectors, one per line: {"id": ..., "values": [...]}; values round-trip exactly as f32
     Vectors {
         /// Kind of vectors to export
@@ -70,15 +87,18 @@ enum ExportCommand {
         /// The model version [default: the live one]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         version: u64,
+        /// File format [default: from the file extension, otherwise jsonl]
+        #[arg(long, value_enum)]
+        format: Option<NestedFormat>,
     },
     /// Export the top n items for every user in the model, one user per line: user<TAB>item item ...
     Recommendations(RecommendationsArgs),
     /// Export the lists that users were served, with their probabilities and outcomes; omits users with any opt-out
     StoredRecommendations {
-        /// File format: jsonl has a line for each list, and csv one for each item [default: from the file extension,
-        /// otherwise jsonl]
+        /// File format: jsonl has a line for each list, and csv and parquet have one for each item [default: from the
+        /// file extension, otherwise jsonl]
         #[arg(long, value_enum)]
-        format: Option<EventFileFormat>,
+        format: Option<TableFormat>,
     },
 }
 
@@ -94,6 +114,9 @@ struct RecommendationsArgs {
     /// Apply the rules of this scenario
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
+    /// File format [default: parquet for the extension .parquet, otherwise text]
+    #[arg(long, value_enum)]
+    format: Option<ListFormat>,
 }
 
 /// The number of recommendations for each user if neither a flag nor a scenario is given.
@@ -125,60 +148,69 @@ impl ExportSource<'_> {
     }
 }
 
-/// Runs `docent export`. The number of lines written is reported on stderr.
+/// Runs `docent export`. The number of lines or rows written is reported on stderr.
 pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
     let source = ExportSource { cluster: &cluster, snapshot: None, is_pseudonymous: args.pseudonymous };
-    if matches!(args.command, ExportCommand::All) {
-        let Some(dir) = &args.out else {
-            return Err(CliError::usage("`export all` needs --out DIR, the directory to create"));
-        };
-        return export_all(source, dir).await;
-    }
-    let mut target = OutputFile::open(args.out.as_deref())?;
-    let is_csv = args.out.as_ref().and_then(|path| path.extension()).is_some_and(|ext| ext == "csv");
-    let default_format = if is_csv { EventFileFormat::Csv } else { EventFileFormat::Jsonl };
-    let lines = match &args.command {
-        // This case was handled above, because it writes a directory and not one file.
-        ExportCommand::All => 0,
+    let out = args.out.as_ref();
+    match &args.command {
+        ExportCommand::All { format } => {
+            let dir = out.ok_or_else(|| CliError::usage("`export all` needs --out DIR, the directory to create"))?;
+            export_all(source, dir, *format).await
+        }
         ExportCommand::Events { format } => {
-            export_events(source, format.unwrap_or(default_format), &mut target).await?
+            let format = choose_format(*format, out, TableFormat::Jsonl)?;
+            write_file(out, async |target| export_events(source, format, target).await).await
         }
         ExportCommand::StoredRecommendations { format } => {
-            stored_recommendations::export(source, format.unwrap_or(default_format), &mut target).await?
+            let format = choose_format(*format, out, TableFormat::Jsonl)?;
+            write_file(out, async |target| stored_recommendations::export(source, format, target).await).await
         }
-        ExportCommand::Items => export_items(source, &mut target).await?,
-        ExportCommand::Users => export_users(source, &mut target).await?,
-        ExportCommand::Vectors { keyspace, version } => {
-            export_vectors(source, *keyspace, *version, &mut target).await?
+        ExportCommand::Items { format } => {
+            let format = choose_format(*format, out, NestedFormat::Jsonl)?;
+            write_file(out, async |target| export_items(source, format, target).await).await
         }
-        ExportCommand::Recommendations(lists) => export_recommendations(source, lists, &mut target).await?,
-    };
-    finish_output(target, lines)
+        ExportCommand::Users { format } => {
+            let format = choose_format(*format, out, NestedFormat::Jsonl)?;
+            write_file(out, async |target| export_users(source, format, target).await).await
+        }
+        ExportCommand::Vectors { keyspace, version, format } => {
+            let format = choose_format(*format, out, NestedFormat::Jsonl)?;
+            write_file(out, async |target| export_vectors(source, *keyspace, *version, format, target).await).await
+        }
+        ExportCommand::Recommendations(lists) => {
+            let format = choose_format(lists.format, out, ListFormat::Text)?;
+            write_file(out, async |target| export_recommendations(source, lists, format, target).await).await
+        }
+    }
 }
 
-fn finish_output(target: OutputFile, lines: u64) -> Result<()> {
+/// Has `write` fill a file or stdout, and reports the number of lines or rows that it returns.
+async fn write_file(
+    out: Option<&Location>,
+    write: impl AsyncFnOnce(&mut OutputFile) -> Result<WrittenCount>,
+) -> Result<()> {
+    let mut target = OutputFile::open(out)?;
+    let count = write(&mut target).await?;
     let name = target.name();
     target.finish()?;
-    output::print_note(format!("wrote {} to {name}", output::pluralize(lines, "line")));
+    output::print_note(format!("wrote {count} to {name}"));
     Ok(())
 }
 
 /// Writes a full export into a new directory.
-async fn export_all(source: ExportSource<'_>, dir: &Path) -> Result<()> {
+async fn export_all(source: ExportSource<'_>, dir: &Location, format: NestedFormat) -> Result<()> {
     let cluster = source.cluster;
-    std::fs::create_dir(dir).map_err(|error| {
-        CliError::io("create", dir, &error)
-            .with_hint("name a directory that does not exist yet, so that two exports are never mixed")
-    })?;
     let schema = schema::fetch(cluster).await?;
     omissions::describe(cluster, &schema).await?.iter().for_each(output::print_note);
     let scenarios = scenarios::to_toml(&scenarios::fetch(cluster).await?)?;
     let schedules = schedules::fetch_text(cluster).await?;
+
+    create_export_folder(dir)?;
     for (name, text) in
         [(SCHEMA_FILE, schema::to_toml(&schema)), (SCENARIOS_FILE, scenarios), (SCHEDULES_FILE, schedules)]
     {
-        std::fs::write(dir.join(name), text).map_err(|error| CliError::io("write", &dir.join(name), &error))?;
+        OutputFile::write_text(&dir.join(name), &text)?;
     }
     with_snapshot(cluster, async |snapshot| {
         let manifest = ExportManifest {
@@ -186,104 +218,106 @@ async fn export_all(source: ExportSource<'_>, dir: &Path) -> Result<()> {
             is_pseudonymous: source.is_pseudonymous || snapshot.is_pseudonymous,
         };
         manifest.write(dir)?;
-        export_data_files(ExportSource { snapshot: Some(snapshot), ..source }, dir).await
+        export_data_files(ExportSource { snapshot: Some(snapshot), ..source }, dir, format).await
     })
     .await
+}
+
+fn create_export_folder(dir: &Location) -> Result<()> {
+    dir.create_new_folder().map_err(|error| {
+        let failure = CliError::storage("create", dir, &error);
+        if error.kind() != io::ErrorKind::AlreadyExists {
+            return failure;
+        }
+        failure.with_hint("name a directory that does not exist yet, so that two exports are never mixed")
+    })
 }
 
 /// Writes the files of events, items, erasures and users.
 ///
 /// Items come after events, so that every item that an event refers to is included. Users come last, because `import
 /// all` rejects a directory without them. An interrupted export therefore cannot be mistaken for a complete one.
-async fn export_data_files(source: ExportSource<'_>, dir: &Path) -> Result<()> {
-    let mut target = OutputFile::open(Some(&dir.join(EVENTS_FILE)))?;
-    let lines = export_events(source, EventFileFormat::Jsonl, &mut target).await?;
-    finish_output(target, lines)?;
+async fn export_data_files(source: ExportSource<'_>, dir: &Location, format: NestedFormat) -> Result<()> {
+    let events = dir.join(&format.file_name(EVENTS_TABLE));
+    write_file(Some(&events), async |target| export_events(source, format.into(), target).await).await?;
 
-    let mut target = OutputFile::open(Some(&dir.join(ITEMS_FILE)))?;
-    let lines = export_items(source, &mut target).await?;
-    finish_output(target, lines)?;
+    let items = dir.join(&format.file_name(ITEMS_TABLE));
+    write_file(Some(&items), async |target| export_items(source, format, target).await).await?;
 
-    let mut target = OutputFile::open(Some(&dir.join(ERASURES_FILE)))?;
-    let lines = export_erasure_marks(source, &mut target).await?;
-    finish_output(target, lines)?;
+    let erasures = dir.join(ERASURES_FILE);
+    write_file(Some(&erasures), async |target| export_erasure_marks(source, target).await).await?;
 
-    let mut target = OutputFile::open(Some(&dir.join(USERS_FILE)))?;
-    let lines = export_users(source, &mut target).await?;
-    finish_output(target, lines)
+    let users = dir.join(&format.file_name(USERS_TABLE));
+    write_file(Some(&users), async |target| export_users(source, format, target).await).await
 }
 
-/// Calls `write_page` for every page and reports progress. `write_page` returns the number of lines that it wrote, and
-/// this function returns their sum.
-async fn for_each_page<P>(mut stream: Streaming<P>, mut write_page: impl FnMut(P) -> Result<u64>) -> Result<u64> {
+/// Writes the records that `to_records` takes from each page, reports progress, and returns their number.
+async fn write_pages<P, R>(
+    mut stream: Streaming<P>,
+    mut writer: RecordWriter<'_, R>,
+    mut to_records: impl FnMut(P) -> Result<Vec<R>>,
+) -> Result<WrittenCount> {
     let mut progress = ProgressReporter::new("exporting", 0);
-    let mut lines = 0;
     let hint = "the output file was not created; run the export again";
     while let Some(page) = next_page(&mut stream).await.map_err(|error| error.with_hint(hint))? {
-        lines += write_page(page)?;
-        progress.update(lines, output::pluralize(lines, "line"));
+        let count = writer.write_all(&to_records(page)?)?;
+        progress.update(count.records, count.to_string());
     }
-    Ok(lines)
+    writer.finish()
 }
 
-async fn export_events(source: ExportSource<'_>, format: EventFileFormat, target: &mut OutputFile) -> Result<u64> {
+async fn export_events(source: ExportSource<'_>, format: TableFormat, target: &mut OutputFile) -> Result<WrittenCount> {
     let request =
         v1::ExportEventsRequest { import: 0, snapshot: source.snapshot.cloned(), pseudonymous: source.is_pseudonymous };
     let stream = source.cluster.call_idempotent(GrpcClient::export_events, request).await?;
-    let mut writer = EventWriter::new(format);
-    let count = for_each_page(stream, |page: v1::EventPage| {
-        target.write(|out| page.events.iter().try_for_each(|event| writer.write(out, event)))?;
-        Ok(page.events.len() as u64)
-    })
-    .await?;
-    target.write(|out| writer.finish(out))?;
-    Ok(count)
+    let writer = match format {
+        TableFormat::Jsonl => RecordWriter::lines(target, |out, event| write_line(out, &http_types::event(event))),
+        TableFormat::Csv => {
+            target.write(|out| writeln!(out, "{}", EVENT_COLUMNS.join(",")))?;
+            RecordWriter::lines(target, |out, event| writeln!(out, "{}", format_csv_record(event)?))
+        }
+        TableFormat::Parquet => RecordWriter::parquet(target, parquet_tables::event_columns())?,
+    };
+    write_pages(stream, writer, |page: v1::EventPage| Ok(page.events)).await
 }
 
-async fn export_items(source: ExportSource<'_>, target: &mut OutputFile) -> Result<u64> {
+async fn export_items(source: ExportSource<'_>, format: NestedFormat, target: &mut OutputFile) -> Result<WrittenCount> {
     let declared = schema::fetch_attribute_types(source.cluster).await?.items;
     let stream = source.cluster.call_idempotent(GrpcClient::export_items, source.request()).await?;
-    for_each_page(stream, |page: v1::ItemPage| {
-        target.write(|out| {
-            page.items.iter().try_for_each(|item| write_line(out, &ItemLine::from_stored(item, &declared)))
-        })?;
-        Ok(page.items.len() as u64)
-    })
-    .await
+    let writer = match format {
+        NestedFormat::Jsonl => {
+            RecordWriter::lines(target, |out, item| write_line(out, &ItemLine::from_stored(item, &declared)))
+        }
+        NestedFormat::Parquet => RecordWriter::parquet(target, parquet_tables::item_columns())?,
+    };
+    write_pages(stream, writer, |page: v1::ItemPage| Ok(page.items)).await
 }
 
-async fn export_erasure_marks(source: ExportSource<'_>, target: &mut OutputFile) -> Result<u64> {
+async fn export_erasure_marks(source: ExportSource<'_>, target: &mut OutputFile) -> Result<WrittenCount> {
     let stream = source.cluster.call_idempotent(GrpcClient::export_erasures, source.request()).await?;
-    for_each_page(stream, |page: v1::ErasurePage| {
-        target
-            .write(|out| page.erasures.iter().try_for_each(|mark| writeln!(out, "{}", erasures::format_line(mark))))?;
-        Ok(page.erasures.len() as u64)
-    })
-    .await
+    let writer = RecordWriter::lines(target, |out, mark| writeln!(out, "{}", erasures::format_line(mark)));
+    write_pages(stream, writer, |page: v1::ErasurePage| Ok(page.erasures)).await
 }
 
-async fn export_users(source: ExportSource<'_>, target: &mut OutputFile) -> Result<u64> {
+async fn export_users(source: ExportSource<'_>, format: NestedFormat, target: &mut OutputFile) -> Result<WrittenCount> {
     let declared = schema::fetch_attribute_types(source.cluster).await?.users;
     let stream = source.cluster.call_idempotent(GrpcClient::export_users, source.request()).await?;
-    for_each_page(stream, |page: v1::UserPage| {
-        target.write(|out| {
-            for user in &page.users {
-                let types = lossless_types(&user.attributes, &declared);
-                write_line(out, &http_types::user(user, &types))?;
-            }
-            Ok(())
-        })?;
-        Ok(page.users.len() as u64)
-    })
-    .await
+    let writer = match format {
+        NestedFormat::Jsonl => RecordWriter::lines(target, |out, user: &v1::User| {
+            write_line(out, &http_types::user(user, &lossless_types(&user.attributes, &declared)))
+        }),
+        NestedFormat::Parquet => RecordWriter::parquet(target, parquet_tables::user_columns())?,
+    };
+    write_pages(stream, writer, |page: v1::UserPage| Ok(page.users)).await
 }
 
 async fn export_vectors(
     source: ExportSource<'_>,
     keyspace: VectorKeyspace,
     version: u64,
+    format: NestedFormat,
     target: &mut OutputFile,
-) -> Result<u64> {
+) -> Result<WrittenCount> {
     let keyspace = match keyspace {
         VectorKeyspace::Users => "users",
         VectorKeyspace::Items => "items",
@@ -291,32 +325,34 @@ async fn export_vectors(
     let request =
         v1::ExportVectorsRequest { keyspace: keyspace.to_owned(), version, pseudonymous: source.is_pseudonymous };
     let stream = source.cluster.call_idempotent(GrpcClient::export_vectors, request).await?;
+    let writer = match format {
+        NestedFormat::Jsonl => RecordWriter::lines(target, |out, vector| write_line(out, vector)),
+        NestedFormat::Parquet => RecordWriter::parquet(target, parquet_tables::vector_columns())?,
+    };
     let mut exported_version = None;
-    let lines = for_each_page(stream, |page: v1::VectorPage| {
+    let count = write_pages(stream, writer, |page: v1::VectorPage| {
         // A file must hold the vectors of one version, even if another is activated during the export.
         let first_version = *exported_version.get_or_insert(page.version);
         if page.version != first_version {
             return Err(CliError::failed("the live version changed during the export")
                 .with_hint("choose a version with --version"));
         }
-        for vector in &page.vectors {
-            let values = decode_vector(&vector.values, page.dim)?;
-            let line = VectorLine { id: &vector.id, values };
-            target.write(|out| write_line(out, &line))?;
-        }
-        Ok(page.vectors.len() as u64)
+        let vectors = page.vectors.into_iter();
+        vectors
+            .map(|vector| Ok(VectorRecord { values: decode_vector(&vector.values, page.dim)?, id: vector.id }))
+            .collect()
     })
     .await?;
     if let Some(version) = exported_version {
         output::print_note(format!("exported the vectors of {keyspace} from version {version}"));
     }
-    Ok(lines)
+    Ok(count)
 }
 
-/// One line of `docent export vectors`.
+/// One line or row of `docent export vectors`.
 #[derive(serde::Serialize)]
-struct VectorLine<'a> {
-    id: &'a str,
+struct VectorRecord {
+    id: String,
     values: Vec<f32>,
 }
 
@@ -335,8 +371,9 @@ fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<f32>> {
 async fn export_recommendations(
     source: ExportSource<'_>,
     args: &RecommendationsArgs,
+    format: ListFormat,
     target: &mut OutputFile,
-) -> Result<u64> {
+) -> Result<WrittenCount> {
     let default_n = if args.scenario.is_some() { 0 } else { DEFAULT_RECOMMENDATIONS_PER_USER };
     let request = v1::ExportRecommendationsRequest {
         n: args.n.unwrap_or(default_n),
@@ -346,30 +383,31 @@ async fn export_recommendations(
     };
     let has_rules = args.filter.is_some() || args.scenario.is_some();
     let stream = source.cluster.call_idempotent(GrpcClient::export_recommendations, request).await?;
+    let writer = match format {
+        ListFormat::Text => {
+            RecordWriter::lines(target, |out, user| writeln!(out, "{}", format_recommendation_line(user)?))
+        }
+        ListFormat::Parquet => RecordWriter::parquet(target, parquet_tables::recommendation_columns())?,
+    };
     let mut printed_warnings = BTreeSet::new();
-    for_each_page(stream, |page: v1::RecommendationPage| {
+    write_pages(stream, writer, |page: v1::RecommendationPage| {
         for warning in page.warnings {
             if has_rules && printed_warnings.len() < MAX_PRINTED_WARNINGS && printed_warnings.insert(warning.clone()) {
                 output::print_note(format!("warning for some users: {warning}"));
             }
         }
-        for user in &page.users {
-            let line = format_recommendation_line(user)?;
-            target.write(|out| writeln!(out, "{line}"))?;
-        }
-        Ok(page.users.len() as u64)
+        Ok(page.users)
     })
     .await
 }
 
 /// Formats `user<TAB>item item ...`. Ids that contain white space would be ambiguous, so they are rejected.
-fn format_recommendation_line(user: &v1::UserRecommendations) -> Result<String> {
+fn format_recommendation_line(user: &v1::UserRecommendations) -> io::Result<String> {
     let mut ids = std::iter::once(&user.user_id).chain(&user.item_ids);
     if ids.any(|id| id.contains(char::is_whitespace)) {
-        return Err(CliError::failed(
-            "an id contains white space, which lines of `user<TAB>item item ...` cannot hold",
-        )
-        .with_hint("request the recommendations over gRPC or HTTP instead"));
+        return Err(io::Error::other(
+            "an id contains white space, which lines of `user<TAB>item item ...` cannot hold; use --format parquet",
+        ));
     }
     Ok(format!("{}\t{}", user.user_id, user.item_ids.join(" ")))
 }
@@ -386,7 +424,7 @@ mod tests {
         assert!(decode_vector(&bytes[1..], 2).is_err());
     }
 
-    fn format_line(user_id: &str, item_ids: [&str; 2]) -> Result<String> {
+    fn format_line(user_id: &str, item_ids: [&str; 2]) -> io::Result<String> {
         let item_ids = item_ids.map(str::to_owned).to_vec();
         format_recommendation_line(&v1::UserRecommendations { user_id: user_id.to_owned(), item_ids })
     }

@@ -8,10 +8,11 @@ use crate::import::generated;
 use crate::json_lines::{ItemLine, write_line};
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
+use crate::path_arguments::LocationParser;
 use docent_api::users::Profile;
 use docent_ingest::row::ImportSource;
+use docent_storage::Location;
 use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The size and seed of a generated dataset.
@@ -44,9 +45,9 @@ impl DatasetSizeFlags {
 pub struct GenerateArgs {
     #[command(flatten)]
     size: DatasetSizeFlags,
-    /// Output directory for events, items and users [default: events only, to stdout]
-    #[arg(long, value_name = "DIR")]
-    out: Option<PathBuf>,
+    /// Output directory or s3:// URL for events, items and users [default: events only, to stdout]
+    #[arg(long, value_name = "DIR", value_parser = LocationParser)]
+    out: Option<Location>,
     /// File format of the events
     #[arg(long, value_enum, default_value_t)]
     format: EventFileFormat,
@@ -58,7 +59,7 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
     let Some(dir) = &args.out else {
         return write_events(&dataset, args.format, OutputFile::open(None)?);
     };
-    std::fs::create_dir_all(dir).map_err(|error| CliError::io("create", dir, &error))?;
+    dir.create_folders(0o777).map_err(|error| CliError::storage("create", dir, &error))?;
     write_json_lines(&dir.join("items.jsonl"), generated::item_source(Arc::clone(&dataset)), |out, item| {
         write_line(out, &ItemLine::from_metadata(&item))
     })?;
@@ -70,7 +71,6 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
         EventFileFormat::Csv => ("events.csv", "csv"),
     };
     write_events(&dataset, args.format, OutputFile::open(Some(&dir.join(file_name)))?)?;
-    let dir = dir.display();
     output::print_note(format!(
         "wrote {dir}/items.jsonl, users.jsonl and {file_name}; import them with\n  \
          docent import items {dir}/items.jsonl\n  \
@@ -81,11 +81,11 @@ pub fn run(args: &GenerateArgs) -> Result<()> {
 }
 
 fn write_json_lines<S: ImportSource>(
-    path: &Path,
+    file: &Location,
     mut source: S,
     write_record: impl Fn(&mut dyn Write, S::Record) -> std::io::Result<()>,
 ) -> Result<()> {
-    let mut target = OutputFile::open(Some(path))?;
+    let mut target = OutputFile::open(Some(file))?;
     while let Some(row) = source.next_row()? {
         if let Ok(record) = row.record {
             target.write(|out| write_record(out, record))?;

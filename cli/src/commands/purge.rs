@@ -5,10 +5,11 @@ use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::output::{self, ProgressReporter};
+use crate::path_arguments::LocationParser;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_storage::Location;
 use docent_types::ErrorKind;
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,10 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Flags of `docent purge`.
 #[derive(Debug, clap::Args)]
 pub struct PurgeArgs {
-    /// Directory of the backups, to which this command writes the list of erasures and opt-outs. Nodes with the setting
-    /// backup_dir write it there in any case
-    #[arg(long, value_name = "DIR")]
-    backup_dir: Option<PathBuf>,
+    /// Directory or s3:// URL of the backups, to which this command writes the list of erasures and opt-outs. Nodes
+    /// with the setting backup_dir write it there in any case
+    #[arg(long, value_name = "DIR", value_parser = LocationParser)]
+    backup_dir: Option<Location>,
     /// Wait until every node that is up has purged and the list is written; fail if a node is down
     #[arg(long)]
     wait: bool,
@@ -39,7 +40,7 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
         let path = erasure_list::write_list(&cluster, dir).await;
         let path =
             path.map_err(|failure| failure.with_hint("the purge has started all the same; run the command again"))?;
-        output::print_note(format!("wrote the erasure list to {}", path.display()));
+        output::print_note(format!("wrote the erasure list to {path}"));
     } else if status.erasure_list_writers.is_empty() {
         output::print_note(
             "no backup location is known, so the erasure list was not written, and a restore would undo the erasures and \

@@ -9,7 +9,9 @@ use crate::local::data_key;
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::{access, readiness};
 use crate::output;
+use crate::path_arguments::LocationParser;
 use docent_proto::v1;
+use docent_storage::Location;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -44,8 +46,8 @@ pub struct UpArgs {
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
     /// Use a backup's placement key and shards and require its data key, in preparation for `docent backup restore DIR`
-    #[arg(long, value_name = "DIR", conflicts_with = "placement_key")]
-    from_backup: Option<PathBuf>,
+    #[arg(long, value_name = "DIR", value_parser = LocationParser, conflicts_with = "placement_key")]
+    from_backup: Option<Location>,
     /// Require TLS and API keys, as a cluster on several machines does, and print how to connect. A cluster that is
     /// created with this flag keeps it
     #[arg(long)]
@@ -68,7 +70,7 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
         ..RequestedTopology::default()
     };
     if let Some(dir) = &args.from_backup {
-        let (manifest, _) = manifest::read(&manifest::locate_backup(dir)?)?;
+        let manifest = manifest::read(&manifest::locate_backup(dir)?)?.manifest;
         let (users, items) = manifest.shard_counts();
         // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
         requested.user_shards = u16::try_from(users).ok();

@@ -2,17 +2,18 @@
 
 use crate::error::Result;
 use crate::output_file::OutputFile;
+use crate::path_arguments::LocationParser;
 use crate::{http_types, output, schema};
 use docent_api::events::Event;
 use docent_api::experiments::ExperimentRef;
 use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_storage::Location;
 use docent_types::schema::AttributeTypes;
 use docent_types::user::Consent;
 use serde::Serialize;
 use std::io::{self, Write};
-use std::path::PathBuf;
 
 /// Arguments of `docent users export`.
 #[derive(Debug, clap::Args)]
@@ -20,9 +21,9 @@ pub struct UserExportArgs {
     /// Any of the person's ids
     #[arg(allow_negative_numbers = true)]
     user: String,
-    /// File to write, which appears only when it is complete [default: stdout]
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
+    /// File or s3:// URL to write, which appears only when it is complete [default: stdout]
+    #[arg(long, value_name = "FILE", value_parser = LocationParser)]
+    out: Option<Location>,
 }
 
 /// Fetches the export and writes it page by page, so that its size does not matter. After a failure, the document on
@@ -30,7 +31,7 @@ pub struct UserExportArgs {
 pub(super) async fn run(cluster: &ClusterClient, args: &UserExportArgs) -> Result<()> {
     let types = schema::fetch_attribute_types(cluster).await?.users;
     let mut page = fetch_page(cluster, &args.user, String::new()).await?;
-    let mut file = OutputFile::open(args.out.as_deref())?;
+    let mut file = OutputFile::open(args.out.as_ref())?;
     file.write(|out| write_records(out, &page, &types))?;
 
     let mut event_count = 0;
@@ -48,7 +49,7 @@ pub(super) async fn run(cluster: &ClusterClient, args: &UserExportArgs) -> Resul
     file.finish()?;
 
     if let Some(path) = &args.out {
-        output::print_note(format!("wrote {}, with {}", path.display(), output::pluralize(event_count, "event")));
+        output::print_note(format!("wrote {path}, with {}", output::pluralize(event_count, "event")));
     }
     Ok(())
 }

@@ -57,17 +57,10 @@ impl EventWriter {
             }
         }
     }
-
-    /// Writes the header of a file without events, so that it can be imported like any other.
-    pub fn finish(self, out: &mut dyn Write) -> std::io::Result<()> {
-        match self.format {
-            EventFileFormat::Csv if !self.has_started => writeln!(out, "{}", EVENT_COLUMNS.join(",")),
-            _ => Ok(()),
-        }
-    }
 }
 
-fn format_csv_record(event: &Event) -> std::io::Result<String> {
+/// Formats an event with the columns of [`EVENT_COLUMNS`].
+pub(crate) fn format_csv_record(event: &Event) -> std::io::Result<String> {
     // The import trims cells, so it would merge two ids that differ only in surrounding white space.
     let texts =
         [&event.event_id, &event.user_id, &event.item_id, &event.r#type, &event.session_id, &event.recommendation_id];

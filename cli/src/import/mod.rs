@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`event_preview`] | showing how the cluster will interpret a source's events |
 //! | [`attributes`] | converting item and user attributes, and checking them against the schema |
+//! | [`bucket_files`] | reading the objects of a bucket like local files |
 //! | [`generated`] | synthetic datasets as import sources |
 //! | [`pipeline`] | batching, concurrency, retries and progress |
 //! | [`sender`] | sending one batch and classifying the outcome of each record |
@@ -14,6 +15,7 @@
 //! | [`report`] | rejected lines and the final summary |
 
 pub mod attributes;
+pub mod bucket_files;
 pub mod event_preview;
 pub mod generated;
 pub mod pipeline;

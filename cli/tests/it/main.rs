@@ -144,26 +144,27 @@ fn up_leaves_a_foreign_directory_alone() {
 }
 
 #[test]
-fn a_url_is_refused_wherever_a_path_is_expected() {
+fn a_url_is_never_taken_for_a_local_path_or_repeated() {
     let dir = tempfile::tempdir().unwrap();
     let node = unused_address();
-    for command in [
-        "backup create",
-        "backup restore",
-        "backup list",
-        "export all --out",
-        "export events --out",
-        "import all",
-        "import csv local.csv",
-        "import csv local.csv --rejects",
-        "generate --out",
-        "up --from-backup",
-        "schema apply",
+    for (command, url) in [
+        ("backup create", "gs://bucket/hunter2"),
+        ("backup restore", "gs://bucket/hunter2"),
+        ("backup list", "gs://bucket/hunter2"),
+        ("export all --out", "gs://bucket/hunter2"),
+        ("export events --out", "gs://bucket/hunter2"),
+        ("import all", "gs://bucket/hunter2"),
+        ("import csv local.csv", "https://host/events.csv?token=hunter2"),
+        ("generate --out", "gs://bucket/hunter2"),
+        ("up --from-backup", "gs://bucket/hunter2"),
+        ("import csv local.csv --rejects", "s3://bucket/hunter2"),
+        ("schema apply", "s3://bucket/hunter2"),
     ] {
         let mut args: Vec<&str> = command.split(' ').collect();
-        args.extend(["s3://bucket/docent", "--node", &node]);
+        args.extend([url, "--node", &node]);
         let output = docent(dir.path(), &args);
-        assert!(stderr(&output).contains("URLs are not supported"), "{command}: {}", stderr(&output));
+        let message = stderr(&output);
+        assert!(message.contains("URLs are not supported") && !message.contains("hunter2"), "{command}: {message}");
         assert_eq!(output.status.code(), Some(2), "{command}");
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -1,10 +1,10 @@
 //! File layouts of well-known datasets: which files they have, and the import arguments for each.
 
 use crate::error::{IngestError, Result};
-use crate::listing;
+use crate::file_system::InputPath;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const BUILT_IN_DEFINITIONS: &str = include_str!("datasets.toml");
 /// The maximum number of unread files that a note lists by name.
@@ -37,7 +37,8 @@ struct DatasetFileSpec {
 /// Files of a dataset that are imported with the same arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatasetFileGroup {
-    pub paths: Vec<PathBuf>,
+    /// The names of the files in the dataset's directory.
+    pub file_names: Vec<String>,
     /// The arguments of `docent import`, without the paths.
     pub import_args: Vec<String>,
 }
@@ -68,46 +69,44 @@ impl DatasetDefinition {
     ///
     /// # Errors
     /// The directory cannot be read, or has none of the files.
-    pub fn find_files(&self, dir: &Path) -> Result<(Vec<DatasetFileGroup>, Vec<String>)> {
-        let entries = listing::list_entries(dir)?;
+    pub fn find_files(&self, dir: &InputPath) -> Result<(Vec<DatasetFileGroup>, Vec<String>)> {
+        let entries = dir.list()?;
         // A name that is not UTF-8 cannot match any pattern.
         let names: BTreeSet<String> =
-            entries.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
+            entries.iter().filter_map(|path| Some(path.as_path().file_name()?.to_str()?.to_owned())).collect();
         let mut found = Vec::new();
         let mut missing = Vec::new();
         let mut matched = BTreeSet::new();
         for DatasetFileSpec { name, read } in &self.files {
-            let mut paths = Vec::new();
+            let mut file_names = Vec::new();
             for file in &names {
                 // A file belongs to the first pattern that matches it.
                 if matches_pattern(name, file) && matched.insert(file) {
-                    paths.push(dir.join(file));
+                    file_names.push(file.clone());
                 }
             }
-            if paths.is_empty() {
+            if file_names.is_empty() {
                 missing.push(name.as_str());
             } else {
-                found.push(DatasetFileGroup { paths, import_args: read.clone() });
+                found.push(DatasetFileGroup { file_names, import_args: read.clone() });
             }
         }
         if found.is_empty() {
-            return Err(IngestError::invalid_options(format!(
-                "{} has none of the files {}",
-                dir.display(),
-                missing.join(", ")
-            ))
-            .with_hint("unpack the archive first; other names are read with `docent import csv|jsonl|items|users`"));
+            return Err(IngestError::invalid_options(format!("{dir} has none of the files {}", missing.join(", ")))
+                .with_hint(
+                    "unpack the archive first; other names are read with `docent import csv|jsonl|items|users`",
+                ));
         }
 
         let mut notes = Vec::new();
         if !missing.is_empty() {
-            notes.push(format!("{} has no {}", dir.display(), missing.join(", ")));
+            notes.push(format!("{dir} has no {}", missing.join(", ")));
         }
         let unread: Vec<&str> = names.iter().filter(|name| !matched.contains(name)).map(String::as_str).collect();
         if !unread.is_empty() {
             let (listed, unlisted) = unread.split_at(unread.len().min(MAX_LISTED_UNREAD_FILES));
             let more = if unlisted.is_empty() { String::new() } else { format!(" and {} more", unlisted.len()) };
-            notes.push(format!("{} has files that are not imported: {}{more}", dir.display(), listed.join(", ")));
+            notes.push(format!("{dir} has files that are not imported: {}{more}", listed.join(", ")));
         }
         Ok((found, notes))
     }
@@ -140,8 +139,8 @@ mod tests {
     fn files_are_found_by_name_once_and_in_order() {
         let dir = amazon_reviews_folder();
         let definitions = built_in_definitions().unwrap();
-        let (groups, notes) = definitions["amazon-reviews"].find_files(dir.path()).unwrap();
-        let first_files: Vec<String> = groups.iter().map(|group| listing::file_name(&group.paths[0])).collect();
+        let (groups, notes) = definitions["amazon-reviews"].find_files(&InputPath::local(dir.path())).unwrap();
+        let first_files: Vec<&str> = groups.iter().map(|group| group.file_names[0].as_str()).collect();
         assert_eq!(first_files, ["meta_Toys.jsonl.gz", "Toys.jsonl"]);
         let subcommands: Vec<&str> = groups.iter().map(|group| group.import_args[0].as_str()).collect();
         assert_eq!(subcommands, ["items", "jsonl"]);
@@ -153,7 +152,7 @@ mod tests {
     fn the_folder_of_another_dataset_is_rejected() {
         let dir = amazon_reviews_folder();
         let definitions = built_in_definitions().unwrap();
-        let error = definitions["mind"].find_files(dir.path()).unwrap_err().to_string();
+        let error = definitions["mind"].find_files(&InputPath::local(dir.path())).unwrap_err().to_string();
         assert!(error.contains("none of the files news.tsv, behaviors.tsv"), "{error}");
     }
 

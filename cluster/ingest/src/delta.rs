@@ -5,7 +5,7 @@
 
 use crate::error::{IngestError, Result};
 use crate::file::{InputFile, PartitionColumn};
-use crate::listing::{self, MAX_FILES};
+use crate::file_system::{InputPath, MAX_FILES, too_many_files};
 use crate::object_reader::ObjectReader;
 use serde::Deserialize;
 use serde_json::Value;
@@ -84,8 +84,8 @@ pub(crate) struct DeltaSnapshot {
 
 impl DeltaSnapshot {
     /// Reads the log of the table at the canonical path `table`.
-    pub(crate) fn read(table: &Path) -> Result<DeltaSnapshot> {
-        let log_files = listing::list_entries(&table.join(LOG_FOLDER))?;
+    pub(crate) fn read(table: &InputPath) -> Result<DeltaSnapshot> {
+        let log_files = table.join(LOG_FOLDER).list()?;
         let segment = LogSegment::from_files(log_files).map_err(|reason| unsupported_table(table, &reason))?;
         let mut replay = LogReplay::default();
         for file in &segment.files {
@@ -102,7 +102,7 @@ impl DeltaSnapshot {
             let Some(path) = resolve_uri(table, &file.path) else {
                 return Err(unsupported_table(table, &format!("{} lies outside it", file.path)));
             };
-            files.insert(path, partition);
+            files.insert(path.as_path().to_owned(), partition);
         }
         Ok(DeltaSnapshot { version: segment.version, files })
     }
@@ -122,18 +122,18 @@ impl DeltaSnapshot {
     }
 }
 
-fn unsupported_table(table: &Path, reason: &str) -> IngestError {
-    let message = format!("the Delta table {} cannot be read: {reason}", table.display());
+fn unsupported_table(table: &InputPath, reason: &str) -> IngestError {
+    let message = format!("the Delta table {table} cannot be read: {reason}");
     IngestError::unreadable(message).with_hint(EXPORT_HINT)
 }
 
-fn corrupt_log(log_file: &Path, line: u64, reason: &str) -> IngestError {
-    let message = format!("{}:{line}: the Delta log cannot be read: {reason}", log_file.display());
+fn corrupt_log(log_file: &InputPath, line: u64, reason: &str) -> IngestError {
+    let message = format!("{log_file}:{line}: the Delta log cannot be read: {reason}");
     IngestError::unreadable(message).with_hint(EXPORT_HINT)
 }
 
 /// Resolves a relative URI. Returns `None` if it leads out of `folder`, as those of a shallow clone do.
-fn resolve_uri(folder: &Path, uri: &str) -> Option<PathBuf> {
+fn resolve_uri(folder: &InputPath, uri: &str) -> Option<InputPath> {
     let path = PathBuf::from(percent_encoding::percent_decode_str(uri).decode_utf8().ok()?.as_ref());
     let is_inside = !uri.contains(":/") && path.components().all(|part| matches!(part, Component::Normal(_)));
     is_inside.then(|| folder.join(path))
@@ -142,17 +142,17 @@ fn resolve_uri(folder: &Path, uri: &str) -> Option<PathBuf> {
 /// The log files that make up the newest version, in the order in which they are applied.
 struct LogSegment {
     version: u64,
-    files: Vec<PathBuf>,
+    files: Vec<InputPath>,
 }
 
 impl LogSegment {
     /// Selects the newest complete checkpoint and the commits after it from the files of a log folder.
-    fn from_files(paths: Vec<PathBuf>) -> Result<LogSegment, String> {
-        let mut commits: BTreeMap<u64, PathBuf> = BTreeMap::new();
+    fn from_files(paths: Vec<InputPath>) -> Result<LogSegment, String> {
+        let mut commits: BTreeMap<u64, InputPath> = BTreeMap::new();
         // Checkpoint files are grouped by version and number of parts.
-        let mut checkpoints: BTreeMap<(u64, usize), Vec<PathBuf>> = BTreeMap::new();
+        let mut checkpoints: BTreeMap<(u64, usize), Vec<InputPath>> = BTreeMap::new();
         for path in paths {
-            let name = listing::file_name(&path);
+            let name = path.name();
             let name_parts: Vec<&str> = name.split('.').collect();
             let Ok(version) = name_parts[0].parse::<u64>() else { continue };
             match name_parts[1..] {
@@ -195,8 +195,8 @@ struct LogReplay {
 
 impl LogReplay {
     /// Applies the actions of a commit, a checkpoint, or a sidecar file that holds a part of a checkpoint.
-    fn apply_file(&mut self, table: &Path, log_file: &Path, is_sidecar: bool) -> Result<()> {
-        let mut reader = ObjectReader::open(&InputFile::open(log_file)?)?;
+    fn apply_file(&mut self, table: &InputPath, log_file: &InputPath, is_sidecar: bool) -> Result<()> {
+        let mut reader = ObjectReader::open(&InputFile::open_at(log_file)?)?;
         while let Some(row) = reader.next_object()? {
             let object = row.record.map_err(|reason| corrupt_log(log_file, row.line, &reason.message))?;
             let action: LogAction = serde_json::from_value(Value::Object(object))
@@ -211,7 +211,7 @@ impl LogReplay {
                 self.files.insert(LogicalFile { path, deletion_vector }, partition);
             }
             if self.files.len() > MAX_FILES {
-                return Err(listing::too_many_files());
+                return Err(too_many_files());
             }
             if let Some(sidecar) = action.sidecar {
                 // A sidecar must not refer to another one, or the recursion might never end.
@@ -254,6 +254,7 @@ impl LogReplay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::file_system::file_name;
     use crate::folders;
     use crate::parquet::tests::{TestValues, write_file};
     use serde_json::json;
@@ -289,8 +290,8 @@ mod tests {
 
         /// Returns the names of the files that an import of the given paths reads. The empty path is the whole table.
         fn imported_files(&self, names: &[&str]) -> Result<Vec<String>> {
-            let paths: Vec<PathBuf> = names.iter().map(|name| self.0.path().join(name)).collect();
-            Ok(folders::find_files(&paths)?.inputs.iter().map(|input| listing::file_name(input.path())).collect())
+            let paths: Vec<InputPath> = names.iter().map(|name| InputPath::local(self.0.path().join(name))).collect();
+            Ok(folders::find_files(&paths)?.inputs.iter().map(|input| file_name(input.path())).collect())
         }
     }
 
@@ -304,7 +305,7 @@ mod tests {
         table.commit(1, &[action("remove", "a")]);
         assert_eq!(table.imported_files(&[""]).unwrap(), ["b c"]);
         assert_eq!(table.imported_files(&["_delta_log", "a", "b c", "d"]).unwrap(), ["b c"]);
-        let found = folders::find_files(&[table.0.path().to_owned()]).unwrap();
+        let found = folders::find_files(&[InputPath::local(table.0.path())]).unwrap();
         let column = PartitionColumn { name: "type".to_owned(), value: Some("view".to_owned()) };
         assert_eq!(found.inputs[0].partition(), [column]);
     }

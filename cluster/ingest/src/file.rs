@@ -1,16 +1,15 @@
 //! Opens an input file: detects its compression, decodes its text, and rejects unsupported formats by name.
 
 use crate::error::{IngestError, Result};
+use crate::file_system::{InputPath, PathKind, RandomAccessFile};
 use crate::lines::LineReader;
 use bytes::{Buf, Bytes};
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use std::fs::File;
 use std::io::{BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::UNIX_EPOCH;
 
 /// The size of the read buffers.
 const BUFFER_BYTES: usize = 1 << 18;
@@ -27,7 +26,7 @@ pub struct PartitionColumn {
 /// A regular file that holds text, compressed text or Parquet, or a chunk of an uploaded text file.
 #[derive(Clone, Debug)]
 pub struct InputFile {
-    path: PathBuf,
+    path: InputPath,
     name: String,
     size_bytes: u64,
     modified_ms: i64,
@@ -89,39 +88,44 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
 ];
 
 impl InputFile {
+    /// Like [`InputFile::open_at`], for a file on this machine.
+    pub fn open(path: &Path) -> Result<InputFile> {
+        InputFile::open_at(&InputPath::local(path))
+    }
+
     /// Inspects a file and detects its format from the first bytes.
     ///
     /// # Errors
     /// The file cannot be read, is empty, or has an unsupported format.
-    pub fn open(path: &Path) -> Result<InputFile> {
+    pub fn open_at(path: &InputPath) -> Result<InputFile> {
         let input = InputFile::open_or_empty(path)?;
         if input.size_bytes == 0 {
-            return Err(IngestError::unreadable(format!("{} is empty", path.display())));
+            return Err(IngestError::unreadable(format!("{path} is empty")));
         }
         Ok(input)
     }
 
-    /// Like [`InputFile::open`], but accepts an empty file as one without records.
+    /// Like [`InputFile::open_at`], but accepts an empty file as one without records.
     ///
     /// # Errors
     /// The file cannot be read, or has an unsupported format.
-    pub fn open_or_empty(path: &Path) -> Result<InputFile> {
-        let metadata = std::fs::metadata(path).map_err(|error| IngestError::io(path, &error))?;
-        if metadata.is_dir() {
-            return Err(IngestError::invalid_options(format!("{} is a directory, not a file", path.display())));
-        }
-        if !metadata.is_file() {
-            return Err(IngestError::invalid_options(format!("{} is not a regular file", path.display()))
-                .with_hint("write the data to a file first; .gz and .zst files need no unpacking"));
-        }
-        let magic = read_magic_bytes(path).map_err(|error| IngestError::io(path, &error))?;
-        reject_unsupported_format(&path.display().to_string(), &magic)?;
-        let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    pub fn open_or_empty(path: &InputPath) -> Result<InputFile> {
+        let (size_bytes, modified_ms) = match path.kind()? {
+            PathKind::File { size_bytes, modified_ms } => (size_bytes, modified_ms),
+            PathKind::Folder => return Err(IngestError::invalid_options(format!("{path} is a directory, not a file"))),
+            PathKind::Special => {
+                return Err(IngestError::invalid_options(format!("{path} is not a regular file"))
+                    .with_hint("write the data to a file first; .gz and .zst files need no unpacking"));
+            }
+        };
+        let name = path.to_string();
+        let magic = read_magic_bytes(path).map_err(|error| path.read_error(&error))?;
+        reject_unsupported_format(&name, &magic)?;
         Ok(InputFile {
-            path: path.to_owned(),
-            name: path.display().to_string(),
-            size_bytes: metadata.len(),
-            modified_ms: modified.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)),
+            path: path.clone(),
+            name,
+            size_bytes,
+            modified_ms,
             format: FileFormat::from_magic_bytes(&magic),
             encoding: None,
             partition: Vec::new(),
@@ -152,7 +156,7 @@ impl InputFile {
             }
         }
         Ok(InputFile {
-            path: name.into(),
+            path: InputPath::local(name),
             name: name.to_owned(),
             size_bytes: bytes.len() as u64,
             modified_ms,
@@ -181,8 +185,13 @@ impl InputFile {
         &self.partition
     }
 
+    /// Returns the file's path, which is a URL for a file in a bucket.
     pub fn path(&self) -> &Path {
-        &self.path
+        self.path.as_path()
+    }
+
+    pub(crate) fn open_random_access(&self) -> Result<Arc<dyn RandomAccessFile>> {
+        self.path.open_random_access().map_err(|error| self.path.read_error(&error))
     }
 
     /// Records the progress of a reader that does not use [`InputFile::lines`].
@@ -200,7 +209,7 @@ impl InputFile {
             return Err(IngestError::invalid_options(format!("{} is a parquet file", self.name))
                 .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
         }
-        let decompressed = self.open_decompressed().map_err(|error| IngestError::io(&self.path, &error))?;
+        let decompressed = self.open_decompressed().map_err(|error| self.path.read_error(&error))?;
         // UTF-8 is passed through undecoded, so that an invalid byte rejects its line instead of being replaced.
         let encoding = self.encoding.filter(|encoding| *encoding != encoding_rs::UTF_8);
         let text = DecodeReaderBytesBuilder::new().encoding(encoding).utf8_passthru(true).build(decompressed);
@@ -212,7 +221,7 @@ impl InputFile {
         if let Some(chunk) = &self.chunk {
             return Ok(Box::new(chunk.clone()));
         }
-        let file = CountingReader { file: File::open(&self.path)?, bytes_read: self.bytes_read.clone() };
+        let file = CountingReader { file: self.path.open()?, bytes_read: self.bytes_read.clone() };
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
         let decompressed: Box<dyn Read + Send> = match self.format {
             FileFormat::Plain | FileFormat::Parquet => Box::new(file),
@@ -232,12 +241,12 @@ impl InputFile {
         &self.name
     }
 
-    /// Returns the file's size on disk.
+    /// Returns the file's size as it is stored.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Returns the number of bytes read from disk so far.
+    /// Returns the number of stored bytes that have been read so far.
     pub fn position(&self) -> u64 {
         self.bytes_read.load(Relaxed)
     }
@@ -263,15 +272,15 @@ fn reject_unsupported_format(name: &str, magic: &[u8]) -> Result<()> {
 }
 
 /// Reads the first four bytes of a file, or all of a shorter one.
-fn read_magic_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
+fn read_magic_bytes(path: &InputPath) -> std::io::Result<Vec<u8>> {
     let mut magic = Vec::new();
-    File::open(path)?.take(MAGIC_BYTES as u64).read_to_end(&mut magic)?;
+    path.open()?.take(MAGIC_BYTES as u64).read_to_end(&mut magic)?;
     Ok(magic)
 }
 
 /// A file that counts the bytes read from it, for progress reports.
 struct CountingReader {
-    file: File,
+    file: Box<dyn Read + Send>,
     bytes_read: Arc<AtomicU64>,
 }
 
@@ -297,6 +306,7 @@ pub fn parse_encoding(text: &str) -> Result<&'static Encoding, String> {
 mod tests {
     use super::*;
     use std::io::Write;
+    use std::path::PathBuf;
 
     fn temp_file(bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();

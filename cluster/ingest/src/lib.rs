@@ -15,13 +15,13 @@
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
 //! | [`attributes`] | describing the types of the sampled attributes |
 //! | [`folders`] | finding the files of an import: folders, partitions and table formats |
-//! | `listing` | listing a folder, up to a limit |
+//! | [`file_system`] | the trait through which folders and files are read, and its local implementation |
 //! | `delta` | listing the current files of a Delta table |
 //! | [`datasets`] | file layouts of well-known public datasets |
 //! | [`file`](mod@file) | opening a file: compression, encoding and format detection |
 //! | [`lines`] | splitting text into lines of bounded length |
 //! | [`records`] | splitting lines into delimited, quoted fields |
-//! | `parquet` | decoding Parquet rows into JSON objects |
+//! | [`parquet`] | decoding Parquet rows into JSON objects, and writing the tables of an export |
 //! | [`object_reader`] | reading JSON Lines and Parquet through one interface |
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
@@ -50,16 +50,16 @@ pub mod entities;
 mod error;
 pub mod events;
 pub mod file;
+pub mod file_system;
 pub mod folders;
 mod item_fields;
 pub mod json;
 pub mod lines;
-mod listing;
 pub mod messages;
 pub mod multi_item;
 pub mod object_mapper;
 pub mod object_reader;
-mod parquet;
+pub mod parquet;
 pub mod preview;
 pub mod properties;
 pub mod rating_scale;

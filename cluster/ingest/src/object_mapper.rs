@@ -73,10 +73,14 @@ impl ObjectMapper {
         let mut mapped = self.map_fields(object, &columns::USER_FIELDS, &USER_EXPORT_KEYS)?;
         // In a file from another system these keys may be ordinary attributes. They are taken as fields only if their
         // values have the types that an export writes.
+        let has_consent = mapped.fields.contains_key("consent");
         for key in ["merged_into", "merged"] {
             if let Some(value) = mapped.fields.remove(key) {
                 let has_export_type = if key == "merged" { value.is_array() } else { value.is_string() };
-                let destination = if has_export_type { &mut mapped.fields } else { &mut mapped.unmapped };
+                // A Parquet export has every column in every row, with null for a user who is not merged.
+                let is_exported_null = value.is_null() && has_consent;
+                let destination =
+                    if has_export_type || is_exported_null { &mut mapped.fields } else { &mut mapped.unmapped };
                 destination.insert(key.to_owned(), value);
             }
         }

@@ -25,7 +25,7 @@ impl ObjectReader {
     /// The file cannot be opened, or is a Parquet file that is corrupt or not supported.
     pub fn open(input: &InputFile) -> Result<ObjectReader> {
         let format = if input.is_parquet() {
-            ObjectFormat::Parquet(ParquetRows::open(input.path())?)
+            ObjectFormat::Parquet(ParquetRows::open(input)?)
         } else {
             ObjectFormat::JsonLines(input.lines()?)
         };

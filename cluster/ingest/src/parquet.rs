@@ -1,24 +1,28 @@
-//! Reads the rows of Parquet files as JSON objects, so that columns are mapped exactly like JSON keys.
+//! Reads the rows of Parquet files as JSON objects, so that columns are mapped exactly like JSON keys. The
+//! tables of an export are written by [`writer`].
 //!
 //! The library decodes pages and columns. Its row reader is not used: it drops logical types, panics on some valid
 //! columns, and cannot be told how much memory a row may take.
 
 mod assemble;
+mod decompress;
 mod pages;
 #[cfg(test)]
 pub(crate) mod tests;
 mod values;
+pub mod writer;
 
 use crate::error::{IngestError, Result};
+use crate::file::InputFile;
 use crate::json::JsonObject;
 use crate::row::{RejectReason, SourceRow};
 use assemble::{ColumnCursor, RowShape};
 use pages::{BoundedFile, PageLimits, PageMemory};
 use parquet::basic::Compression;
 use parquet::errors::ParquetError;
-use parquet::file::reader::{FileReader, SerializedFileReader};
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::sync::Arc;
 
 pub(crate) use values::unreadable_reason;
 
@@ -40,14 +44,16 @@ pub(crate) struct ParquetRows {
 
 impl ParquetRows {
     /// Reads the footer, and checks that the schema and the compression are supported.
-    pub(crate) fn open(path: &Path) -> Result<ParquetRows> {
-        ParquetRows::open_with_limits(path, PageLimits::default())
+    pub(crate) fn open(input: &InputFile) -> Result<ParquetRows> {
+        ParquetRows::open_with_limits(input, PageLimits::default())
     }
 
-    fn open_with_limits(path: &Path, limits: PageLimits) -> Result<ParquetRows> {
-        let name = path.display().to_string();
-        let decoder = catch_panic(|| FileDecoder::open(path, limits)).map_err(|reason| read_error(&name, &reason))?;
-        let row_count = u64::try_from(decoder.file.metadata().file_metadata().num_rows()).unwrap_or(0);
+    fn open_with_limits(input: &InputFile, limits: PageLimits) -> Result<ParquetRows> {
+        let name = input.name().to_owned();
+        let file = input.open_random_access()?;
+        let decoder = catch_panic(|| FileDecoder::open(BoundedFile::new(file, input.size_bytes(), limits)?, limits))
+            .map_err(|reason| read_error(&name, &reason))?;
+        let row_count = u64::try_from(decoder.metadata.file_metadata().num_rows()).unwrap_or(0);
         Ok(ParquetRows { name, decoder: Box::new(decoder), rows_read: 0, row_count })
     }
 
@@ -82,6 +88,7 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, S
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(ParquetError::General(message))) => Err(message),
+        Ok(Err(ParquetError::External(cause))) => Err(cause.to_string()),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the decoder panicked".to_owned()),
     }
@@ -89,7 +96,8 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, ParquetError>) -> Result<T, S
 
 /// Reads one row group after the other, holding one page of each column at a time.
 struct FileDecoder {
-    file: SerializedFileReader<BoundedFile>,
+    file: Arc<BoundedFile>,
+    metadata: ParquetMetaData,
     shape: RowShape,
     limits: PageLimits,
     next_group: usize,
@@ -99,34 +107,36 @@ struct FileDecoder {
 }
 
 impl FileDecoder {
-    fn open(path: &Path, limits: PageLimits) -> Result<FileDecoder, ParquetError> {
-        let file = SerializedFileReader::new(BoundedFile::open(path, limits)?)?;
-        for column in file.metadata().row_groups().iter().flat_map(|group| group.columns()) {
-            let codec = match column.compression() {
-                Compression::UNCOMPRESSED | Compression::SNAPPY | Compression::GZIP(_) | Compression::ZSTD(_) => {
-                    continue;
-                }
-                Compression::BROTLI(_) => "Brotli",
-                Compression::LZ4 | Compression::LZ4_RAW => "LZ4",
-                Compression::LZO => "LZO",
-            };
-            let message = format!("it is compressed with {codec}; write it with snappy, zstd, gzip or no compression");
-            return Err(ParquetError::General(message));
+    fn open(file: BoundedFile, limits: PageLimits) -> Result<FileDecoder, ParquetError> {
+        let metadata = ParquetMetaDataReader::new().parse_and_finish(&file)?;
+        let mut chunks = metadata.row_groups().iter().flat_map(|group| group.columns());
+        if chunks.any(|chunk| chunk.compression() == Compression::LZO) {
+            let message = "it is compressed with LZO; write it with snappy, zstd, gzip, LZ4, Brotli or no compression";
+            return Err(ParquetError::General(message.to_owned()));
         }
-        let shape = RowShape::from_schema(file.metadata().file_metadata().schema())?;
-        let memory = PageMemory::new(limits);
-        Ok(FileDecoder { file, shape, limits, next_group: 0, rows_left_in_group: 0, columns: Vec::new(), memory })
+        Ok(FileDecoder {
+            file: Arc::new(file),
+            shape: RowShape::from_schema(metadata.file_metadata().schema())?,
+            metadata,
+            limits,
+            next_group: 0,
+            rows_left_in_group: 0,
+            columns: Vec::new(),
+            memory: PageMemory::new(limits),
+        })
     }
 
     fn open_next_group(&mut self) -> Result<(), ParquetError> {
         self.columns.clear();
         self.memory = PageMemory::new(self.limits);
-        let group = self.file.get_row_group(self.next_group)?;
-        for (index, column) in group.metadata().schema_descr().columns().iter().enumerate() {
-            let pages = self.memory.meter(group.get_column_page_reader(index)?, column);
-            self.columns.push(ColumnCursor::new(column.clone(), pages));
+        let group = self.metadata.row_group(self.next_group);
+        let row_count = usize::try_from(group.num_rows())?;
+        for (index, column) in group.schema_descr().columns().iter().enumerate() {
+            let chunk = group.column(index);
+            let pages = decompress::open_pages(self.file.clone(), chunk, row_count, self.limits.page_bytes)?;
+            self.columns.push(ColumnCursor::new(column.clone(), self.memory.meter(pages, column)));
         }
-        self.rows_left_in_group = group.metadata().num_rows();
+        self.rows_left_in_group = group.num_rows();
         self.next_group += 1;
         Ok(())
     }
@@ -135,7 +145,7 @@ impl FileDecoder {
 impl RowDecoder for FileDecoder {
     fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError> {
         while self.rows_left_in_group <= 0 {
-            if self.next_group == self.file.num_row_groups() {
+            if self.next_group == self.metadata.num_row_groups() {
                 return Ok(None);
             }
             self.open_next_group()?;

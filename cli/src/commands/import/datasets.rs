@@ -4,6 +4,7 @@ use super::file_flags::event_defaults;
 use super::files::{self, FileCommand, import_events};
 use crate::error::{CliError, Result};
 use crate::generate::dataset::SyntheticDataset;
+use crate::import::bucket_files::input_path;
 use crate::import::generated::{self, GeneratedEventSource};
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
@@ -14,6 +15,7 @@ use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::datasets::{self, DatasetDefinition, DatasetFileGroup};
 use docent_ingest::entities;
 use docent_ingest::file::InputFile;
+use docent_storage::Location;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
@@ -36,14 +38,15 @@ struct ImportStep {
 }
 
 impl ImportStep {
-    fn parse(group: DatasetFileGroup) -> Result<ImportStep> {
-        let file_names: Vec<String> = group.paths.iter().map(|path| path.display().to_string()).collect();
+    fn parse(dir: &Location, group: &DatasetFileGroup) -> Result<ImportStep> {
+        let files: Vec<Location> = group.file_names.iter().map(|name| dir.join(name)).collect();
+        let file_names: Vec<String> = files.iter().map(Location::to_string).collect();
         let file_count = file_names.len();
         let file_names = file_names.join(", ");
 
         let mut command_line: Vec<OsString> = group.import_args.iter().map(OsString::from).collect();
         command_line.push("--".into());
-        command_line.extend(group.paths.into_iter().map(OsString::from));
+        command_line.extend(files.iter().map(|file| file.to_path_buf().into()));
         match FileGroupArgs::try_parse_from(command_line) {
             Ok(FileGroupArgs { command }) => Ok(ImportStep { file_names, file_count, command }),
             Err(error) => {
@@ -77,7 +80,7 @@ pub(super) fn print_known_datasets(custom_file: Option<&Path>) -> Result<()> {
 /// Imports the files of a known dataset from `dir`.
 pub(super) async fn import_known_dataset(
     name: &str,
-    dir: &Path,
+    dir: &Location,
     definitions: Option<&Path>,
     target: &ImportTarget<'_>,
     options: PipelineOptions,
@@ -89,11 +92,12 @@ pub(super) async fn import_known_dataset(
         return Err(CliError::usage(format!("unknown data set {name:?}"))
             .with_hint(format!("there are {}", known_names.join(", "))));
     };
-    let (file_groups, notes) = dataset.find_files(dir)?;
+    let (file_groups, notes) = dataset.find_files(&input_path(dir))?;
     report.add_plan_notes(notes);
 
     // Parse all steps first, so that a mistake in the definition cannot leave a partial import.
-    let steps: Vec<ImportStep> = file_groups.into_iter().map(ImportStep::parse).collect::<Result<_>>()?;
+    let steps: Vec<ImportStep> =
+        file_groups.iter().map(|group| ImportStep::parse(dir, group)).collect::<Result<_>>()?;
     let executed_steps = steps.iter().filter(|step| !target.is_undo || step.command.reads_events());
     report.plan_steps(executed_steps.map(|step| step.file_count).sum());
     for ImportStep { file_names, command, .. } in steps {
@@ -111,12 +115,12 @@ pub(super) async fn import_known_dataset(
 /// Imports a MovieLens directory. Movies come before ratings, so that events find their items.
 pub async fn import_movielens(
     target: &ImportTarget<'_>,
-    dir: &Path,
+    dir: &Location,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    if !dir.is_dir() {
-        return Err(CliError::usage(format!("{} is not a directory", dir.display())));
+    if !dir.is_folder().map_err(|error| CliError::storage("read", dir, &error))? {
+        return Err(CliError::usage(format!("{dir} is not a directory")));
     }
     // Open both files first, so that a directory that lacks one fails before anything is imported.
     let movies = open_movielens_file(&dir.join("movies.csv"))?;
@@ -127,9 +131,9 @@ pub async fn import_movielens(
     import_events(ratings, target, options, report).await
 }
 
-fn open_movielens_file(path: &Path) -> docent_ingest::Result<InputFile> {
+fn open_movielens_file(file: &Location) -> docent_ingest::Result<InputFile> {
     let hint = "a MovieLens directory holds ratings.csv and movies.csv; for other files see `docent import --help`";
-    InputFile::open(path).map_err(|error| error.with_hint(hint))
+    InputFile::open_at(&input_path(file)).map_err(|error| error.with_hint(hint))
 }
 
 /// Imports a generated dataset.

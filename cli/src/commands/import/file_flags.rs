@@ -1,6 +1,7 @@
 //! The flags of `docent import` that describe the format of a file.
 
 use crate::error::{CliError, Result};
+use crate::import::bucket_files::input_path;
 use crate::import::report::ImportReport;
 use docent_ingest::csv::CsvDialect;
 use docent_ingest::entities::EntityReadOptions;
@@ -11,7 +12,7 @@ use docent_ingest::records::{self, QuoteStyle};
 use docent_ingest::time::{self, TimestampParser, TimestampUnit};
 use docent_ingest::{columns, folders};
 use docent_runtime::{Clock, SystemClock};
-use std::path::PathBuf;
+use docent_storage::Location;
 
 /// Flags for parsing a delimited file.
 #[derive(Debug, clap::Args)]
@@ -100,8 +101,9 @@ pub struct TextFlags {
 
 impl TextFlags {
     /// Opens all files before any is read, so that a missing one cannot leave a partial import.
-    pub(super) fn open_files(&self, paths: &[PathBuf], report: &mut ImportReport) -> Result<Vec<InputFile>> {
-        let found = folders::find_files(paths)?;
+    pub(super) fn open_files(&self, locations: &[Location], report: &mut ImportReport) -> Result<Vec<InputFile>> {
+        let paths: Vec<_> = locations.iter().map(input_path).collect();
+        let found = folders::find_files(&paths)?;
         report.add_plan_notes(found.notes);
         report.plan_steps(found.inputs.len());
         Ok(found.inputs.into_iter().map(|input| input.with_encoding(self.encoding)).collect())

@@ -7,6 +7,7 @@ use crate::import::event_preview::preview_events;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::{BatchSender, ImportTarget};
+use crate::path_arguments::LocationParser;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::events::{AdjacencyEventSource, JsonlEventSource};
 use docent_ingest::file::InputFile;
@@ -16,17 +17,17 @@ use docent_ingest::row::{self, EntityUpdate, ImportEntity};
 use docent_ingest::time::TimestampParser;
 use docent_ingest::{columns, entities, folders};
 use docent_proto::v1::Event;
+use docent_storage::Location;
 use std::fmt;
-use std::path::PathBuf;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum FileCommand {
     /// Import events from delimited files: user_id, item_id and optionally event_id, timestamp, type, value,
     /// session_id, ...
     Csv {
-        /// Files or folders to import
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
+        /// Files, folders or s3:// URLs to import
+        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
+        files: Vec<Location>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
         /// Columns to store as event context
@@ -43,9 +44,9 @@ pub(super) enum FileCommand {
     },
     /// Import events from adjacency lists, with lines of the form `user item item ...`
     Adjacency {
-        /// Files or folders to import
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
+        /// Files, folders or s3:// URLs to import
+        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
+        files: Vec<Location>,
         #[command(flatten)]
         text: TextFlags,
         #[command(flatten)]
@@ -54,9 +55,9 @@ pub(super) enum FileCommand {
     /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms; unknown fields are
     /// counted and skipped
     Jsonl {
-        /// Files or folders to import
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
+        /// Files, folders or s3:// URLs to import
+        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
+        files: Vec<Location>,
         /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
         #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
         map: Vec<(String, String)>,
@@ -68,18 +69,18 @@ pub(super) enum FileCommand {
     /// Import users from CSV (user_id; other columns become attributes) or JSON Lines, which may include consent and
     /// blocks
     Users {
-        /// Files or folders to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
+        /// Files, folders or s3:// URLs to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
+        files: Vec<Location>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
     },
     /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
     /// columns as attributes; or one property per line). Take-down marks are applied
     Items {
-        /// Files or folders to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
-        #[arg(required = true, value_name = "FILE")]
-        files: Vec<PathBuf>,
+        /// Files, folders or s3:// URLs to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
+        #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
+        files: Vec<Location>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
     },
@@ -104,7 +105,7 @@ impl fmt::Display for FileCommand {
         };
         f.write_str(name)?;
         for file in files {
-            write!(f, " {}", file.display())?;
+            write!(f, " {file}")?;
         }
         Ok(())
     }
@@ -151,7 +152,7 @@ pub(super) async fn import(
 }
 
 async fn import_users(
-    files: &[PathBuf],
+    files: &[Location],
     delimited: &DelimitedFileFlags,
     target: &ImportTarget<'_>,
     options: PipelineOptions,
@@ -172,7 +173,7 @@ async fn import_users(
 
 /// Imports items. Property tables are imported last and together, because one item's properties may span several files.
 async fn import_items(
-    files: &[PathBuf],
+    files: &[Location],
     delimited: &DelimitedFileFlags,
     target: &ImportTarget<'_>,
     options: PipelineOptions,

@@ -1,9 +1,10 @@
 //! `docent import all`: imports the directory that `docent export all` wrote.
 
 use super::file_flags::event_defaults;
-use crate::commands::export;
+use crate::commands::export::{self, NestedFormat};
 use crate::error::{CliError, Result};
 use crate::export_manifest::{ExportManifest, MANIFEST_FILE};
+use crate::import::bucket_files::input_path;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -12,35 +13,42 @@ use docent_ingest::entities::{self, EntityReadOptions};
 use docent_ingest::events::{EventDefaults, JsonlEventSource};
 use docent_ingest::file::InputFile;
 use docent_ingest::time::{TimestampParser, TimestampUnit};
+use docent_storage::Location;
 use docent_types::ErrorKind;
-use std::path::Path;
 
 /// Imports the output of `docent export all`.
 ///
 /// Users and items come before events, so that opt-outs and take-downs are in force by the time events arrive.
 pub(super) async fn import(
     target: &ImportTarget<'_>,
-    dir: &Path,
+    dir: &Location,
     should_skip_erasures: bool,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
     // Open the files first, so that an incomplete export fails before anything is sent.
-    let users = open_data_file(dir, export::USERS_FILE)?;
-    let items = open_data_file(dir, export::ITEMS_FILE)?;
-    let events = open_data_file(dir, export::EVENTS_FILE)?;
+    let is_parquet = exists(&dir.join(&NestedFormat::Parquet.file_name(export::USERS_TABLE)))?;
+    let format = if is_parquet { NestedFormat::Parquet } else { NestedFormat::Jsonl };
+    let users = open_data_file(dir, &format.file_name(export::USERS_TABLE))?;
+    let items = open_data_file(dir, &format.file_name(export::ITEMS_TABLE))?;
+    let events = open_data_file(dir, &format.file_name(export::EVENTS_TABLE))?;
     let saved_schedules = schedules::read_file(&dir.join(export::SCHEDULES_FILE))?;
     let manifest = ExportManifest::read(dir)?;
     let erasures_file = dir.join(export::ERASURES_FILE);
-    check_data_key(target, manifest.as_ref(), !should_skip_erasures && erasures::has_any(&erasures_file)).await?;
+    let erasures = exists(&erasures_file)?.then(|| open_data_file(dir, export::ERASURES_FILE)).transpose()?;
+    let has_erasures = erasures.as_ref().is_some_and(|file| file.size_bytes() > 0);
+    check_data_key(target, manifest.as_ref(), has_erasures && !should_skip_erasures).await?;
 
     import_schema(target, &dir.join(export::SCHEMA_FILE), report).await?;
     import_scenarios(target, &dir.join(export::SCENARIOS_FILE)).await?;
     if should_skip_erasures {
-        report.add_plan_notes(vec![format!("{} is skipped: repeat its erasures yourself", erasures_file.display())]);
-    } else {
+        report.add_plan_notes(vec![format!("{erasures_file} is skipped: repeat its erasures yourself")]);
+    } else if let Some(erasures) = &erasures {
         let data_key = manifest.map(|manifest| manifest.data_key_fingerprint).unwrap_or_default();
-        import_erasures(target, &erasures_file, &data_key, report).await?;
+        import_erasures(target, erasures, &data_key, report).await?;
+    } else {
+        let warning = "erasures and the opt-outs of erased users are not imported";
+        report.add_plan_notes(vec![format!("{erasures_file} is missing: {warning}")]);
     }
 
     let read_options = EntityReadOptions::default();
@@ -95,15 +103,20 @@ async fn check_data_key(
     }
 }
 
-fn open_data_file(dir: &Path, name: &str) -> Result<InputFile> {
-    let hint = "name a directory that `docent export all` has finished; nothing was sent";
-    Ok(InputFile::open_or_empty(&dir.join(name)).map_err(|error| error.with_hint(hint))?)
+fn exists(file: &Location) -> Result<bool> {
+    Ok(file.find_file().map_err(|error| CliError::storage("read", file, &error))?.is_some())
 }
 
-async fn import_scenarios(target: &ImportTarget<'_>, file: &Path) -> Result<()> {
-    if file.exists() && !target.is_dry_run {
-        let text = settings_file::read(file)?;
-        scenarios::restore(target.cluster, file, &text).await?;
+fn open_data_file(dir: &Location, name: &str) -> Result<InputFile> {
+    let hint = "name a directory that `docent export all` has finished; nothing was sent";
+    Ok(InputFile::open_or_empty(&input_path(&dir.join(name))).map_err(|error| error.with_hint(hint))?)
+}
+
+async fn import_scenarios(target: &ImportTarget<'_>, file: &Location) -> Result<()> {
+    if !target.is_dry_run
+        && let Some(text) = settings_file::read_if_exists(file)?
+    {
+        scenarios::restore(target.cluster, &file.to_path_buf(), &text).await?;
     }
     Ok(())
 }
@@ -111,35 +124,28 @@ async fn import_scenarios(target: &ImportTarget<'_>, file: &Path) -> Result<()> 
 /// Imports an export's erasures. They must arrive before the users and events that they exclude.
 async fn import_erasures(
     target: &ImportTarget<'_>,
-    file: &Path,
+    file: &InputFile,
     data_key: &str,
     report: &mut ImportReport,
 ) -> Result<()> {
-    if !file.exists() {
-        let warning = "erasures and the opt-outs of erased users are not imported";
-        report.add_plan_notes(vec![format!("{} is missing: {warning}", file.display())]);
-        return Ok(());
-    }
     let count = erasures::import(target.cluster, file, data_key, target.is_dry_run).await?;
     if count > 0 {
-        report.add_plan_notes(vec![format!("{}: {}", file.display(), output::pluralize(count, "erasure"))]);
+        report.add_plan_notes(vec![format!("{}: {}", file.name(), output::pluralize(count, "erasure"))]);
     }
     Ok(())
 }
 
 /// Applies an export's schema. It must arrive before the events that it describes.
-async fn import_schema(target: &ImportTarget<'_>, file: &Path, report: &mut ImportReport) -> Result<()> {
-    if !file.exists() {
-        let note = format!("{} is missing: the cluster's current schema applies to the events", file.display());
-        report.add_plan_notes(vec![note]);
+async fn import_schema(target: &ImportTarget<'_>, file: &Location, report: &mut ImportReport) -> Result<()> {
+    let Some(text) = settings_file::read_if_exists(file)? else {
+        report.add_plan_notes(vec![format!("{file} is missing: the cluster's current schema applies to the events")]);
         return Ok(());
-    }
-    let text = settings_file::read(file)?;
-    let spec = schema::parse(file, &text)?;
+    };
+    let spec = schema::parse(&file.to_path_buf(), &text)?;
     if !target.is_dry_run {
-        let change = schema::apply_without_loss(target.cluster, file, spec).await?;
+        let change = schema::apply_without_loss(target.cluster, &file.to_path_buf(), spec).await?;
         let types = output::pluralize(change.changes.len() as u64, "type");
-        report.add_plan_notes(vec![format!("{}: applied the export's schema, which changed {types}", file.display())]);
+        report.add_plan_notes(vec![format!("{file}: applied the export's schema, which changed {types}")]);
     }
     Ok(())
 }

@@ -23,7 +23,9 @@ use crate::import::registry::ActiveImport;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
 use crate::import::undo;
+use crate::path_arguments::LocationParser;
 use docent_client::ClusterClient;
+use docent_storage::Location;
 use docent_types::limits::MAX_BATCH_SIZE;
 use files::FileCommand;
 use std::fmt;
@@ -72,8 +74,9 @@ pub struct ImportArgs {
 enum ImportCommand {
     /// Import the users, items and events from `docent export all` into a new cluster
     All {
-        /// Directory written by `docent export all`
-        dir: PathBuf,
+        /// Directory or s3:// URL written by `docent export all`
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
         /// Leave out the export's erasures, which only a cluster with the same data key can import. Old data of erased
         /// users is then accepted again, and their opt-outs are lost
         #[arg(long)]
@@ -83,17 +86,18 @@ enum ImportCommand {
     Dataset {
         /// Name of the dataset
         name: Option<String>,
-        /// Directory that holds the dataset's files
-        #[arg(requires = "name")]
-        dir: Option<PathBuf>,
+        /// Directory or s3:// URL that holds the dataset's files
+        #[arg(requires = "name", value_parser = LocationParser)]
+        dir: Option<Location>,
         /// File with additional dataset definitions; see docs/importing.md
         #[arg(long, value_name = "FILE")]
         definitions: Option<PathBuf>,
     },
     /// Import a MovieLens directory: movies.csv as items, ratings.csv as events
     Movielens {
-        /// Directory that holds movies.csv and ratings.csv
-        dir: PathBuf,
+        /// Directory or s3:// URL that holds movies.csv and ratings.csv
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
     },
     #[command(flatten)]
     Files(FileCommand),
@@ -116,12 +120,12 @@ impl ImportCommand {
 impl fmt::Display for ImportCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ImportCommand::All { dir, .. } => write!(f, "all {}", dir.display()),
+            ImportCommand::All { dir, .. } => write!(f, "all {dir}"),
             ImportCommand::Dataset { name: Some(name), dir: Some(dir), .. } => {
-                write!(f, "dataset {name} {}", dir.display())
+                write!(f, "dataset {name} {dir}")
             }
             ImportCommand::Dataset { .. } => f.write_str("dataset"),
-            ImportCommand::Movielens { dir } => write!(f, "movielens {}", dir.display()),
+            ImportCommand::Movielens { dir } => write!(f, "movielens {dir}"),
             ImportCommand::Files(command) => fmt::Display::fmt(command, f),
             ImportCommand::Generated(_) => f.write_str("generated"),
         }

@@ -3,15 +3,14 @@
 //! A row group may have any size, because each column is read one page at a time. A page, however, is decompressed
 //! whole, and run-length encoding lets a few bytes stand for a list of billions of values.
 
+use crate::file_system::RandomAccessFile;
 use bytes::Bytes;
 use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::ParquetError;
 use parquet::file::reader::{ChunkReader, Length};
 use parquet::schema::types::ColumnDescriptor;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::io::{BufReader, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -19,7 +18,7 @@ const MAX_FOOTER_BYTES: u64 = 64 << 20;
 /// The footer's length and the magic number, which end a file.
 const TAIL_BYTES: u64 = 8;
 /// The longest encoding of the three fields with which a page header begins.
-const PAGE_HEADER_PREFIX_BYTES: usize = 18;
+const PAGE_HEADER_PREFIX_BYTES: u64 = 18;
 /// What the library allocates for each entry of a dictionary, and for each length in a delta-encoded page of texts.
 const DICTIONARY_ENTRY_BYTES: u64 = 32;
 const DELTA_ENTRY_BYTES: u64 = 8;
@@ -42,18 +41,21 @@ impl Default for PageLimits {
 
 /// A Parquet file whose reads fail if a page or the footer exceeds its size limit.
 pub(super) struct BoundedFile {
-    file: File,
+    file: Arc<dyn RandomAccessFile>,
     length: u64,
     max_page_bytes: u64,
 }
 
 impl BoundedFile {
-    pub(super) fn open(path: &Path, limits: PageLimits) -> Result<BoundedFile, ParquetError> {
-        let file = File::open(path)?;
-        let length = file.metadata()?.len();
+    pub(super) fn new(
+        file: Arc<dyn RandomAccessFile>,
+        length: u64,
+        limits: PageLimits,
+    ) -> Result<BoundedFile, ParquetError> {
+        let file = BoundedFile { file, length, max_page_bytes: limits.page_bytes };
         let mut tail = [0; TAIL_BYTES as usize];
         if length >= TAIL_BYTES {
-            file.read_exact_at(&mut tail, length - TAIL_BYTES)?;
+            file.cursor(length - TAIL_BYTES).read_exact(&mut tail)?;
         }
         if !tail.ends_with(b"PAR1") {
             return Err(ParquetError::General("it has no footer, so it is truncated or encrypted".to_owned()));
@@ -63,7 +65,25 @@ impl BoundedFile {
             let message = format!("its footer is larger than {} MiB; split the file", MAX_FOOTER_BYTES >> 20);
             return Err(ParquetError::General(message));
         }
-        Ok(BoundedFile { file, length, max_page_bytes: limits.page_bytes })
+        Ok(file)
+    }
+
+    fn cursor(&self, offset: u64) -> FileCursor {
+        FileCursor { file: self.file.clone(), offset }
+    }
+}
+
+/// Reads a file in order, from an offset on.
+pub(super) struct FileCursor {
+    file: Arc<dyn RandomAccessFile>,
+    offset: u64,
+}
+
+impl Read for FileCursor {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let length = self.file.read_at(buffer, self.offset)?;
+        self.offset += length as u64;
+        Ok(length)
     }
 }
 
@@ -74,13 +94,13 @@ impl Length for BoundedFile {
 }
 
 impl ChunkReader for BoundedFile {
-    type T = <File as ChunkReader>::T;
+    type T = BufReader<FileCursor>;
 
     /// The library calls this for the file's tail and for page headers. It does not show a header before it has
     /// decompressed the page, so the sizes are read here.
     fn get_read(&self, start: u64) -> Result<Self::T, ParquetError> {
-        let mut header = [0; PAGE_HEADER_PREFIX_BYTES];
-        self.file.read_at(&mut header, start)?;
+        let mut header = Vec::new();
+        self.cursor(start).take(PAGE_HEADER_PREFIX_BYTES).read_to_end(&mut header)?;
         let is_tail = start.saturating_add(TAIL_BYTES) >= self.length;
         if !is_tail
             && let Some(bytes) = page_bytes(&header)
@@ -90,11 +110,16 @@ impl ChunkReader for BoundedFile {
                 format!("a page has {bytes} bytes, but the limit is {}; write smaller pages", self.max_page_bytes);
             return Err(ParquetError::General(message));
         }
-        self.file.get_read(start)
+        Ok(BufReader::new(self.cursor(start)))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes, ParquetError> {
-        self.file.get_bytes(start, length)
+        if start.saturating_add(length as u64) > self.length {
+            return Err(ParquetError::General("a page or the footer extends beyond the end of the file".to_owned()));
+        }
+        let mut bytes = vec![0; length];
+        self.cursor(start).read_exact(&mut bytes)?;
+        Ok(bytes.into())
     }
 }
 

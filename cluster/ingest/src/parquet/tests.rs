@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::events::{EventDefaults, JsonlEventSource};
-use crate::file::InputFile;
 use crate::row::ImportSource;
 use crate::time::TimestampParser;
 use docent_proto::v1::Event;
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::{ByteArray, FixedLenByteArray, Int96};
+use parquet::file::properties::{WriterProperties, WriterVersion};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::path::Path;
 
 /// The values of one leaf column. Integers are cast to the column's physical type.
 pub(crate) enum TestValues {
@@ -49,8 +49,13 @@ fn map_all<T, U>(values: Vec<T>, convert: impl Fn(T) -> U) -> Vec<U> {
 
 /// Writes a file of one row group. `fields` is its schema in Parquet's text syntax.
 pub(crate) fn write_file(path: &Path, fields: &str, columns: Vec<TestColumn>) {
+    write_file_with(path, fields, columns, WriterProperties::default());
+}
+
+fn write_file_with(path: &Path, fields: &str, columns: Vec<TestColumn>, properties: WriterProperties) {
     let schema = Arc::new(parse_message_type(&format!("message table {{ {fields} }}")).unwrap());
-    let mut writer = SerializedFileWriter::new(std::fs::File::create(path).unwrap(), schema, Arc::default()).unwrap();
+    let mut writer =
+        SerializedFileWriter::new(std::fs::File::create(path).unwrap(), schema, properties.into()).unwrap();
     let mut group = writer.next_row_group().unwrap();
     for TestColumn { values, definitions, repetitions } in columns {
         let definitions = Some(&definitions[..]).filter(|levels| !levels.is_empty());
@@ -96,7 +101,7 @@ fn read_all_rows(mut rows: ParquetRows) -> Result<Vec<RowResult>> {
 fn read_with_limits(limits: PageLimits, fields: &str, columns: Vec<TestColumn>) -> Result<Vec<RowResult>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     write_file(file.path(), fields, columns);
-    read_all_rows(ParquetRows::open_with_limits(file.path(), limits)?)
+    read_all_rows(ParquetRows::open_with_limits(&InputFile::open(file.path())?, limits)?)
 }
 
 /// Reads the values of the top-level field `x`.
@@ -192,6 +197,55 @@ fn an_inexact_id_is_rejected_and_an_unused_column_is_ignored() {
     assert!(events[2].as_ref().unwrap_err().to_string().starts_with("sku: "), "{:?}", events[2]);
 }
 
+#[test]
+fn every_common_codec_is_read_in_both_page_formats() {
+    let codecs = [
+        Compression::SNAPPY,
+        Compression::GZIP(Default::default()),
+        Compression::ZSTD(Default::default()),
+        Compression::LZ4,
+        Compression::LZ4_RAW,
+        Compression::BROTLI(Default::default()),
+    ];
+    // A repetitive text, because the writer stores a page as it is unless compression pays.
+    let text = "lamp ".repeat(200);
+    for codec in codecs {
+        for (version, has_dictionary) in [(WriterVersion::PARQUET_1_0, true), (WriterVersion::PARQUET_2_0, false)] {
+            let properties = WriterProperties::builder()
+                .set_compression(codec)
+                .set_writer_version(version)
+                .set_dictionary_enabled(has_dictionary);
+            let columns = vec![
+                TestValues::texts(&[&text, "rug"]).nested(&[1, 1, 0], &[0, 1, 0]),
+                TestValues::texts(&[]).nested(&[0, 0], &[]),
+            ];
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let fields = "repeated binary x (UTF8); optional binary y (UTF8);";
+            write_file_with(file.path(), fields, columns, properties.build());
+
+            let rows = read_all_rows(ParquetRows::open(&InputFile::open(file.path()).unwrap()).unwrap()).unwrap();
+            let rows: Value = rows.into_iter().map(|row| Value::Object(row.unwrap())).collect();
+            assert_eq!(rows, json!([{ "x": [text, "rug"], "y": null }, { "x": [], "y": null }]), "{codec} {version:?}");
+        }
+    }
+}
+
+#[test]
+fn decompression_stops_at_the_page_limit() {
+    for codec in [Compression::GZIP(Default::default()), Compression::BROTLI(Default::default())] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let columns = vec![TestValues::texts(&[&"x".repeat(1_000)]).required()];
+        let properties = WriterProperties::builder().set_compression(codec).build();
+        write_file_with(file.path(), "required binary x (UTF8);", columns, properties);
+
+        // A plain file does not check the headers of pages, so only the decompression can notice their size.
+        let file = Arc::new(file.into_file());
+        let metadata = ParquetMetaDataReader::new().parse_and_finish(&*file).unwrap();
+        let mut pages = decompress::open_pages(file, metadata.row_group(0).column(0), 1, 999).unwrap();
+        assert!(pages.get_next_page().unwrap_err().to_string().contains("a page has more than 999 bytes"));
+    }
+}
+
 type DecoderEnd = fn() -> Result<Option<RowResult>, ParquetError>;
 
 /// Delivers some rows, and then does what `end` does.
@@ -227,7 +281,7 @@ fn a_decoder_that_ends_early_fails_the_import() {
 fn a_file_that_is_cut_short_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), b"PAR1 and nothing else").unwrap();
-    let failure = ParquetRows::open(file.path()).err().unwrap();
+    let failure = ParquetRows::open(&InputFile::open(file.path()).unwrap()).err().unwrap();
     assert!(failure.to_string().contains("cannot be read as a parquet file: it has no footer"), "{failure}");
 }
 

@@ -17,6 +17,10 @@ const UNREADABLE_KEY: &str = "\0unreadable";
 const MAX_DECIMAL_BYTES: usize = 32;
 const DECIMAL_SCALES: std::ops::RangeInclusive<i32> = 0..=76;
 
+/// The columns of an export that hold milliseconds since 1970. They are read as numbers, like the same keys of JSON
+/// Lines, because a cluster can store times that have no text.
+const EXPORTED_TIME_COLUMNS: [&str; 4] = ["published_ms", "available_from_ms", "expires_ms", "last_erased_ms"];
+
 const MILLISECOND_NANOS: i64 = 1_000_000;
 const MICROSECOND_NANOS: i64 = 1_000;
 const DAY_NANOS: i128 = 86_400_000_000_000;
@@ -47,8 +51,10 @@ pub(super) enum ValueKind {
 
 impl ValueKind {
     pub(super) fn for_column(column: &ColumnDescriptor) -> ValueKind {
+        let is_exported_time = EXPORTED_TIME_COLUMNS.contains(&column.path().string().as_str());
         // The library derives the converted type from the logical type where there is an equivalent.
         match (column.logical_type_ref(), column.converted_type()) {
+            (_, ConvertedType::TIMESTAMP_MILLIS) if is_exported_time => ValueKind::Plain,
             (Some(LogicalType::Timestamp(time)), _) => ValueKind::Timestamp { unit_nanos: nanos_per_unit(&time.unit) },
             (Some(LogicalType::Time(time)), _) => ValueKind::TimeOfDay { unit_nanos: nanos_per_unit(&time.unit) },
             (Some(LogicalType::Uuid), _) => ValueKind::Uuid,

@@ -9,13 +9,14 @@ use docent_gateway::Gateway;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::disk::Disk;
 use docent_runtime::{BlockingExecutor, Deadline};
-use docent_security::erasure_list::{ErasureListPart, ErasureListWriter};
+use docent_security::erasure_list::ErasureListPart;
+use docent_storage::Location;
+use docent_storage::erasure_list::{ErasureListPublisher, PublishedList};
 use docent_types::backup::BackupReport;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::TryStreamExt;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -30,7 +31,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The task that writes the erasure list.
 pub(crate) struct ErasureListTask {
     pub(crate) node: NodeId,
-    pub(crate) backup_dir: Option<PathBuf>,
+    pub(crate) backup_dir: Option<Location>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) gateway: Gateway,
@@ -69,15 +70,18 @@ impl ErasureListTask {
         }
     }
 
-    async fn write_and_report(&self, dir: &Path, metadata: &ClusterMetadata) -> Result<()> {
+    async fn write_and_report(&self, dir: &Location, metadata: &ClusterMetadata) -> Result<()> {
         let purge = metadata.purges.latest;
         match self.write_list(dir).await {
-            Ok(path) => {
-                tracing::info!(purge, path = %path.display(), "wrote the erasure list");
+            Ok(published) => {
+                tracing::info!(purge, path = %published.location, "wrote the erasure list");
+                for warning in &published.warnings {
+                    tracing::warn!("{warning}");
+                }
                 self.report(BackupReport::ListWritten { purge }).await
             }
             Err(error) => {
-                let message = format!("{}: {}", dir.display(), error.message);
+                let message = format!("{dir}: {}", error.message);
                 if metadata.backups.list_writers.get(&self.node).and_then(Option::as_ref) != Some(&message) {
                     self.report(BackupReport::ListFailed { node: self.node, purge, message }).await?;
                 }
@@ -86,10 +90,10 @@ impl ErasureListTask {
         }
     }
 
-    async fn write_list(&self, dir: &Path) -> Result<PathBuf> {
+    async fn write_list(&self, dir: &Location) -> Result<PublishedList> {
         let disk = self.disk.clone();
-        let dir = dir.to_owned();
-        let mut writer = self.on_disk(move || ErasureListWriter::create(disk, &dir)).await?;
+        let dir = dir.clone();
+        let mut writer = self.on_disk(move || ErasureListPublisher::create(disk, &dir)).await?;
         let mut parts = self.gateway.export_erasure_list().await?;
         loop {
             match parts.try_next().await? {

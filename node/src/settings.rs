@@ -1,6 +1,7 @@
 //! A node's settings, read from one TOML file. Keys include their units, and unknown keys are rejected.
 
 use docent_runtime::threads::NICENESS_IDLE;
+use docent_storage::Location;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -40,8 +41,8 @@ pub struct NodeSettings {
     /// The longest time that a purge waits for the training jobs, backups and exports that began before it, at most a
     /// week. After that, the jobs are cancelled and the others fail.
     pub purge_wait_s: u64,
-    /// The existing directory that holds the cluster's backups, such as a mounted network volume. At each purge, one of
-    /// the nodes that have this setting writes the list of erasures and opt-outs there.
+    /// The existing directory that holds the cluster's backups, such as a mounted network volume, or their `s3://` URL.
+    /// At each purge, one of the nodes that have this setting writes the list of erasures and opt-outs there.
     pub backup_dir: Option<PathBuf>,
     /// Raft's timers and limits.
     pub raft: docent_raft::RaftOptions,
@@ -209,9 +210,16 @@ impl NodeSettings {
         if self.train.cpu_share_percent > 100 {
             return Err(Error::invalid("train.cpu_share_percent", "train.cpu_share_percent must be 0 to 100"));
         }
+        self.backup_location()?;
         self.gateway.validate(self.serving.refuse_after_ms)?;
         self.audit.validate()?;
         self.raft.validate().map_err(|error| Error::invalid("raft", error.to_string()))
+    }
+
+    /// Parses `backup_dir`.
+    pub(crate) fn backup_location(&self) -> Result<Option<Location>> {
+        let location = self.backup_dir.as_deref().map(Location::parse).transpose();
+        location.map_err(|reason| Error::invalid("backup_dir", format!("backup_dir: {reason}")))
     }
 }
 

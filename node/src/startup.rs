@@ -351,7 +351,7 @@ impl NodeDependencies {
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
         let staged = self.spawn_model_stager(&shared);
         self.spawn_heartbeat_sender(&shared, &gateway, staged.clone(), deleted_replicas);
-        self.spawn_erasure_list_task(&shared, &gateway);
+        self.spawn_erasure_list_task(&shared, &gateway)?;
         let purge = self.spawn_purger(&shared, &storage, &gateway, worker.clone());
         self.spawn_training_tasks(&shared, &gateway, worker);
         self.spawn_readiness_monitor(&shared, &gateway, staged, purge);
@@ -626,10 +626,10 @@ impl NodeDependencies {
         );
     }
 
-    fn spawn_erasure_list_task(&self, shared: &SharedComponents, gateway: &Gateway) {
+    fn spawn_erasure_list_task(&self, shared: &SharedComponents, gateway: &Gateway) -> Result<()> {
         let task = ErasureListTask {
             node: shared.node_id,
-            backup_dir: self.settings.backup_dir.clone(),
+            backup_dir: self.settings.backup_location()?,
             cluster_metadata: shared.cluster_metadata.clone(),
             coordinators: self.coordinators.clone(),
             gateway: gateway.clone(),
@@ -637,6 +637,7 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         self.supervisor.spawn_cancellable("erasure list", OnExit::Fatal, task.run());
+        Ok(())
     }
 
     /// Spawns the purger, and returns the handle that tells whether a purge delays readiness.

@@ -198,6 +198,10 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -timeout=60 -entropic_scale_per_exec_time=1 -print_final_stats=1
 	done
 
+.PHONY: test-s3
+test-s3: test-binary ## Imports, exports and backups against a real S3 server. S3_SERVER=PATH of minio or weed; otherwise it needs micromamba
+	.ci/with-s3 cargo test --locked --workspace --test cluster -- object_storage:: --include-ignored --test-threads 2
+
 .PHONY: console
 console: ## Check the web console and rebuild its bundle, node/console/dist, which is committed. Needs Node.js 20.19 or later
 	cd node/console

@@ -35,6 +35,8 @@ pub struct MemberProcess {
     pub(super) child: Option<Child>,
     /// Arguments that follow the path of the settings file.
     pub arguments: Vec<&'static str>,
+    /// Environment variables to set at the next start.
+    pub environment: Vec<(String, String)>,
     /// The binary to run at the next start.
     pub binary: PathBuf,
     /// The client-facing address; empty for a coordinator.
@@ -71,6 +73,7 @@ impl MemberProcess {
             log,
             child: None,
             arguments: Vec::new(),
+            environment: Vec::new(),
             binary,
             query_addr,
             data_dir,
@@ -87,7 +90,7 @@ impl MemberProcess {
         command_line.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
         let mut command = Command::new(&command_line[0]);
         command.args(&command_line[1..]).arg(self.kind).arg("--config").arg(&self.config).stdin(Stdio::null());
-        command.args(&self.arguments);
+        command.args(&self.arguments).envs(self.environment.iter().cloned());
         command.stdout(log.try_clone()?).stderr(log).env("DOCENT_PARENT_PID", std::process::id().to_string());
         if let Some(shim) = &self.sandbox.shim {
             shim.preload_into(&mut command);

@@ -79,6 +79,8 @@ pub struct TestClusterOptions {
     pub data_key: String,
     /// Extra lines appended to every node's settings file.
     pub node_settings: String,
+    /// Environment variables that are set for every node.
+    pub node_environment: Vec<(String, String)>,
     /// Extra lines appended to every coordinator's settings file.
     pub coordinator_settings: String,
     /// The members' initial binary; defaults to the binary under test.
@@ -112,6 +114,7 @@ impl Default for TestClusterOptions {
             placement_key: "000102030405060708090a0b0c0d0e0f".to_owned(),
             data_key: "42".repeat(32),
             node_settings: String::new(),
+            node_environment: Vec::new(),
             coordinator_settings: String::new(),
             binary: None,
             cli_binary: None,
@@ -369,6 +372,7 @@ impl TestCluster {
         let spec =
             MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };
         let mut node = MemberProcess::create(self.dir.path(), spec)?;
+        node.environment = self.options.node_environment.clone();
         // These are not in the settings file, where they would clash with a `[gateway]` table in `node_settings`.
         if self.options.is_secure {
             node.arguments.extend(["--set", "gateway.tls=true"]);

@@ -38,7 +38,7 @@ fn exported_events(cluster: &TestCluster) -> Vec<Value> {
 }
 
 /// Returns the digest of each shard. Fails if any replicas diverge.
-fn digests(cluster: &TestCluster) -> Result<BTreeMap<String, String>> {
+pub(crate) fn digests(cluster: &TestCluster) -> Result<BTreeMap<String, String>> {
     let report: Value = serde_json::from_str(&cluster.run_cli(&["verify", "--output", "json"])?)?;
     ensure!(report["is_consistent"] == true, "{report:#}");
     let shards = report["shards"].as_array().context("no shards")?;

@@ -51,6 +51,7 @@ mod merges;
 mod metrics;
 mod migration;
 mod moves;
+mod object_storage;
 mod operations;
 mod permissions;
 mod popular;

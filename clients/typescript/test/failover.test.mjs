@@ -178,12 +178,20 @@ describe("the state that a client keeps", () => {
     const opened = new Promise((resolve) => (open = resolve));
     const server = await startServer(context, () => opened);
     const client = new DocentClient({ nodes: server.url, maxAttempts: 1 });
-    const calls = Array.from({ length: 100 }, () => client.popular());
-    await eventually(() => assert.equal(server.requests.length, 64));
+    const calls = Array.from({ length: 140 }, () => client.popular());
+    await eventually(() => assert.equal(server.requests.length, 128));
     await assert.rejects(client.popular({}, { timeoutMs: 50 }), { message: /not sent/, isOutcomeUnknown: false });
-    assert.equal(server.requests.length, 64);
+    assert.equal(server.requests.length, 128);
     open(LIST);
     await Promise.all(calls);
+  });
+
+  it("a burst of quick calls shares its connections", async (context) => {
+    const server = await startServer(context, succeed);
+    const client = new DocentClient({ nodes: server.url });
+    await Promise.all(Array.from({ length: 100 }, () => client.popular()));
+    const connectionCount = new Set(server.requests.map((request) => request.socket)).size;
+    assert.ok(connectionCount < 50, `${connectionCount} connections`);
   });
 
   it("a deletion whose first response was lost has succeeded", async (context) => {

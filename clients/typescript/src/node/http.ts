@@ -2,78 +2,59 @@
 // was sent, and leaves every path as it is.
 
 import { Buffer } from "node:buffer";
-import * as http from "node:http";
-import * as https from "node:https";
-import type { Socket } from "node:net";
-import { createSecureContext, TLSSocket } from "node:tls";
+import type { IncomingMessage } from "node:http";
+import { createSecureContext, TLSSocket, type SecureContext } from "node:tls";
 import { ConnectionError, TlsError } from "../errors.js";
 import type { HttpClient, HttpRequest, HttpResponse } from "../transport/http.js";
-
-const AGENT_OPTIONS: http.AgentOptions = {
-  keepAlive: true,
-  // This closes idle connections before a node does, which is after 90 seconds.
-  timeout: 60_000,
-};
+import { NodeConnections, type StartedRequest } from "./connections.js";
 
 /** No response of a node is larger, with its default memory budget. */
 const MAX_RESPONSE_BYTES = 256 << 20;
 
 export class NodeHttpClient implements HttpClient {
   readonly hasPrivateCa: boolean;
-  readonly #plainAgent = new http.Agent(AGENT_OPTIONS);
-  readonly #tlsAgent: https.Agent;
+  readonly #secureContext: SecureContext;
+  readonly #connectionsByUrl = new Map<string, NodeConnections>();
 
   /** `ca` is the PEM text of the CAs to trust in place of Node's. */
   constructor(ca: string | undefined) {
     this.hasPrivateCa = ca !== undefined;
-    // Without a shared context, each connection would build its own, and parse the CAs again.
-    const secureContext = createSecureContext({ ca });
-    this.#tlsAgent = new https.Agent({ ...AGENT_OPTIONS, secureContext });
+    this.#secureContext = createSecureContext({ ca });
   }
 
   send(request: HttpRequest, signal: AbortSignal): Promise<HttpResponse> {
-    const url = new URL(request.nodeUrl);
-    const usesTls = url.protocol === "https:";
-    const outgoing = (usesTls ? https : http).request({
-      // A URL has an IPv6 address in brackets.
-      hostname: url.hostname.replace(/^\[|\]$/g, ""),
-      port: url.port,
-      path: request.nodeUrl.slice(url.origin.length) + request.target,
-      method: request.method,
-      headers: request.headers,
-      agent: usesTls ? this.#tlsAgent : this.#plainAgent,
-    });
-
+    const { nodeUrl, method, headers } = request;
+    const pathPrefix = nodeUrl.slice(new URL(nodeUrl).origin.length);
     return new Promise((resolve, reject) => {
-      let isConnected = false;
+      let started: StartedRequest | undefined;
       function fail(cause: Error): void {
-        reject(toConnectionError(request.nodeUrl, cause, outgoing.socket, isConnected));
-        outgoing.destroy();
+        reject(toConnectionError(nodeUrl, cause, started));
+        started?.outgoing.destroy();
       }
-      outgoing.once("socket", (socket) => {
-        // A new socket is still connecting, and one that has served another request is not.
-        isConnected = !socket.connecting;
-        if (!isConnected) {
-          socket.once(usesTls ? "secureConnect" : "connect", () => (isConnected = true));
-        }
-      });
-      outgoing.once("response", (incoming) => readResponse(incoming).then(resolve, fail));
-      outgoing.on("error", fail);
+      function onStart(startedRequest: StartedRequest): void {
+        started = startedRequest;
+        started.outgoing.once("response", (incoming) => readResponse(incoming).then(resolve, fail));
+        started.outgoing.on("error", fail);
+        started.outgoing.end(request.body);
+      }
+      const options = { method, path: pathPrefix + request.target, headers };
+      this.#connectionsTo(nodeUrl).request(options, signal, { onStart, onInvalidRequest: reject });
       signal.addEventListener("abort", () => fail(new Error("the request was aborted")));
-      outgoing.end(request.body);
     });
   }
 
   close(): void {
-    for (const agent of [this.#plainAgent, this.#tlsAgent]) {
-      for (const socket of Object.values(agent.freeSockets).flat()) {
-        socket?.destroy();
-      }
-    }
+    this.#connectionsByUrl.forEach((connections) => connections.closeIdle());
+  }
+
+  #connectionsTo(nodeUrl: string): NodeConnections {
+    const connections = this.#connectionsByUrl.get(nodeUrl) ?? new NodeConnections(nodeUrl, this.#secureContext);
+    this.#connectionsByUrl.set(nodeUrl, connections);
+    return connections;
   }
 }
 
-async function readResponse(incoming: http.IncomingMessage): Promise<HttpResponse> {
+async function readResponse(incoming: IncomingMessage): Promise<HttpResponse> {
   const chunks: Buffer[] = [];
   let byteCount = 0;
   for await (const chunk of incoming) {
@@ -90,9 +71,10 @@ async function readResponse(incoming: http.IncomingMessage): Promise<HttpRespons
 function toConnectionError(
   nodeUrl: string,
   cause: NodeJS.ErrnoException,
-  socket: Socket | null,
-  isConnected: boolean,
+  request: StartedRequest | undefined,
 ): ConnectionError {
+  const socket = request?.outgoing.socket;
+  const isConnected = request?.isConnected ?? false;
   if (socket instanceof TLSSocket && !isConnected) {
     if (socket.authorizationError) {
       const advice = "set ca or DOCENT_CA_FILE to the cluster's CA, and use a name that the certificate has";

@@ -3,8 +3,8 @@
 import { TimeoutError } from "../errors.js";
 import { waitAtMost, type CallBudget } from "./budget.js";
 
-/** Each may need a connection of its own, and a TLS handshake takes the CPU time of many requests. */
-const MAX_REQUESTS_IN_FLIGHT = 64;
+/** This is half of the queries that one node serves at a time by default. */
+const MAX_REQUESTS_IN_FLIGHT = 128;
 
 /**
  * A semaphore whose waiters are served in order. Calls wait here, before a node is chosen and its attempt is timed.

@@ -78,6 +78,12 @@ test-clients: typescript-examples
 test-web: typescript-examples test-binary ## The last part of `make test`: the TypeScript client, and the console in Chromium
 	(cd clients/typescript && npm test)
 	cargo test --locked --workspace --test cluster -- --ignored typescript_client::a_restart
+	# The console's build tools need a newer Node.js than Debian 12 has, and its end-to-end test does not.
+	if printf 'v20.19.0\n%s\n' "$$(node --version)" | sort --check=quiet --version-sort; then
+	  (cd node/console && $(NPM_INSTALL) && npm run check)
+	else
+	  echo "Skipping the console's type check and unit tests, which need Node.js 20.19 or later." >&2
+	fi
 	(cd node/console/e2e && $(NPM_INSTALL) && npm test)
 
 console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots

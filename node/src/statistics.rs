@@ -1,8 +1,10 @@
-//! Reports this node's traffic and shard sizes to the gateway that assembles an overview. It reads only memory.
+//! Reports this node's traffic and shard sizes to the gateway that assembles an overview, and what its collector
+//! has not used to the gateway that checks the data's quality. It reads only memory.
 
 use crate::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
 use bytes::Bytes;
 use docent_gateway::Gateway;
+use docent_gateway::collector::report::UNUSED_INPUT_REQUEST;
 use docent_proto::internal::statistics::{NodeStatistics, ShardCounts};
 use docent_rpc::RpcHandler;
 use docent_runtime::{Clock, Deadline};
@@ -42,8 +44,12 @@ impl StatisticsService {
 }
 
 impl RpcHandler for StatisticsService {
-    fn call(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
-        let response = self.collect().map(|statistics| codec::encode(&statistics));
+    fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let response = if body == UNUSED_INPUT_REQUEST {
+            Ok(codec::encode(&self.gateway.unused_collector_input()))
+        } else {
+            self.collect().map(|statistics| codec::encode(&statistics))
+        };
         std::future::ready(response).boxed()
     }
 }

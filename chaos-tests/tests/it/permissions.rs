@@ -29,6 +29,22 @@ const MATRIX: &str = "
     ExportUser                                     | personal-data
     DeleteUserEvents                               | ingest operate personal-data
 
+    POST /v1/batch                                 | ingest publishable token
+    POST /v1/track                                 | ingest publishable token
+    POST /v1/identify                              | ingest publishable token
+    POST /v1/alias                                 | ingest publishable token
+    POST /v1/page                                  | ingest publishable token
+    POST /v1/screen                                | ingest publishable token
+    POST /v1/group                                 | ingest publishable token
+    POST /v1/b                                     | ingest publishable token
+    POST /v1/t                                     | ingest publishable token
+    POST /v1/i                                     | ingest publishable token
+    POST /v1/a                                     | ingest publishable token
+    POST /v1/p                                     | ingest publishable token
+    POST /v1/s                                     | ingest publishable token
+    POST /v1/g                                     | ingest publishable token
+    GET /v1/projects/{write_key}/settings          | public
+
     PUT /v1/users                                  | ingest personal-data
     POST /v1/users                                 | ingest personal-data
     GET /v1/users                                  | operate personal-data

@@ -71,6 +71,11 @@ pub fn to_json(text: &str, declared: Option<&AttributeType>) -> Value {
     typed.unwrap_or_else(|| text.into())
 }
 
+/// Converts a JSON value to the text that is stored. Returns `None` if no attribute can hold it.
+pub fn from_json(value: &Value) -> Option<String> {
+    AttributeText::deserialize(value).ok().map(|text| text.0)
+}
+
 /// Converts text to a JSON number. Returns `None` for an integer that has leading zeros or exceeds 64 bits, such as a
 /// postal code or a serial number, because it would not be the same when written back.
 fn number_to_json(text: &str) -> Option<Value> {

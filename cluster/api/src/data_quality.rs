@@ -33,7 +33,8 @@ pub struct DataSampleSize {
 pub struct DataQualityWarning {
     /// One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `timestamp_in_seconds`,
     /// `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`, `single_event_users`, `dominant_user`,
-    /// `dominant_item`, `items_without_metadata` and `items_without_title`. More may be added.
+    /// `dominant_item`, `items_without_metadata` and `items_without_title`, or `collector_` followed by the reason why
+    /// the collector did not use something. More may be added.
     pub kind: String,
     /// What was found.
     pub message: String,

@@ -1,9 +1,10 @@
 //! Builds the OpenAPI document from the table of operations.
 
+use crate::collector::CollectorErrorResponse;
 use crate::errors::{self, ErrorResponse};
 use crate::external_schemas::TrainSettings;
 use crate::limits::{self, FIELD_LIMITS, Limit, NodeLimits};
-use crate::operations::{GROUPS, OperationGroup, Permission, Route};
+use crate::operations::{GROUPS, Operation, OperationGroup, Permission, Route};
 use crate::route::{HttpMethod, JsonType, NamedSchemas, QueryParameter, ResponseBody, ResponseSpec, RouteSpec};
 use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_REQUEST_BYTES};
 use docent_types::training::AlgorithmRegistry;
@@ -69,7 +70,11 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
             let spec = route.spec();
             let operation = describe_route(&spec, node_limits, &mut schemas).tag(group.tag);
             let operation = add_permission(operation, route.operation().permission(), &mut schemas);
-            paths = paths.path(spec.path, PathItem::new(openapi_method(spec.method), operation.build()));
+            let mut operation = operation.build();
+            if route.operation() == Operation::Collect {
+                use_collector_errors(&mut operation, &mut schemas);
+            }
+            paths = paths.path(spec.path, PathItem::new(openapi_method(spec.method), operation));
         }
     }
 
@@ -148,6 +153,18 @@ fn add_permission(
         operation = operation.response(status, ResponseBuilder::new().description(description).content(JSON, content));
     }
     operation
+}
+
+/// Gives all error responses of a route the body that the collector's clients need.
+fn use_collector_errors(operation: &mut path::Operation, schemas: &mut NamedSchemas) {
+    let content = json_content(&JsonType::for_type::<CollectorErrorResponse>(), schemas);
+    for (_, response) in operation.responses.responses.iter_mut().filter(|(status, _)| *status != "200") {
+        let description = match response {
+            RefOr::T(response) => response.description.clone(),
+            RefOr::Ref(_) => "An error. After 429 or 500, send the request again.".to_owned(),
+        };
+        *response = ResponseBuilder::new().description(description).content(JSON, content.clone()).build().into();
+    }
 }
 
 fn openapi_method(method: HttpMethod) -> path::HttpMethod {
@@ -239,6 +256,7 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
             ("items", "id") | (_, "item") => (text_schema(MAX_ID_BYTES), "Id of the item"),
             (_, "event_id") => (text_schema(MAX_EVENT_ID_BYTES), "Id of the event"),
             (_, "key_id") => (String::schema(), "Id of the API key"),
+            (_, "write_key") => (String::schema(), "A publishable key or a user token"),
             (_, "version") => (u64::schema(), "Version of the model"),
             (_, "token_id") => (text_schema(32), "The 32 hexadecimal digits with which the join token starts"),
             (_, "receipt_id") => (String::schema(), "Id of the receipt"),

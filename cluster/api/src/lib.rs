@@ -9,6 +9,7 @@
 //! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
 //! | [`events`], [`users`], [`items`], [`imports`] | stored data |
 //! | [`uploads`] | importing a file through a node |
+//! | [`collector`] | the responses to Segment's and RudderStack's SDKs |
 //! | [`data_quality`] | warnings about the stored data |
 //! | [`user_export`] | everything about one person |
 //! | [`attributes`] | the JSON form of attribute values |
@@ -36,6 +37,7 @@
 pub mod attributes;
 pub mod audience;
 pub mod cluster;
+pub mod collector;
 pub mod data_quality;
 mod document;
 mod empty;

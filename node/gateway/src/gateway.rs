@@ -3,6 +3,7 @@
 use crate::admin::metadata_age::MetadataConfirmations;
 use crate::audit::AuditLog;
 use crate::authenticator::KeyAuthenticator;
+use crate::collector::report::RecentUnusedInput;
 use crate::data::freshness::FreshnessSamplers;
 use crate::data::known_items::KnownItems;
 use crate::data::recommendation_store::RecommendationOutbox;
@@ -102,6 +103,7 @@ pub(crate) struct GatewayInner {
     pub(crate) recommendation_outbox: RecommendationOutbox,
     pub(crate) freshness: FreshnessSamplers,
     pub(crate) traffic: TrafficRecorder,
+    pub(crate) unused_collector_input: Mutex<RecentUnusedInput>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) memory_budget: MemoryBudget,
     pub(crate) recent_alerts: RecentAlerts,
@@ -162,6 +164,7 @@ impl Gateway {
             recommendation_outbox: RecommendationOutbox::default(),
             freshness: FreshnessSamplers::default(),
             traffic: TrafficRecorder::new(clock.clone()),
+            unused_collector_input: Mutex::default(),
             clock,
             memory_budget: MemoryBudget::new(
                 settings.memory_bytes_max,

@@ -13,6 +13,7 @@
 //! | [`audit`] | the audit log |
 //! | `pseudonyms` | replaces ids by pseudonyms in requests, and back in responses |
 //! | [`data`] | reads and writes of events, users and items; merges, imports and exports |
+//! | [`collector`] | turns the calls of Segment's and RudderStack's SDKs into events, attributes and merges |
 //! | [`recommend`] | the entry points of recommendation requests, which `docent-pipeline` runs |
 //! | [`admin`] | cluster state, models, training, schema, scenarios, backups and verification |
 //! | `routing` | finds leaders and replicas, with retries and hedging |
@@ -25,6 +26,7 @@ pub mod admin;
 pub mod audit;
 mod authenticator;
 mod browser;
+pub mod collector;
 pub mod data;
 pub mod gateway;
 mod id_generator;

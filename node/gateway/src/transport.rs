@@ -11,6 +11,7 @@
 //! | `large_body_queue` | makes large uploads take turns |
 //! | `gzip` | decompresses requests and compresses responses |
 //! | `console` | serves the files of the web console, which need no key |
+//! | `collector` | translates the keys and errors of Segment's and RudderStack's SDKs |
 //! | `access` | authenticates the caller, checks its roles and rate limit, and audits the call |
 //! | `origin`, `cors` | reject cross-site requests, except for the calls that are open to browsers |
 //! | [`decoded_size`] | reserves the memory of a request before it is decoded |
@@ -18,6 +19,7 @@
 //! | `health`, `reflection` | the standard gRPC services |
 
 mod access;
+mod collector;
 pub(crate) mod connection_handler;
 pub(crate) mod console;
 pub(crate) mod cors;

@@ -12,6 +12,7 @@
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
 use crate::audience::{AudienceResponse, EligibilityCheckUsers};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
+use crate::collector::{BrowserSdkSettings, CollectorBatch, CollectorMessage, CollectorResponse};
 use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
 use crate::empty::Empty;
@@ -57,6 +58,7 @@ const NO_SUCH_VERSION: &str = "There is no such model version";
 const NO_SUCH_EXPERIMENT: &str = "There is no such experiment";
 const SESSION_ID: &str = "Instead of `user_id`: the session of a visitor, who is the user `session:ID`";
 const STORE_IS_OFF: &str = "The recommendation store is off";
+const ONLY_COUNTED: &str = "Send a call that is counted but not stored";
 const PAGE_OF_ITEMS: &str = "The requested number of items, or all eligible items if there are fewer";
 
 operations! {
@@ -103,6 +105,40 @@ operations! {
                 .description("The event no longer affects recommendations, counts or later training jobs.")
                 .returns::<DeleteEventsResponse>("The number of deleted events, which is 1")
                 .error(NotFound, NO_SUCH_EVENT),
+        }
+    }
+
+    group "collector", "Calls of Segment's and RudderStack's SDKs" {
+        /// Stores tracked events, sets the attributes of users and merges visitors, from messages in Segment's format.
+        Collect {
+            name: "collect",
+            permission: write(&[Ingest]).open_to_browsers(),
+            rpcs: [],
+            CollectBatch: collect::<CollectorBatch>("/v1/batch", "collect_batch").summary("Send a batch of calls"),
+            CollectTrack: collect::<CollectorMessage>("/v1/track", "collect_track").summary("Send a track call"),
+            CollectIdentify: collect::<CollectorMessage>("/v1/identify", "collect_identify")
+                .summary("Send an identify call"),
+            CollectAlias: collect::<CollectorMessage>("/v1/alias", "collect_alias").summary("Send an alias call"),
+            CollectPage: collect::<CollectorMessage>("/v1/page", "collect_page").summary(ONLY_COUNTED),
+            CollectScreen: collect::<CollectorMessage>("/v1/screen", "collect_screen").summary(ONLY_COUNTED),
+            CollectGroup: collect::<CollectorMessage>("/v1/group", "collect_group").summary(ONLY_COUNTED),
+            CollectBatchShort: collect::<CollectorBatch>("/v1/b", "collect_b").summary("The same as `/v1/batch`"),
+            CollectTrackShort: collect::<CollectorMessage>("/v1/t", "collect_t").summary("The same as `/v1/track`"),
+            CollectIdentifyShort: collect::<CollectorMessage>("/v1/i", "collect_i")
+                .summary("The same as `/v1/identify`"),
+            CollectAliasShort: collect::<CollectorMessage>("/v1/a", "collect_a").summary("The same as `/v1/alias`"),
+            CollectPageShort: collect::<CollectorMessage>("/v1/p", "collect_p").summary("The same as `/v1/page`"),
+            CollectScreenShort: collect::<CollectorMessage>("/v1/s", "collect_s").summary("The same as `/v1/screen`"),
+            CollectGroupShort: collect::<CollectorMessage>("/v1/g", "collect_g").summary("The same as `/v1/group`"),
+        }
+        /// Returns the settings that make Segment's browser SDK send its calls to this port.
+        GetBrowserSdkSettings {
+            name: "get_browser_sdk_settings",
+            permission: PUBLIC.open_to_browsers(),
+            rpcs: [],
+            GetBrowserSdkSettings: get("/v1/projects/{write_key}/settings", "get_browser_sdk_settings")
+                .summary("Read the settings of Segment's browser SDK")
+                .returns::<BrowserSdkSettings>("The settings"),
         }
     }
 
@@ -1222,6 +1258,18 @@ impl RouteSpec {
             .query::<String>("session", "`session` of an earlier response; this response is then at least as fresh")
             .error(Unsupported, "A reserved parameter is set")
     }
+}
+
+/// Starts the description of a route of the collector whose body is a `T`.
+fn collect<T: utoipa::ToSchema>(path: &'static str, id: &'static str) -> RouteSpec {
+    post(path, id)
+        .description(
+            "The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is \
+             ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with \
+             `Retry-After`; send the request again, with the same `messageId` for each message.",
+        )
+        .body::<T>()
+        .returns::<CollectorResponse>("Whatever was used is durable")
 }
 
 fn get(path: &'static str, id: &'static str) -> RouteSpec {

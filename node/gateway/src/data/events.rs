@@ -5,6 +5,7 @@
 //! outcome, and a rejected event has no side effects.
 
 mod browser;
+pub(crate) mod collected;
 
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
 use crate::data::warnings::{EventWarning, FlaggedEvents};

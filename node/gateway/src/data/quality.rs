@@ -36,7 +36,8 @@ const STALE_AFTER_DAYS: i64 = 30;
 const DAY_MS: i64 = 86_400_000;
 
 impl Gateway {
-    /// Reads a sample of the events and items, and returns warnings about it. They name no user.
+    /// Reads a sample of the events and items, and returns warnings about it, and about what the collector has not
+    /// used. They name no user.
     ///
     /// # Errors
     /// The error of any shard that the sample needs.
@@ -63,7 +64,9 @@ impl Gateway {
                 has_all_events: users.next_cursor.is_none() && sample.counted_events() == sample.events.len() as u64,
                 has_all_items: items.next_cursor.is_none(),
             };
-            Ok(DataQualityReport { measured_at_ms: sample.now_ms, sample: size, warnings: sample.warnings() })
+            let mut warnings = sample.warnings();
+            warnings.extend(self.collector_warnings().await);
+            Ok(DataQualityReport { measured_at_ms: sample.now_ms, sample: size, warnings })
         };
         self.admit(Operation::GetDataQuality, work).await
     }

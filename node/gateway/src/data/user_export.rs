@@ -125,7 +125,7 @@ impl Gateway {
     }
 
     /// Reads a page of what is stored under `user_id`, without following an alias.
-    async fn read_stored_page(
+    pub(crate) async fn read_stored_page(
         &self,
         user_id: &UserId,
         after: Option<EventId>,

@@ -1,9 +1,10 @@
 //! Access control for everything on the query port: authenticates the caller, applies its rate limit, checks its roles
 //! and writes the audit record.
 //!
-//! This happens before a request's body is read, and also for unknown paths and methods. The HTTP handlers and the gRPC
-//! service hold no [`Gateway`] of their own. They get a handle that acts for the caller from [`take_caller_gateway`],
-//! so a request that has not passed [`control_access`] cannot be served.
+//! This happens before a request's body is read, unless [`super::collector`] had to look for the key there, and also
+//! for unknown paths and methods. The HTTP handlers and the gRPC service hold no [`Gateway`] of their own. They get a
+//! handle that acts for the caller from [`take_caller_gateway`], so a request that has not passed [`control_access`]
+//! cannot be served.
 
 use crate::audit::AuditRecord;
 use crate::browser::permission_denied;

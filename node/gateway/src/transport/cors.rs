@@ -12,7 +12,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, Method, Uri, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use docent_api::operations::{AccessKind, Route, RouteSpec};
+use docent_api::operations::{AccessKind, Operation, Route, RouteSpec};
 use docent_security::api_key::presented_kind;
 use docent_types::api_key::ApiKeyKind;
 use docent_types::{Error, Result};
@@ -23,21 +23,22 @@ use tower_http::cors::{AllowOrigin, CorsLayer};
 
 /// How long a browser may reuse the response to a preflight.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
+/// The header that Segment's browser SDK adds when it repeats a request.
+const RETRY_COUNT_HEADER: HeaderName = HeaderName::from_static("x-retry-count");
 
 /// The routes that pages may call across origins, and the origins that may do so without a credential.
 #[derive(Debug)]
 pub(crate) struct CorsPolicy {
     keyless_origins: Vec<String>,
-    open_routes: Vec<(RouteSpec, AccessKind)>,
+    open_routes: Vec<(RouteSpec, Operation)>,
 }
 
 impl CorsPolicy {
     pub(crate) fn new(keyless_origins: &[String]) -> CorsPolicy {
         let mut open_routes = Vec::new();
         for route in Route::ALL {
-            let permission = route.operation().permission();
-            if permission.is_open_to_browsers {
-                open_routes.push((route.spec(), permission.kind));
+            if route.operation().permission().is_open_to_browsers {
+                open_routes.push((route.spec(), route.operation()));
             }
         }
         CorsPolicy { keyless_origins: keyless_origins.to_vec(), open_routes }
@@ -50,7 +51,12 @@ impl CorsPolicy {
         let is_preflight = method == Method::OPTIONS;
         let called_method =
             if is_preflight { header_text(headers, &header::ACCESS_CONTROL_REQUEST_METHOD) } else { method.as_str() };
-        let Some(access_kind) = self.find_open_route(called_method, uri.path()) else { return false };
+        let Some(operation) = self.find_open_route(called_method, uri.path()) else { return false };
+        let permission = operation.permission();
+        // The collector's key may be in the body, of which a preflight shows nothing.
+        if permission.roles.is_none() || (is_preflight && operation == Operation::Collect) {
+            return true;
+        }
 
         let has_browser_credential = if is_preflight {
             // A preflight does not show the credential. The request that follows it is judged again.
@@ -60,13 +66,13 @@ impl CorsPolicy {
             matches!(presented_key_kind(headers), Some(ApiKeyKind::Publishable | ApiKeyKind::Signing))
         };
         let is_keyless_origin = self.keyless_origins.iter().any(|allowed| allowed == origin);
-        has_browser_credential || (is_keyless_origin && access_kind == AccessKind::Read)
+        has_browser_credential || (is_keyless_origin && permission.kind == AccessKind::Read)
     }
 
-    fn find_open_route(&self, method: &str, path: &str) -> Option<AccessKind> {
+    fn find_open_route(&self, method: &str, path: &str) -> Option<Operation> {
         let mut routes = self.open_routes.iter();
         let found = routes.find(|(route, _)| route.method.as_str() == method && path_matches(route.path, path));
-        found.map(|(_, access_kind)| *access_kind)
+        found.map(|(_, operation)| *operation)
     }
 }
 
@@ -90,7 +96,7 @@ pub(crate) async fn serve_pages(State(policy): State<Arc<CorsPolicy>>, request: 
     // The open routes use only `GET` and `POST`, which need no `Access-Control-Allow-Methods`.
     let cors = CorsLayer::new()
         .allow_origin(allow_origin)
-        .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::CONTENT_ENCODING])
+        .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::CONTENT_ENCODING, RETRY_COUNT_HEADER])
         .expose_headers([header::RETRY_AFTER])
         .max_age(PREFLIGHT_MAX_AGE)
         .vary([header::ORIGIN]);

@@ -126,6 +126,11 @@ impl RequestDecompressor {
         }
     }
 
+    /// Lowers the size limit to `max_bytes`.
+    pub(crate) fn with_limit(self, max_bytes: usize) -> RequestDecompressor {
+        RequestDecompressor { bytes_left: self.bytes_left.min(max_bytes), ..self }
+    }
+
     /// Decompresses a request body or one gRPC message.
     ///
     /// # Errors

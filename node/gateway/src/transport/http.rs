@@ -8,6 +8,7 @@
 //! | `body`, `query`, `preconditions` | extractors for strict JSON bodies, query strings and `If-Match` |
 //! | `error`, `json` | conversion of errors and results into responses |
 //! | `data` | handlers for events, users and items |
+//! | `collector` | handlers for Segment's and RudderStack's SDKs |
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `imports` | handlers for imports, uploads and data quality |
 //! | `recommend` | handlers for recommendations |
@@ -17,6 +18,7 @@
 mod admin;
 mod audience;
 pub(crate) mod body;
+mod collector;
 mod data;
 pub(crate) mod error;
 mod experiments;
@@ -36,6 +38,7 @@ mod schema;
 mod study;
 mod user_export;
 
+use crate::collector::BodyKind;
 use crate::gateway::Gateway;
 use crate::transport::access::take_caller_gateway;
 use crate::transport::origin::is_grpc;
@@ -127,6 +130,15 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::GetUserEvents => on(method, data::get_events),
         Route::DeleteItemEvents => on(method, data::delete_events_of_item),
         Route::DeleteEvent => on(method, data::delete_event),
+
+        Route::CollectBatch | Route::CollectBatchShort => collector::route(method, BodyKind::Batch),
+        Route::CollectTrack | Route::CollectTrackShort => collector::route(method, BodyKind::Call("track")),
+        Route::CollectIdentify | Route::CollectIdentifyShort => collector::route(method, BodyKind::Call("identify")),
+        Route::CollectAlias | Route::CollectAliasShort => collector::route(method, BodyKind::Call("alias")),
+        Route::CollectPage | Route::CollectPageShort => collector::route(method, BodyKind::Call("page")),
+        Route::CollectScreen | Route::CollectScreenShort => collector::route(method, BodyKind::Call("screen")),
+        Route::CollectGroup | Route::CollectGroupShort => collector::route(method, BodyKind::Call("group")),
+        Route::GetBrowserSdkSettings => on(method, collector::browser_sdk_settings),
 
         Route::PutUsers | Route::PostUsers => on(method, data::put_users),
         Route::PutUser => on(method, data::put_user),

@@ -3,6 +3,7 @@
 use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
 use crate::transport::access::{self, AccessPolicy};
+use crate::transport::collector::{self, CollectorPort};
 use crate::transport::connection_handler::ConnectionHandler;
 use crate::transport::console;
 use crate::transport::cors::{self, CorsPolicy};
@@ -71,6 +72,8 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
     let cors_policy = Arc::new(CorsPolicy::new(&settings.cors_origins));
     let origin_policy = OriginPolicy { hosts, cors: cors_policy.clone() };
     let access_policy = Arc::new(AccessPolicy::new(gateway.clone(), are_keys_required));
+    let uses_tls = settings.uses_tls(scope == ListenScope::Loopback);
+    let collector_port = Arc::new(CollectorPort::new(are_keys_required, uses_tls));
 
     let routes = http::router(render_metrics)
         .route(&format!("/{SERVICE_NAME}/{{*method}}"), any(serve_grpc))
@@ -83,8 +86,10 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
         .layer(middleware::map_response(add_error_kind))
         .layer(middleware::from_fn_with_state(origin_policy, origin::check_origin))
         .layer(middleware::from_fn_with_state(access_policy, access::control_access))
-        // CORS is the outermost layer, so that an allowed page can also read why its request was rejected.
-        .layer(middleware::from_fn_with_state(cors_policy, cors::serve_pages));
+        // CORS encloses the checks, so that an allowed page can also read why its request was rejected.
+        .layer(middleware::from_fn_with_state(cors_policy, cors::serve_pages))
+        // All other layers look for the key in `Authorization: Bearer`, so this one comes first.
+        .layer(middleware::from_fn_with_state(collector_port, collector::adapt_to_sdks));
     console::add_routes(api, &gateway)
 }
 

@@ -687,6 +687,10 @@ impl PeerClient for FakeCluster {
         body: Bytes,
         _deadline: Deadline,
     ) -> BoxFuture<'static, Result<Bytes>> {
+        if service == ServiceId::Statistics {
+            let error = Error::new(ErrorKind::Unavailable, "the fake nodes keep no statistics");
+            return futures::future::ready(Err(error)).boxed();
+        }
         assert_eq!(service, ServiceId::Shard);
         let request: ShardRequest = codec::decode("request", &body).unwrap();
         let mut cluster_state = self.state();

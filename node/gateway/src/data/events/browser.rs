@@ -4,7 +4,8 @@
 //! not tell a stranger whether a user exists, has opted out, was erased or was merged.
 
 use super::{
-    EventConverter, EventInput, EventResult, IndexedEvents, IngestMode, IngestParams, IngestResponse, whole_batch_error,
+    EventConverter, EventInput, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome, IngestParams,
+    IngestResponse, whole_batch_error,
 };
 use crate::browser::{check_browser_limit, redact_error, refuse_server_field};
 use crate::gateway::Gateway;
@@ -64,20 +65,27 @@ impl Gateway {
         Ok(IngestResponse { results: Vec::new(), warnings: Vec::new() })
     }
 
-    /// Writes the events, and fails unless each has a final outcome.
-    async fn append_browser_events(&self, mut events: IndexedEvents, params: IngestParams) -> Result<()> {
+    /// Writes the events, and fails unless each has a final outcome. Events about unknown items get no result. The
+    /// results must not reach the browser.
+    pub(super) async fn append_browser_events(
+        &self,
+        mut events: IndexedEvents,
+        params: IngestParams,
+    ) -> Result<IndexedResults> {
         let deadline = self.write_deadline();
         self.drop_events_of_unknown_items(&mut events, deadline).await?;
         let indexed_results = self.append_events(events, params, deadline).await?;
-        let results: Vec<EventResult> = indexed_results.into_iter().map(|(_, result)| result).collect();
-        for result in &results {
+        for (_, result) in &indexed_results {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);
         }
+        let stored = indexed_results.iter().filter(|(_, result)| result.outcome == IngestOutcome::Accepted);
+        self.inner.traffic.record_stored_events(stored.count());
 
         // An outcome with a log position was decided from the user's data, so even a rejection must stay hidden.
-        if results.iter().all(|result| result.log_position.is_some()) {
-            return Ok(());
+        if indexed_results.iter().all(|(_, result)| result.log_position.is_some()) {
+            return Ok(indexed_results);
         }
+        let results: Vec<EventResult> = indexed_results.into_iter().map(|(_, result)| result).collect();
         let unknown = || Error::new(ErrorKind::Unknown, "some events may not have been stored");
         Err(whole_batch_error(&results).unwrap_or_else(unknown))
     }
@@ -106,7 +114,7 @@ impl Gateway {
 }
 
 /// Converts an event under the stricter rules for browsers.
-fn convert_browser_event(
+pub(super) fn convert_browser_event(
     converter: &mut EventConverter<'_>,
     mut input: EventInput,
     schema: &Schema,

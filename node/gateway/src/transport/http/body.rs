@@ -22,14 +22,9 @@ pub(crate) struct StrictJson<T>(pub(crate) T);
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for StrictJson<T> {
     type Rejection = HttpError;
 
-    async fn from_request(request: Request, _state: &S) -> Result<StrictJson<T>, HttpError> {
-        let decompressor = RequestDecompressor::for_request(&request);
+    async fn from_request(mut request: Request, _state: &S) -> Result<StrictJson<T>, HttpError> {
         let resources = request.extensions().get::<Arc<RequestResources>>().cloned();
-        // The body is read even if its encoding is rejected, so that a client that is still sending gets the error.
-        let mut body = read_body(request.into_body()).await?;
-        if let Some(mut decompressor) = decompressor? {
-            body = decompressor.decompress(&body)?;
-        }
+        let body = read_plain_body(&mut request, MAX_REQUEST_BYTES).await?;
         let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
         if let Some(resources) = resources {
             let decoded_bytes = block_in_place_if(is_long, || decoded_size::estimate_json(&body));
@@ -56,19 +51,33 @@ impl<S: Send + Sync> FromRequest<S> for EmptyBody {
 }
 
 /// Larger bodies are decoded off the async threads, because decoding them would delay other requests.
-const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
+pub(crate) const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 /// Once this many bytes have arrived, the announced length is trusted and allocated at once.
 const PREALLOCATE_AFTER_BYTES: usize = 1 << 20;
 /// Bytes that are read and discarded after a rejection, so that a client that is still sending gets to read the error.
 const MAX_DISCARDED_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 
+/// Takes the body out of a request and decompresses it. It may have `max_bytes`, both before and after that.
+///
+/// # Errors
+/// Those of [`read_body`] and of [`RequestDecompressor`].
+pub(crate) async fn read_plain_body(request: &mut Request, max_bytes: usize) -> Result<Vec<u8>, HttpError> {
+    let decompressor = RequestDecompressor::for_request(request);
+    // The body is read even if its encoding is rejected, so that a client that is still sending gets the error.
+    let body = read_body(std::mem::take(request.body_mut()), max_bytes).await?;
+    match decompressor? {
+        Some(decompressor) => decompressor.with_limit(max_bytes).decompress(&body),
+        None => Ok(body),
+    }
+}
+
 /// Reads a whole body into memory.
 ///
 /// # Errors
-/// 413 if the body exceeds [`MAX_REQUEST_BYTES`], `Overloaded` if the memory budget is exhausted, and `Invalid` if the
+/// 413 if the body exceeds `max_bytes`, `Overloaded` if the memory budget is exhausted, and `Invalid` if the
 /// body is truncated.
-async fn read_body(body: Body) -> Result<Vec<u8>, HttpError> {
-    let announced_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX).min(MAX_REQUEST_BYTES);
+async fn read_body(body: Body, max_bytes: usize) -> Result<Vec<u8>, HttpError> {
+    let announced_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX).min(max_bytes);
     let mut bytes = Vec::new();
     let mut received_bytes = 0usize;
     let mut rejection = None;
@@ -84,8 +93,8 @@ async fn read_body(body: Body) -> Result<Vec<u8>, HttpError> {
         };
 
         received_bytes = received_bytes.saturating_add(chunk.len());
-        if received_bytes > MAX_REQUEST_BYTES && rejection.is_none() {
-            let message = format!("the body has more than {MAX_REQUEST_BYTES} bytes; send smaller batches");
+        if received_bytes > max_bytes && rejection.is_none() {
+            let message = format!("the body has more than {max_bytes} bytes; send smaller batches");
             rejection = Some(HttpError::with_status(Error::invalid("body", message), StatusCode::PAYLOAD_TOO_LARGE));
         }
 

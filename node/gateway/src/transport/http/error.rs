@@ -22,6 +22,10 @@ impl HttpError {
     pub(crate) fn with_status(error: Error, status: StatusCode) -> HttpError {
         HttpError { error, status }
     }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        self.status
+    }
 }
 
 impl From<Error> for HttpError {

@@ -1,0 +1,91 @@
+//! Finds the event type of a tracked event, in the schema or else among the events of Segment's e-commerce
+//! specification, version 2, which RudderStack shares.
+
+use docent_types::schema::Schema;
+use docent_types::schema::collector::{CollectorMapping, normalize_event_name};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+/// Each event type with the tracked events that have it. Those that start with a verb are from version 1.
+const ECOMMERCE_EVENTS: &[(&str, &[&str])] = &[
+    ("impression", &["Product List Viewed", "Product List Filtered", "Viewed Product Category"]),
+    ("click", &["Product Clicked", "Clicked Product"]),
+    ("view", &["Product Viewed", "Viewed Product"]),
+    ("add_to_cart", &["Product Added", "Wishlist Product Added to Cart", "Added Product"]),
+    ("remove_from_cart", &["Product Removed", "Removed Product"]),
+    ("add_to_wishlist", &["Product Added to Wishlist"]),
+    ("remove_from_wishlist", &["Product Removed from Wishlist"]),
+    ("share", &["Product Shared"]),
+    ("review", &["Product Reviewed"]),
+    (PURCHASE_TYPE, &["Order Completed", "Completed Order"]),
+    ("refund", &["Order Refunded", "Refunded Order"]),
+    ("cancel", &["Order Cancelled", "Order Canceled"]),
+];
+
+/// The type of the events of a completed order.
+const PURCHASE_TYPE: &str = "purchase";
+
+/// Events that name no item, or repeat the items of a cart or an order. The types `checkout` and `order` are purchases,
+/// so mapping the steps of a checkout to them would count an abandoned cart as sold, and an order several times.
+const IGNORED_ECOMMERCE_EVENTS: &[&str] = &[
+    "Products Searched",
+    "Promotion Viewed",
+    "Promotion Clicked",
+    "Cart Viewed",
+    "Cart Shared",
+    "Checkout Started",
+    "Checkout Step Viewed",
+    "Checkout Step Completed",
+    "Payment Info Entered",
+    "Order Updated",
+    "Coupon Entered",
+    "Coupon Applied",
+    "Coupon Denied",
+    "Coupon Removed",
+];
+
+static BUILT_IN_MAPPINGS: LazyLock<BTreeMap<String, CollectorMapping>> = LazyLock::new(|| {
+    let mut mappings = BTreeMap::new();
+    for (event_type, names) in ECOMMERCE_EVENTS {
+        let mapping = CollectorMapping { event_type: Some((*event_type).to_owned()), ..CollectorMapping::default() };
+        mappings.extend(names.iter().map(|name| (normalize_event_name(name), mapping.clone())));
+    }
+    for name in IGNORED_ECOMMERCE_EVENTS {
+        mappings.insert(normalize_event_name(name), CollectorMapping::default());
+    }
+    mappings
+});
+
+/// Returns true for the type of a completed order, and for the types that the schema counts as purchases.
+pub(super) fn is_purchase_type(schema: &Schema, event_type: &str) -> bool {
+    event_type == PURCHASE_TYPE || schema.is_purchase(event_type)
+}
+
+/// The mappings of one schema, by the normal form of their names.
+pub(super) struct EventMappings<'a>(BTreeMap<String, &'a CollectorMapping>);
+
+impl<'a> EventMappings<'a> {
+    pub(super) fn new(schema: &'a Schema) -> EventMappings<'a> {
+        EventMappings(schema.collector.iter().map(|(name, mapping)| (normalize_event_name(name), mapping)).collect())
+    }
+
+    /// Returns the mapping of a tracked event, if it has one.
+    pub(super) fn find(&self, event_name: &str) -> Option<&'a CollectorMapping> {
+        let normal_form = normalize_event_name(event_name);
+        self.0.get(&normal_form).copied().or_else(|| BUILT_IN_MAPPINGS.get(&normal_form))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_built_in_type_is_declared_by_default_and_only_a_completed_order_is_a_purchase() {
+        let schema = Schema::default();
+        for (event_type, names) in ECOMMERCE_EVENTS {
+            assert!(schema.types.contains_key(*event_type), "{event_type}");
+            assert_eq!(schema.is_purchase(event_type), names.contains(&"Order Completed"), "{event_type}");
+        }
+    }
+}

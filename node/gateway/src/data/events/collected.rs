@@ -1,0 +1,85 @@
+//! Ingests the events that the collector has derived from tracked events.
+//!
+//! An SDK cannot repeat a part of its batch. An event that can never be stored is therefore only reported, even if it
+//! comes from a browser, and one that could be stored later fails the whole request.
+
+use super::browser::convert_browser_event;
+use super::{EventConverter, EventInput, IndexedEvents, IngestMode, IngestOutcome, IngestParams};
+use crate::gateway::Gateway;
+use docent_api::collector::UnusedReason;
+use docent_types::retention::EventRetention;
+use docent_types::{Error, ErrorKind, Result};
+
+/// The final outcome of an event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CollectedOutcome {
+    /// The event is durable, through this request or an earlier one.
+    Stored,
+    /// The field of this name is invalid.
+    Invalid(String),
+    Unused(UnusedReason),
+}
+
+impl CollectedOutcome {
+    fn for_invalid_event(error: &Error) -> CollectedOutcome {
+        let path = error.field.as_deref().unwrap_or("event");
+        CollectedOutcome::Invalid(path.rsplit('.').next().unwrap_or(path).to_owned())
+    }
+}
+
+impl Gateway {
+    /// Ingests up to 10,000 events of an admitted request, and returns their outcomes in the same order.
+    ///
+    /// # Errors
+    /// Any error after which some events lack a final outcome. It is safe to send all of them again.
+    pub(crate) async fn ingest_collected(&self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
+        if self.principal.is_browser() {
+            return self.ingest_collected_from_browser(inputs).await;
+        }
+        let response = self.ingest_admitted(inputs, IngestMode::Append).await?;
+        response.results.into_iter().map(|result| self.to_collected_outcome(result.outcome)).collect()
+    }
+
+    async fn ingest_collected_from_browser(&self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
+        let view = self.metadata_view()?;
+        let schema = &view.cluster_metadata.schema;
+        let retention = EventRetention::from_schema(schema);
+        let now_ms = self.inner.clock.now_ms();
+
+        // A valid event that gets no result below was about an unknown item.
+        let mut outcomes = vec![CollectedOutcome::Unused(UnusedReason::UnknownItem); inputs.len()];
+        let mut converter = EventConverter::new(self, now_ms);
+        let mut events = IndexedEvents::with_capacity(inputs.len());
+        for (batch_index, input) in inputs.into_iter().enumerate() {
+            match convert_browser_event(&mut converter, input, schema, &retention) {
+                Ok(event) => events.push((batch_index, event)),
+                Err(error) => outcomes[batch_index] = CollectedOutcome::for_invalid_event(&error),
+            }
+        }
+
+        let params = IngestParams { mode: IngestMode::Append, received_ms: now_ms };
+        for (batch_index, result) in self.append_browser_events(events, params).await? {
+            outcomes[batch_index] = self.to_collected_outcome(result.outcome)?;
+        }
+        Ok(outcomes)
+    }
+
+    fn to_collected_outcome(&self, outcome: IngestOutcome) -> Result<CollectedOutcome> {
+        Ok(match outcome {
+            IngestOutcome::Accepted | IngestOutcome::Duplicate => CollectedOutcome::Stored,
+            IngestOutcome::NotCollected if !self.principal.follows_merges() => {
+                CollectedOutcome::Unused(UnusedReason::VisitorNotCollected)
+            }
+            IngestOutcome::NotCollected => CollectedOutcome::Unused(UnusedReason::NotCollected),
+            IngestOutcome::Erased => CollectedOutcome::Unused(UnusedReason::Erased),
+            IngestOutcome::Expired => CollectedOutcome::Unused(UnusedReason::Expired),
+            IngestOutcome::Rejected(error) if error.kind == ErrorKind::Invalid => {
+                CollectedOutcome::for_invalid_event(&error)
+            }
+            IngestOutcome::Rejected(error) | IngestOutcome::Unknown(error) => {
+                let message = format!("some events may not have been stored; send the request again: {error}");
+                return Err(Error::new(ErrorKind::Unknown, message));
+            }
+        })
+    }
+}

@@ -86,6 +86,16 @@ test-web: typescript-examples test-binary ## The last part of `make test`: the T
 	fi
 	(cd node/console/e2e && $(NPM_INSTALL) && npm test)
 
+.PHONY: test-collector
+COLLECTOR_SDKS := chaos-tests/clients/collector
+test-collector: setup-web test-binary ## Segment's and RudderStack's SDKs against a cluster that loses a leader, and in Chromium
+	(cd $(COLLECTOR_SDKS) && $(NPM_INSTALL))
+	rm -rf target/collector-sdks
+	.ci/pip target/collector-sdks --no-deps --requirement $(COLLECTOR_SDKS)/requirements.txt
+	# A network namespace that has only loopback keeps the SDKs and Chromium from reaching their makers.
+	PYTHONPATH="$(CURDIR)/target/collector-sdks" PATH="$$PATH:/usr/sbin" unshare --map-root-user --net sh -ec \
+	  'ip link set lo up; cargo test --frozen --workspace --test cluster collector_sdks:: -- --ignored --nocapture --test-threads 1'
+
 console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots
 	rm -rf target/screenshots
 	DOCENT_SCREENSHOTS="$(CURDIR)/target/screenshots" $(MAKE) --no-print-directory test-web

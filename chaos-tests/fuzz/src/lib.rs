@@ -4,6 +4,7 @@
 //! of the input's length. The libFuzzer binary (`make fuzz`) also checks processor time. The ordinary tests replay the
 //! inputs in `seeds/`, where the input of every fixed finding belongs too.
 
+mod collector;
 mod filter;
 mod import;
 mod request;
@@ -21,9 +22,10 @@ pub struct FuzzTarget {
 
 /// All fuzz targets. The factors allow for the most compact input: a one-byte CSV field becomes a 24-byte
 /// `String`, and a vector needs three times its size while it doubles.
-pub const TARGETS: [FuzzTarget; 5] = [
+pub const TARGETS: [FuzzTarget; 6] = [
     // This target also checks the much tighter memory bound that the gateway reserves for each request.
     FuzzTarget { name: "request", run: request::run, base_bytes: 64 << 10, bytes_per_input_byte: 1_024 },
+    FuzzTarget { name: "collector", run: collector::run, base_bytes: 256 << 10, bytes_per_input_byte: 1_024 },
     FuzzTarget { name: "filter", run: filter::run, base_bytes: 64 << 10, bytes_per_input_byte: 512 },
     FuzzTarget { name: "token", run: token::run, base_bytes: 2 << 20, bytes_per_input_byte: 16 },
     FuzzTarget { name: "import", run: import::run, base_bytes: 2 << 20, bytes_per_input_byte: 256 },

@@ -99,7 +99,7 @@ fn check_grpc(method: &str, body: &[u8]) {
 }
 
 /// Runs `decode`, and panics if its peak memory use far exceeds the gateway's `estimate` in bytes.
-fn decode_within<T>(estimate: usize, decode: impl FnOnce() -> Option<T>) -> Option<T> {
+pub(crate) fn decode_within<T>(estimate: usize, decode: impl FnOnce() -> Option<T>) -> Option<T> {
     let mut decoded = None;
     let peak = peak_bytes(|| decoded = decode());
     let allowed = SLACK_BYTES + ESTIMATE_FACTOR * estimate;

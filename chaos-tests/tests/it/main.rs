@@ -19,6 +19,8 @@ mod client_faults;
 mod client_tls;
 mod clients;
 mod cluster_kills;
+mod collector;
+mod collector_sdks;
 mod concurrent_updates;
 mod console_api;
 mod default_model;

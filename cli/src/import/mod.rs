@@ -12,6 +12,7 @@
 //! | [`sender`] | sending one batch and classifying the outcome of each record |
 //! | [`registry`] | the cluster's import registry |
 //! | [`undo`] | undoing an import by its number |
+//! | [`visitor_merges`] | merging the visitors of an analytics export into their accounts |
 //! | [`report`] | rejected lines and the final summary |
 
 pub mod attributes;
@@ -25,6 +26,7 @@ pub mod sender;
 #[cfg(test)]
 mod tests;
 pub mod undo;
+pub mod visitor_merges;
 
 use crate::error::CliError;
 use docent_ingest::IngestError;

@@ -19,7 +19,7 @@ const MAX_PRINTED_REJECTIONS: u64 = 20;
 pub struct SourceSummary {
     /// The source's display name.
     pub name: String,
-    /// `events`, `items` or `users`.
+    /// `events`, `items`, `users` or `merges`.
     pub kind: &'static str,
     pub counts: ImportCounts,
     /// Number of lines per warning.
@@ -134,10 +134,10 @@ impl ImportReport {
         self.sources.push(source);
     }
 
-    /// Sums the counts of all sources of events and items so far. An import of users cannot be undone.
+    /// Sums the counts of all sources of events and items so far. Users and merges cannot be undone.
     pub fn undoable_counts(&self) -> ImportCounts {
         let mut total = ImportCounts::default();
-        for source in self.sources.iter().filter(|source| source.kind != "users") {
+        for source in self.sources.iter().filter(|source| matches!(source.kind, "events" | "items")) {
             total.add(source.counts);
         }
         total

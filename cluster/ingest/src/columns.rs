@@ -278,6 +278,11 @@ pub(crate) fn normalize_name(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')).flat_map(char::to_lowercase).collect()
 }
 
+/// Returns true if a column with this name is taken for the item of an event.
+pub(crate) fn is_item_id_name(name: &str) -> bool {
+    ITEM_ID_SYNONYMS.contains(&normalize_name(name).as_str())
+}
+
 fn find_column(header: &[String], synonym: &str) -> Option<usize> {
     header.iter().position(|name| normalize_name(name) == synonym)
 }

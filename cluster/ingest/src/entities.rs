@@ -146,7 +146,7 @@ impl<T: ImportEntity> EntitySource<T> {
         let mapper = ObjectMapper {
             map: options.dialect.map.clone(),
             timestamp_parser: options.timestamp_parser.clone(),
-            warnings: ImportWarnings::default(),
+            ..ObjectMapper::default()
         };
         EntitySource { input, reader, validate, mapper, seen_ids: HashSet::new(), hasher: RandomState::new() }
     }

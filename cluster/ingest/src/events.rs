@@ -4,16 +4,19 @@
 use crate::columns;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
+use crate::ga4::{self, VisitorLinks};
 use crate::json::JsonObject;
 use crate::lines::LineReader;
 use crate::messages;
-use crate::object_mapper::ObjectMapper;
+use crate::nested;
+use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
 use crate::object_reader::ObjectReader;
 use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_float_id};
 use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
 use docent_types::schema::{INTERACTION, RATING};
+use std::collections::{HashMap, VecDeque};
 
 /// Defaults and parsing rules for every event of a source.
 #[derive(Clone, Debug)]
@@ -146,13 +149,19 @@ pub(crate) fn hash_field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
     hasher.update(bytes);
 }
 
-/// Reads events from JSON Lines or Parquet, with the field names of `POST /v1/events` or common synonyms.
+/// Reads events from JSON Lines or Parquet, with the field names of `POST /v1/events` or common synonyms. A
+/// record with a list of items yields several rows with the same line number.
 pub struct JsonlEventSource {
     file: EventFileContext,
     reader: ObjectReader,
     mapper: ObjectMapper,
     /// Whether a line without a type was read.
     has_untyped_events: bool,
+    /// Whether a row of an export of Google Analytics 4 was read.
+    has_ga4_rows: bool,
+    visitor_links: Option<VisitorLinks>,
+    /// The rows of the current line that have not been returned yet.
+    pending_rows: VecDeque<SourceRow<Event>>,
 }
 
 impl JsonlEventSource {
@@ -167,14 +176,56 @@ impl JsonlEventSource {
         let mapper = ObjectMapper {
             map: map.to_vec(),
             timestamp_parser: file.defaults.timestamp_parser.clone(),
+            event_format: EventFormat::Auto,
             warnings: file.warnings.clone(),
         };
-        Ok(JsonlEventSource { file, reader, mapper, has_untyped_events: false })
+        Ok(JsonlEventSource {
+            file,
+            reader,
+            mapper,
+            has_untyped_events: false,
+            has_ga4_rows: false,
+            visitor_links: None,
+            pending_rows: VecDeque::new(),
+        })
     }
 
-    fn convert_row(&mut self, line: u64, object: Result<JsonObject, RejectReason>) -> SourceRow<Event> {
-        match object.and_then(|object| self.mapper.read_event(object)) {
-            Ok((event, is_rating)) => {
+    /// Sets the form of the records, which is otherwise recognized by their keys.
+    #[must_use]
+    pub fn with_format(mut self, format: EventFormat) -> JsonlEventSource {
+        self.mapper.event_format = format;
+        self
+    }
+
+    /// Makes the source collect the accounts of the visitors in an export of Google Analytics 4.
+    #[must_use]
+    pub fn with_visitor_links(self, visitor_links: Option<VisitorLinks>) -> JsonlEventSource {
+        JsonlEventSource { visitor_links, ..self }
+    }
+
+    /// Converts the object on a line to its rows.
+    fn queue_events(&mut self, line: u64, object: JsonObject) {
+        if self.mapper.is_ga4_row(&object) {
+            self.has_ga4_rows = true;
+            if let Some(links) = &self.visitor_links {
+                links.record(&object);
+            }
+        }
+        let mut uses_by_derived_id = HashMap::new();
+        for mapped in self.mapper.read_events(object) {
+            let is_element_without_id =
+                mapped.as_ref().is_ok_and(|mapped| mapped.element.is_some() && mapped.event.event_id.is_empty());
+            let mut row = self.complete_row(line, mapped);
+            if is_element_without_id && let Ok(event) = &mut row.record {
+                number_repeated_id(event, &mut uses_by_derived_id);
+            }
+            self.pending_rows.push_back(row);
+        }
+    }
+
+    fn complete_row(&mut self, line: u64, mapped: Result<MappedEvent, RejectReason>) -> SourceRow<Event> {
+        match mapped {
+            Ok(MappedEvent { event, is_rating, .. }) => {
                 let defaults = &self.file.defaults;
                 self.has_untyped_events |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating;
                 if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
@@ -185,6 +236,16 @@ impl JsonlEventSource {
             Err(reason) => SourceRow { line, record: Err(reason) },
         }
     }
+}
+
+/// Gives equal elements of one list distinct ids. The repetition is counted and not the position, so that an element
+/// keeps its id when others are added to its list or removed.
+fn number_repeated_id(event: &mut Event, uses_by_id: &mut HashMap<String, usize>) {
+    let earlier_uses = uses_by_id.entry(event.event_id.clone()).or_default();
+    if *earlier_uses > 0 {
+        event.event_id = nested::element_event_id(&event.event_id, *earlier_uses);
+    }
+    *earlier_uses += 1;
 }
 
 impl ImportSource for JsonlEventSource {
@@ -203,15 +264,33 @@ impl ImportSource for JsonlEventSource {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        if self.has_untyped_events { vec![self.file.missing_type_note()] } else { Vec::new() }
+        let mut notes = Vec::new();
+        if self.has_ga4_rows {
+            notes.extend(ga4::PLAN_NOTES.map(|note| format!("{}: {note}", self.name())));
+        }
+        if self.has_untyped_events {
+            notes.push(self.file.missing_type_note());
+        }
+        notes
     }
 
     fn warnings(&self) -> ImportWarnings {
         self.file.warnings.clone()
     }
 
+    fn has_more_rows_in_line(&self) -> bool {
+        !self.pending_rows.is_empty()
+    }
+
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
-        Ok(self.reader.next_object()?.map(|SourceRow { line, record }| self.convert_row(line, record)))
+        while self.pending_rows.is_empty() {
+            let Some(SourceRow { line, record }) = self.reader.next_object()? else { break };
+            match record {
+                Ok(object) => self.queue_events(line, object),
+                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+            }
+        }
+        Ok(self.pending_rows.pop_front())
     }
 }
 

@@ -25,6 +25,8 @@
 //! | [`object_reader`] | reading JSON Lines and Parquet through one interface |
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
+//! | [`nested`] | making an event of each element of a list inside a record |
+//! | [`ga4`] | reading the exports of Google Analytics 4 |
 //! | [`json`] | turning JSON objects into events, items and users |
 //! | [`cells`] | parsing flags, lists and prices |
 //! | `item_fields` | parsing the categories and take-down flag of an item |
@@ -52,11 +54,13 @@ pub mod events;
 pub mod file;
 pub mod file_system;
 pub mod folders;
+pub mod ga4;
 mod item_fields;
 pub mod json;
 pub mod lines;
 pub mod messages;
 pub mod multi_item;
+pub mod nested;
 pub mod object_mapper;
 pub mod object_reader;
 pub mod parquet;

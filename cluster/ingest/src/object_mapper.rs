@@ -3,11 +3,12 @@
 
 use crate::columns::{self, FieldSynonyms};
 use crate::json::{self, JsonObject};
+use crate::nested::{self, ListElement};
 use crate::parquet::unreadable_reason;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampParser};
 use crate::warnings::ImportWarnings;
-use crate::{cells, item_fields, messages};
+use crate::{cells, ga4, item_fields, messages};
 use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
@@ -17,30 +18,164 @@ pub(crate) const ITEM_EXPORT_KEYS: [&str; 6] =
 pub(crate) const USER_EXPORT_KEYS: [&str; 7] =
     ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"];
 
+/// What Google's tools write in place of a missing id.
+pub(crate) const NOT_SET: &str = "(not set)";
+
+/// The form of the JSON records that hold events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EventFormat {
+    /// Each record is recognized by its keys.
+    #[default]
+    Auto,
+    /// Fields are found only by explicit mappings and synonyms.
+    Plain,
+    /// Every record is a row of an export of Google Analytics 4.
+    Ga4,
+}
+
+/// An event that has not been completed with defaults or validated yet.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MappedEvent {
+    pub event: Event,
+    /// Whether the key of the event's value suggests a rating.
+    pub is_rating: bool,
+    /// The index of the event's element, counted from 0, if the record has a list of items.
+    pub element: Option<usize>,
+}
+
 /// Converts the JSON objects of one file to events, items or users.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectMapper {
     /// Explicit `(field, key)` pairs. A nested key is written with dots: `user.id`.
     pub map: Vec<(String, String)>,
     pub timestamp_parser: TimestampParser,
+    pub event_format: EventFormat,
     /// Collects warnings about keys that are not used.
     pub warnings: ImportWarnings,
 }
 
 impl ObjectMapper {
-    /// Converts an object to an event. Also returns whether the key of its value suggests a rating.
-    pub fn read_event(&self, object: JsonObject) -> Result<(Event, bool), RejectReason> {
-        let mut mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
-        let is_rating =
-            mapped.source_key("value").is_some_and(|key| columns::is_rating_column(key, self.is_mapped("value")));
+    /// Converts an object to its events, in a stable order: one, or one for each element of the list that a mapped key
+    /// leads through. There are at most [`nested::MAX_LIST_ELEMENTS`], and a bad element affects no other.
+    ///
+    /// If the object has an event id, each element's is derived from it. What yields no event, such as an empty list or
+    /// the item id `(not set)`, is counted in the warnings.
+    pub fn read_events(&self, object: JsonObject) -> Vec<Result<MappedEvent, RejectReason>> {
+        let events = if self.is_ga4_row(&object) {
+            ga4::read_events(self, &object)
+        } else if nested::leads_through_list(&object, &self.map) {
+            self.read_list_events(&object)
+        } else {
+            return self.read_single_event(object).transpose().into_iter().collect();
+        };
+        events.unwrap_or_else(|reason| vec![Err(reason)])
+    }
+
+    /// Returns true if an object is read as a row of an export of Google Analytics 4.
+    pub(crate) fn is_ga4_row(&self, object: &JsonObject) -> bool {
+        match self.event_format {
+            EventFormat::Auto => ga4::is_export_row(object, &self.map),
+            EventFormat::Plain => false,
+            EventFormat::Ga4 => true,
+        }
+    }
+
+    fn read_single_event(&self, object: JsonObject) -> Result<Option<MappedEvent>, RejectReason> {
+        let mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
+        if !mapped.fields.contains_key("item_id")
+            && !self.is_mapped("item_id")
+            && let Some(hint) = list_mapping_hint(&mapped.unmapped)
+        {
+            return Err(RejectReason::for_field("item_id", format!("item_id is missing; {hint}")));
+        }
+        for key in mapped.unmapped.keys().filter(|key| !self.is_key_mapped(key)) {
+            self.warnings.record(format!("the field {key} is not used"));
+        }
+        let is_rating = mapped.source_key("value").is_some_and(|key| self.is_rating_key(key));
+        Ok(self.convert_event(mapped)?.map(|event| MappedEvent { event, is_rating, element: None }))
+    }
+
+    fn read_list_events(&self, object: &JsonObject) -> Result<Vec<Result<MappedEvent, RejectReason>>, RejectReason> {
+        let map = self.map_with_synonyms(object);
+        let elements = nested::expand(object, &map)?;
+        match elements.first() {
+            None => self.warnings.record("the list is empty, so the line has no event"),
+            Some(first) => self.warn_of_unused_element_keys(first),
+        }
+        let is_rating = map.iter().any(|(field, key)| field == "value" && self.is_rating_key(key));
+        let mut events = Vec::new();
+        for (index, element) in elements.iter().enumerate() {
+            let mapped = self.convert_element(element.to_fields(), element, index).transpose();
+            events.extend(mapped.map(|mapped| Ok(MappedEvent { is_rating, ..mapped? })));
+        }
+        Ok(events)
+    }
+
+    /// Adds the top-level keys that are synonyms of event fields to the explicit pairs, and warns of the other keys.
+    fn map_with_synonyms(&self, object: &JsonObject) -> Vec<(String, String)> {
+        let unmapped_keys = object.keys().filter(|key| !self.is_key_mapped(key));
+        let mut unmapped: JsonObject = unmapped_keys.map(|key| (key.clone(), Value::Null)).collect();
+        let mut map = self.map.clone();
+        for (field, synonyms) in columns::EVENT_FIELDS {
+            if !self.is_mapped(field)
+                && let Some(key) = find_key(&unmapped, field, synonyms)
+            {
+                unmapped.remove(&key);
+                map.push((field.to_owned(), key));
+            }
+        }
+        for key in unmapped.keys() {
+            self.warnings.record(format!("the field {key} is not used"));
+        }
+        map
+    }
+
+    fn warn_of_unused_element_keys(&self, element: &ListElement<'_>) {
+        let Some(Value::Object(object)) = element.value else { return };
+        for key in object.keys() {
+            let mut mapped_keys = self.map.iter().flat_map(|(_, path)| path.split('.').skip(1));
+            if !mapped_keys.any(|mapped_key| mapped_key == key) {
+                self.warnings.record(format!("the field {key} of the list's elements is not used"));
+            }
+        }
+    }
+
+    /// Converts the `fields` of the element with this `index`. Returns `None` if its item id is not set.
+    pub(crate) fn convert_element(
+        &self,
+        fields: JsonObject,
+        element: &ListElement<'_>,
+        index: usize,
+    ) -> Result<Option<MappedEvent>, RejectReason> {
+        let mapped = MappedObject { fields, unmapped: JsonObject::new(), source_keys: Vec::new() };
+        let converted = mapped.check_readable().and_then(|()| self.convert_event(mapped));
+        let converted = converted.map_err(|reason| RejectReason {
+            message: format!("{} (element {index} of the list, counted from 0)", reason.message),
+            ..reason
+        });
+        let Some(mut event) = converted? else { return Ok(None) };
+        let is_id_shared = element.shared_fields.iter().any(|(field, _)| *field == "event_id");
+        if is_id_shared && !event.event_id.is_empty() {
+            event.event_id = nested::element_event_id(&event.event_id, index);
+        }
+        Ok(Some(MappedEvent { event, is_rating: false, element: Some(index) }))
+    }
+
+    /// Coerces the fields of an event to their types. Returns `None` if its item id is not set.
+    fn convert_event(&self, mut mapped: MappedObject) -> Result<Option<Event>, RejectReason> {
+        if mapped.fields.get("item_id").is_some_and(|item_id| item_id == NOT_SET) {
+            self.warnings.record(format!("an item whose id is {NOT_SET} is left out"));
+            return Ok(None);
+        }
         mapped.convert_field("value", coerce_to_number)?;
         mapped.convert_field("timestamp", |value| self.parse_time(value))?;
         mapped.convert_field("context", coerce_context)?;
         mapped.convert_field("position", |value| Ok(coerce_position(value)))?;
-        for key in mapped.unmapped.keys() {
-            self.warnings.record(format!("the field {key} is not used"));
-        }
-        Ok((json::event_from_object(mapped.fields)?, is_rating))
+        json::event_from_object(mapped.fields).map(Some)
+    }
+
+    fn is_rating_key(&self, key: &str) -> bool {
+        columns::is_rating_column(key, self.is_mapped("value"))
     }
 
     /// Converts an object to an item update. Unmapped keys become attributes.
@@ -92,8 +227,13 @@ impl ObjectMapper {
         self.map_fields(object, synonyms_by_field, &[]).map(|mapped| mapped.source_keys).unwrap_or_default()
     }
 
-    fn is_mapped(&self, field: &str) -> bool {
+    pub(crate) fn is_mapped(&self, field: &str) -> bool {
         self.map.iter().any(|(mapped, _)| mapped == field)
+    }
+
+    /// Returns true if an explicit mapping names a top-level key, or leads into its value.
+    fn is_key_mapped(&self, key: &str) -> bool {
+        self.map.iter().any(|(_, path)| nested::starts_with_key(path, key))
     }
 
     fn parse_year_or_time(&self, value: Value) -> Result<Value, String> {
@@ -130,7 +270,7 @@ impl ObjectMapper {
         let mut fields: JsonObject = export_keys.iter().filter_map(|key| unmapped.remove_entry(*key)).collect();
         let mut source_keys = Vec::new();
         for (field, key) in &self.map {
-            if let Some(value) = take_nested(&mut unmapped, key) {
+            if let Some(value) = nested::take(&mut unmapped, key) {
                 fields.insert(field.clone(), value);
                 source_keys.push((field.clone(), key.clone()));
             }
@@ -145,11 +285,7 @@ impl ObjectMapper {
             }
         }
         let mapped = MappedObject { fields, unmapped, source_keys };
-        for (field, value) in &mapped.fields {
-            if let Some(reason) = unreadable_reason(value) {
-                return Err(RejectReason::for_field(mapped.source_key(field).unwrap_or(field), reason));
-            }
-        }
+        mapped.check_readable()?;
         Ok(mapped)
     }
 }
@@ -166,6 +302,16 @@ struct MappedObject {
 impl MappedObject {
     fn source_key(&self, field: &str) -> Option<&str> {
         self.source_keys.iter().find(|(name, _)| name == field).map(|(_, key)| key.as_str())
+    }
+
+    /// Rejects a field whose value comes from a Parquet column of an unsupported type.
+    fn check_readable(&self) -> Result<(), RejectReason> {
+        for (field, value) in &self.fields {
+            if let Some(reason) = unreadable_reason(value) {
+                return Err(RejectReason::for_field(self.source_key(field).unwrap_or(field), reason));
+            }
+        }
+        Ok(())
     }
 
     fn convert_field(
@@ -238,13 +384,15 @@ fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<St
     None
 }
 
-/// Removes and returns the value at `path`, which is a key or a dotted path into nested objects.
-fn take_nested(object: &mut JsonObject, path: &str) -> Option<Value> {
-    if let Some(value) = object.remove(path) {
-        return Some(value);
+/// Suggests the mapping for a record whose item ids seem to be inside a list.
+fn list_mapping_hint(unmapped: &JsonObject) -> Option<String> {
+    for (key, value) in unmapped {
+        let Some(Value::Object(element)) = value.get(0) else { continue };
+        let id_key = element.keys().find(|name| *name == "id" || columns::is_item_id_name(name));
+        let id_key = id_key.map_or("KEY", String::as_str);
+        return Some(format!("{key} is a list; --map item_id={key}.{id_key} makes an event of each element"));
     }
-    let (key, rest) = path.split_once('.')?;
-    take_nested(object.get_mut(key)?.as_object_mut()?, rest)
+    None
 }
 
 /// Parses a number that is written as text. Empty text is null.
@@ -323,11 +471,16 @@ mod tests {
         ObjectMapper { map: owned_pairs(map), ..ObjectMapper::default() }
     }
 
+    fn read_event(mapper: &ObjectMapper, line: &[u8]) -> Result<(Event, bool), RejectReason> {
+        let [mapped] = <[_; 1]>::try_from(mapper.read_events(parse(line))).unwrap();
+        mapped.map(|mapped| (mapped.event, mapped.is_rating))
+    }
+
     #[test]
     fn synonyms_map_a_review_to_an_event_and_unused_keys_are_reported() {
         let line = br#"{"rating":"5.0","title":"Good","asin":"B1","parent_asin":"B0","user_id":"j1","timestamp":1600000000,"ok":true}"#;
         let mapper = mapper_with(&[]);
-        let (event, is_rating) = mapper.read_event(parse(line)).unwrap();
+        let (event, is_rating) = read_event(&mapper, line).unwrap();
         assert_eq!(event.user_id, "j1");
         assert_eq!(event.item_id, "B0");
         assert_eq!(event.value, Some(5.0));
@@ -341,17 +494,17 @@ mod tests {
     fn an_explicit_map_reaches_nested_keys_and_overrides_synonyms() {
         let mapper = mapper_with(&[("user_id", "who.id"), ("item_id", "what")]);
         let line = br#"{"user_id":"no","who":{"id":7},"what":"x","price":3}"#;
-        let (event, is_rating) = mapper.read_event(parse(line)).unwrap();
+        let (event, is_rating) = read_event(&mapper, line).unwrap();
         assert_eq!(event.user_id, "7");
         assert_eq!(event.item_id, "x");
         assert!(!is_rating);
-        assert_eq!(mapper.read_event(parse(b"{}")).unwrap_err().field.as_deref(), Some("user_id"));
+        assert_eq!(read_event(&mapper, b"{}").unwrap_err().field.as_deref(), Some("user_id"));
     }
 
     #[test]
     fn a_context_and_a_position_may_be_written_as_text() {
         let line = br#"{"user_id":1.0,"item_id":"i","context":"{\"page\":\"home\"}","position":"3"}"#;
-        let (event, _) = mapper_with(&[]).read_event(parse(line)).unwrap();
+        let (event, _) = read_event(&mapper_with(&[]), line).unwrap();
         assert_eq!(event.user_id, "1");
         assert_eq!(event.context["page"], "home");
         assert_eq!(event.position, Some(3));

@@ -280,6 +280,11 @@ pub trait ImportSource: Send {
     fn warnings(&self) -> ImportWarnings {
         ImportWarnings::default()
     }
+    /// Returns true if the line of the last row has further rows, as a record with a list of items has. A reader that
+    /// resumes at the start of a line must not stop then.
+    fn has_more_rows_in_line(&self) -> bool {
+        false
+    }
     /// Returns the next row, or `None` at the end. After an error the source cannot be read any further.
     fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>, IngestError>;
 }

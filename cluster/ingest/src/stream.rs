@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::events::{EventDefaults, hash_field};
 use crate::json::{self, JsonObject};
 use crate::lines::MAX_LINE_BYTES;
-use crate::object_mapper::ObjectMapper;
+use crate::object_mapper::{MappedEvent, ObjectMapper};
 use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Event, Item, User};
@@ -75,18 +75,13 @@ impl EventStreamReader {
         Ok(EventStreamReader { mapper: format.mapper(), format })
     }
 
-    /// Fills in what the event at `index` of a message lacks, and validates it.
-    fn complete_event(
-        &self,
-        mut event: Event,
-        is_rating: bool,
-        message: &StreamMessage<'_>,
-        index: usize,
-    ) -> Result<Event, RejectReason> {
+    /// Fills in what an event of a message lacks, and validates it.
+    fn complete_event(&self, mapped: MappedEvent, message: &StreamMessage<'_>) -> Result<Event, RejectReason> {
+        let MappedEvent { mut event, is_rating, element } = mapped;
         let defaults = &self.format.defaults;
         let warnings = &self.mapper.warnings;
         if event.event_id.is_empty() {
-            event.event_id = derive_event_id(message, index);
+            event.event_id = derive_event_id(message, element.unwrap_or(0));
         }
         if event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating {
             warnings.record(format!("the event has no type, so it is of type {INTERACTION}, a like; see --type"));
@@ -107,8 +102,11 @@ impl StreamReader for EventStreamReader {
 
     fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Event, RejectReason>> {
         self.format.defaults.now_ms = now_ms;
-        let mapped = self.format.parse(message.value).and_then(|object| self.mapper.read_event(object));
-        vec![mapped.and_then(|(event, is_rating)| self.complete_event(event, is_rating, message, 0))]
+        let events = match self.format.parse(message.value) {
+            Ok(object) => self.mapper.read_events(object),
+            Err(reason) => return vec![Err(reason)],
+        };
+        events.into_iter().map(|mapped| self.complete_event(mapped?, message)).collect()
     }
 
     /// A later event with the same id replaces the value of an earlier one.
@@ -224,7 +222,7 @@ impl StreamFormat {
         ObjectMapper {
             map: self.map.clone(),
             timestamp_parser: self.defaults.timestamp_parser.clone(),
-            warnings: ImportWarnings::default(),
+            ..ObjectMapper::default()
         }
     }
 
@@ -275,6 +273,14 @@ mod tests {
 
     fn read_event(message: StreamMessage<'_>) -> Result<Event, RejectReason> {
         EventStreamReader::new(format(&[])).unwrap().read(&message, 1_700_000_000_000).remove(0)
+    }
+
+    #[test]
+    fn each_element_of_a_list_is_an_event_with_an_id_of_its_own() {
+        let mut reader = EventStreamReader::new(format(&[("item_id", "items.sku")])).unwrap();
+        let order = message(br#"{"user_id":"u","items":[{"sku":"a"},{"sku":"a"}]}"#);
+        let [first, second] = <[_; 2]>::try_from(reader.read(&order, 1_700_000_000_000)).unwrap();
+        assert_ne!(first.unwrap().event_id, second.unwrap().event_id);
     }
 
     #[test]

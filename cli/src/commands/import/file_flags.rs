@@ -8,6 +8,7 @@ use docent_ingest::entities::EntityReadOptions;
 use docent_ingest::events::EventDefaults;
 use docent_ingest::file::{self, InputFile};
 use docent_ingest::multi_item::MultiItemFormat;
+use docent_ingest::object_mapper::EventFormat;
 use docent_ingest::records::{self, QuoteStyle};
 use docent_ingest::time::{self, TimestampParser, TimestampUnit};
 use docent_ingest::{columns, folders};
@@ -52,6 +53,28 @@ impl From<QuotesFlag> for QuoteStyle {
             QuotesFlag::Doubled => QuoteStyle::Doubled,
             QuotesFlag::Backslash => QuoteStyle::Backslash,
             QuotesFlag::None => QuoteStyle::None,
+        }
+    }
+}
+
+/// The values of `--format` for events.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+pub(super) enum EventFormatFlag {
+    /// Recognized by their keys
+    #[default]
+    Auto,
+    /// Only --map and common names say where the fields are
+    Plain,
+    /// Rows that Google Analytics 4 has exported to BigQuery
+    Ga4,
+}
+
+impl From<EventFormatFlag> for EventFormat {
+    fn from(flag: EventFormatFlag) -> EventFormat {
+        match flag {
+            EventFormatFlag::Auto => EventFormat::Auto,
+            EventFormatFlag::Plain => EventFormat::Plain,
+            EventFormatFlag::Ga4 => EventFormat::Ga4,
         }
     }
 }

@@ -1,16 +1,18 @@
 //! The subcommands of `docent import` that read files of events, users or items.
 
-use super::file_flags::{DelimitedFileFlags, EventFlags, TextFlags};
+use super::file_flags::{DelimitedFileFlags, EventFlags, EventFormatFlag, TextFlags};
 use crate::error::{CliError, Result};
 use crate::import::attributes::preview_attributes;
 use crate::import::event_preview::preview_events;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::{BatchSender, ImportTarget};
+use crate::import::visitor_merges;
 use crate::path_arguments::LocationParser;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::events::{AdjacencyEventSource, JsonlEventSource};
 use docent_ingest::file::InputFile;
+use docent_ingest::ga4::VisitorLinks;
 use docent_ingest::multi_item::MultiItemFormat;
 use docent_ingest::properties::PropertyTableSource;
 use docent_ingest::row::{self, EntityUpdate, ImportEntity};
@@ -58,9 +60,16 @@ pub(super) enum FileCommand {
         /// Files, folders or s3:// URLs to import
         #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
         files: Vec<Location>,
-        /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
+        /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku. A key that leads
+        /// through a list, such as items.sku, makes an event of each element; items.0.sku takes the first
         #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
         map: Vec<(String, String)>,
+        /// Form of the records
+        #[arg(long, value_enum, default_value_t)]
+        format: EventFormatFlag,
+        /// Merge each visitor of a GA4 export into the account with which they logged in. Merges cannot be undone
+        #[arg(long)]
+        merge_visitors: bool,
         #[command(flatten)]
         text: TextFlags,
         #[command(flatten)]
@@ -139,10 +148,19 @@ pub(super) async fn import(
                 import_events(source, target, options, report).await?;
             }
         }
-        FileCommand::Jsonl { files, map, text, events } => {
+        FileCommand::Jsonl { files, map, format, merge_visitors, text, events } => {
+            if *merge_visitors && target.is_undo {
+                return Err(CliError::usage("merges cannot be undone").with_hint("leave out --merge-visitors"));
+            }
+            let visitor_links = merge_visitors.then(VisitorLinks::default);
             for input in text.open_files(files, report)? {
-                let source = JsonlEventSource::open(input, map, events.defaults(text)?)?;
+                let source = JsonlEventSource::open(input, map, events.defaults(text)?)?
+                    .with_format((*format).into())
+                    .with_visitor_links(visitor_links.clone());
                 import_events(source, target, options, report).await?;
+            }
+            if let Some(links) = visitor_links {
+                visitor_merges::run(target.cluster, links.take(), target.is_dry_run, report).await?;
             }
         }
         FileCommand::Users { files, delimited } => import_users(files, delimited, target, options, report).await?,

@@ -5,6 +5,7 @@
 
 use crate::file::InputFile;
 use crate::row::{ImportRecord, ImportSource, SourceRow};
+use docent_api::uploads::UploadFormat;
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 
 /// Reading stops after this many rejected rows, which bounds the size of a response.
@@ -25,15 +26,31 @@ pub(super) struct ChunkRows<T> {
     pub(super) lines_read: u64,
 }
 
-/// Reads rows from a source of `input` until a limit is reached or no whole row is left.
-pub(super) fn read_rows<S: ImportSource>(source: &mut S, input: &InputFile, limits: RowLimits) -> ChunkRows<S::Record> {
+/// Reads rows from a source of `input` until a limit is reached or no whole row is left. A line with several rows is
+/// read to its end even beyond a limit, because the next chunk starts with the next line.
+pub(super) fn read_rows<S: ImportSource>(
+    source: &mut S,
+    input: &InputFile,
+    format: UploadFormat,
+    limits: RowLimits,
+) -> ChunkRows<S::Record> {
     let mut rows = Vec::new();
     let mut lines_read = input.lines_read();
     let mut bytes = 0;
     let mut rejected_count = 0;
-    while rows.len() < limits.max_rows && bytes < limits.max_bytes && rejected_count < MAX_REJECTED_ROWS {
+    loop {
+        let is_full = rows.len() >= limits.max_rows || bytes >= limits.max_bytes || rejected_count >= MAX_REJECTED_ROWS;
+        if is_full && !source.has_more_rows_in_line() {
+            break;
+        }
         // Text in memory can fail to be read only because the chunk has ended.
-        let Ok(row) = source.next_row() else { break };
+        let Ok(row) = source.next_row() else {
+            // The JSON lines since the last row were whole and had no event. In a delimited file they start a row.
+            if format == UploadFormat::Jsonl {
+                lines_read = input.lines_read();
+            }
+            break;
+        };
         lines_read = input.lines_read();
         let Some(row) = row else { break };
         match &row.record {

@@ -13,7 +13,7 @@ use crate::object_mapper::{self, ObjectMapper};
 use crate::object_reader::ObjectReader;
 use crate::records::{self, QuoteStyle};
 use crate::time::{self, TimestampParser, TimestampUnit};
-use crate::{IngestError, folders};
+use crate::{IngestError, folders, ga4, nested};
 use bytes::Bytes;
 use docent_api::uploads::{
     ColumnUsage, ImportKind, PreviewColumn, PreviewField, UploadFormat, UploadOptions, UploadQuotes,
@@ -298,9 +298,21 @@ impl FileColumns {
         MovieLensFile::from_header(&self.names).filter(|_| has_default_dialect)
     }
 
+    fn is_ga4_export(&self, layout: &UploadLayout) -> bool {
+        layout.format == UploadFormat::Jsonl && ga4::is_export_row(&self.to_object(), &layout.dialect().map)
+    }
+
+    /// Returns an object that has the columns as its keys.
+    fn to_object(&self) -> JsonObject {
+        self.names.iter().map(|name| (name.clone(), Value::Null)).collect()
+    }
+
     /// Guesses the kind of the rows from the ids that they have. A plain `id` is an item's, unless the file's name
     /// suggests users.
     pub(super) fn detect_kind(&self, layout: &UploadLayout) -> Option<ImportKind> {
+        if self.is_ga4_export(layout) {
+            return Some(ImportKind::Events);
+        }
         let has_column = |fields: &[FieldSynonyms], field: &str| {
             let is_detected = ColumnMapping::from_header("", &self.names, fields, &[field], &[]).is_ok();
             is_detected || layout.options.map.contains_key(field)
@@ -338,9 +350,13 @@ impl FileColumns {
             for (field, _) in fields {
                 column_by_field.extend(mapping.column_name(field).map(|name| ((*field).to_owned(), name.to_owned())));
             }
+        } else if kind == ImportKind::Events && self.is_ga4_export(layout) {
+            columns::check_map(&map, fields)?;
+            column_by_field.extend(ga4::FIELD_KEYS.map(|(field, key)| (field.to_owned(), key.to_owned())));
+            column_by_field.extend(map);
         } else {
             columns::check_map(&map, fields)?;
-            let object: JsonObject = self.names.iter().map(|name| (name.clone(), Value::Null)).collect();
+            let object = self.to_object();
             column_by_field.extend(map.iter().cloned());
             column_by_field.extend(ObjectMapper { map, ..ObjectMapper::default() }.source_keys(object, fields));
         }
@@ -356,7 +372,13 @@ impl FileColumns {
     ) -> Vec<PreviewColumn> {
         let mut described = Vec::new();
         for (name, examples) in self.names.iter().zip(&self.examples) {
-            let field = fields.iter().find(|field| field.column.as_ref() == Some(name));
+            let is_source_of = |field: &&PreviewField| {
+                field.column.as_ref().is_some_and(|column| match layout.format {
+                    UploadFormat::Csv => column == name,
+                    UploadFormat::Jsonl => nested::starts_with_key(column, name),
+                })
+            };
+            let field = fields.iter().find(is_source_of);
             described.push(PreviewColumn {
                 name: name.clone(),
                 usage: if field.is_some() { ColumnUsage::Field } else { usage_of_unmapped(name, layout, kind) },

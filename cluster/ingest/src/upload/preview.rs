@@ -247,7 +247,7 @@ impl PreviewBuilder<'_> {
     /// Reads up to `max_rows` rows, and extrapolates how many the file has.
     fn read_sample<S: ImportSource>(&mut self, source: &mut S, max_rows: usize) -> Vec<SourceRow<S::Record>> {
         let limits = RowLimits { max_rows, max_bytes: MAX_PREVIEW_BYTES };
-        let ChunkRows { rows, lines_read } = chunk::read_rows(source, &self.input, limits);
+        let ChunkRows { rows, lines_read } = chunk::read_rows(source, &self.input, self.layout.format, limits);
         let read_bytes = chunk::length_of_lines(&self.head, lines_read, self.layout.encoding());
         self.preview.sampled_rows = rows.len() as u64;
         self.preview.estimated_rows =

@@ -9,6 +9,7 @@ use crate::entities::{self, EntitySource};
 use crate::error::IngestError;
 use crate::events::JsonlEventSource;
 use crate::file::InputFile;
+use crate::nested::MAX_LIST_ELEMENTS;
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::{ImportKind, MAX_CHUNK_BYTES, UploadFormat};
@@ -24,8 +25,6 @@ use std::ops::Range;
 const MAX_HEADER_BYTES: usize = 256 << 10;
 /// No shorter chunk is asked for, except at the end of the file.
 const MIN_CHUNK_BYTES: usize = 256 << 10;
-/// The rows of one chunk are stored as one batch.
-const BATCH_LIMITS: RowLimits = RowLimits { max_rows: MAX_BATCH_SIZE, max_bytes: MAX_BATCH_BYTES };
 
 /// Reads the rows of an uploaded file, one chunk after the other.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,7 +51,6 @@ pub enum UploadRows {
 }
 
 /// The source that `docent import` uses for a kind and a format.
-#[expect(clippy::large_enum_variant, reason = "a request has only one source")]
 pub(super) enum UploadSource {
     CsvEvents(CsvEventSource),
     JsonlEvents(JsonlEventSource),
@@ -164,12 +162,19 @@ impl UploadReader {
         })
     }
 
+    /// Returns the limits that make the rows of one chunk fit into one batch.
+    fn batch_limits(&self) -> RowLimits {
+        let may_have_lists = self.kind == ImportKind::Events && self.layout.format == UploadFormat::Jsonl;
+        let room_for_last_line = if may_have_lists { MAX_LIST_ELEMENTS } else { 0 };
+        RowLimits { max_rows: MAX_BATCH_SIZE - room_for_last_line, max_bytes: MAX_BATCH_BYTES }
+    }
+
     fn read_events(
         &mut self,
         mut source: impl ImportSource<Record = Event>,
         text: &ChunkText<'_>,
     ) -> Result<Vec<SourceRow<Event>>> {
-        let rows = chunk::read_rows(&mut source, &text.input, BATCH_LIMITS);
+        let rows = chunk::read_rows(&mut source, &text.input, self.layout.format, self.batch_limits());
         text.warnings.record_all(source.warnings().counts());
         self.advance(rows, text.data)
     }
@@ -180,7 +185,7 @@ impl UploadReader {
         text: &ChunkText<'_>,
         schema: &Schema,
     ) -> Result<Vec<SourceRow<EntityUpdate<T>>>> {
-        let rows = chunk::read_rows(&mut source, &text.input, BATCH_LIMITS);
+        let rows = chunk::read_rows(&mut source, &text.input, self.layout.format, self.batch_limits());
         text.warnings.record_all(source.warnings().counts());
         let rows = self.advance(rows, text.data)?;
         let mut converter = AttributeConverter::with_formats(
@@ -215,7 +220,7 @@ impl UploadReader {
         self.line_count += data_line_count;
 
         // The aim is a chunk that is a little longer than a batch, so that few bytes are sent twice.
-        let has_filled_batch = rows.len() == BATCH_LIMITS.max_rows;
+        let has_filled_batch = rows.len() >= self.batch_limits().max_rows;
         let was_cut_short = read_bytes > 0 && read_bytes < data.len() / 2;
         let wanted_bytes = if has_filled_batch || was_cut_short { read_bytes / 4 * 5 } else { 2 * data.len() };
         self.next_chunk_bytes = wanted_bytes.clamp(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES);

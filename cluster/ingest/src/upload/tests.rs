@@ -9,6 +9,7 @@ use crate::warnings::ImportWarnings;
 use docent_api::uploads::{ColumnUsage, ImportKind, ImportPreview, MAX_CHUNK_BYTES, UploadOptions, UploadedFile};
 use docent_proto::v1::Event;
 use docent_types::Result;
+use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::schema::Schema;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -93,6 +94,30 @@ fn json_lines_give_the_same_rows_however_they_are_divided() {
     let whole = read_rows(&mut JsonlEventSource::open(input, &[], event_defaults()).unwrap());
     for chunk_bytes in 1..=content.len() {
         assert_eq!(join_events(upload(content, json!({}), chunk_bytes, &ImportWarnings::default()).unwrap()), whole);
+    }
+}
+
+#[test]
+fn a_ga4_export_gives_the_same_rows_and_counts_however_it_is_divided() {
+    let line = |name: &str, item_count: usize| {
+        let items: Vec<Value> = (0..item_count).map(|number| json!({"item_id": number})).collect();
+        let row = json!({
+            "event_name": name, "event_timestamp": "1714564800123456", "user_pseudo_id": "1.2", "user_id": null,
+            "items": items,
+        });
+        format!("{row}\n")
+    };
+    // The purchases are more than a batch, whose limit falls inside a line.
+    let content = line("view_item", 1) + &line("page_view", 0).repeat(20) + &line("purchase", 700).repeat(15);
+    let (_dir, input) = temp_input(&content);
+    let mut whole = JsonlEventSource::open(input, &[], event_defaults()).unwrap();
+    let whole_rows = read_rows(&mut whole);
+    for chunk_bytes in [500, content.len()] {
+        let warnings = ImportWarnings::default();
+        let chunks = upload(content.as_bytes(), json!({}), chunk_bytes, &warnings).unwrap();
+        assert!(chunks.iter().all(|chunk| matches!(chunk, UploadRows::Events(rows) if rows.len() <= MAX_BATCH_SIZE)));
+        assert_eq!(join_events(chunks), whole_rows);
+        assert_eq!(warnings.counts(), crate::row::ImportSource::warnings(&whole).counts());
     }
 }
 

@@ -92,6 +92,7 @@ pub mod training;
 pub mod user_query;
 pub mod user_snapshots;
 
+pub use docent_shard::left_catalog_expiry_ms;
 pub use settings::NodeSettings;
 pub use startup::Node;
 

@@ -33,6 +33,12 @@ pub(crate) fn overload_rejection(index: u32) -> RejectedUpdate {
     RejectedUpdate { index, error: Error::overloaded("the records are too large to be updated in one write", 0) }
 }
 
+/// Returns the expiry that marks an item as missing from a file of the whole catalog: the earliest that is valid with
+/// its `available_from_ms`, or the start of 1970. An import that gives the item a title removes it (decision 0086).
+pub fn left_catalog_expiry_ms(available_from_ms: Option<i64>) -> i64 {
+    available_from_ms.map_or(0, |from_ms| from_ms.saturating_add(1))
+}
+
 /// The undo log of one item.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UndoRecord {
@@ -285,6 +291,11 @@ impl ItemShard {
             });
 
             let mut item = if options.replace { Item::stub(item_id.clone()) } else { before.item.clone() };
+            // A file of stock levels or prices may still list an item that the shop no longer has.
+            let is_described = matches!(change.title, Some(Some(_)));
+            if is_described && item.expires_ms == Some(left_catalog_expiry_ms(item.available_from_ms)) {
+                item.expires_ms = None;
+            }
             change.apply_to(&mut item);
             if let Err(error) = item.validate() {
                 outcome.rejected.push(RejectedUpdate { index, error });

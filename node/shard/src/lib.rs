@@ -82,6 +82,7 @@ pub mod view;
 pub use digest::ShardDigest;
 pub use history::{EventInterpretation, Interaction, LikeEvent, UserHistoryView};
 pub use item::ItemShard;
+pub use item_import::left_catalog_expiry_ms;
 pub use user::UserShard;
 pub use view::{InMemoryView, StateView, Transaction, WriteBatch};
 

@@ -1,5 +1,5 @@
-//! Fuzzes the readers of `docent import` for CSV and JSON lines, and those of uploads and streams. The first line of an
-//! input names the reader, or holds the options of an upload.
+//! Fuzzes the readers of `docent import` for CSV, JSON lines and shop feeds, and those of uploads and streams. The
+//! first line of an input names the reader, or holds the options of an upload.
 
 use crate::choose_parser;
 use docent_api::uploads::{UploadOptions, UploadedFile};
@@ -7,6 +7,7 @@ use docent_ingest::Result;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::entities::{self, EntityReadOptions};
 use docent_ingest::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
+use docent_ingest::feeds::{self, FeedOptions};
 use docent_ingest::file::InputFile;
 use docent_ingest::records::QuoteStyle;
 use docent_ingest::row::ImportSource;
@@ -55,6 +56,15 @@ pub(crate) fn run(input: &[u8]) {
         "events.jsonl" => read_all(JsonlEventSource::open(input, &[], defaults)),
         "items.jsonl" => read_all(entities::open_items_jsonl(input, &EntityReadOptions::default())),
         "users.jsonl" => read_all(entities::open_users_jsonl(input, &EntityReadOptions::default())),
+        "lists.jsonl" => {
+            let map = [("item_id", "a.b.id"), ("type", "a.type"), ("value", "a.0.b.1")];
+            let map = map.map(|(field, path)| (field.to_owned(), path.to_owned()));
+            read_all(JsonlEventSource::open(input, &map, defaults));
+        }
+        "feed" => {
+            let Ok(Some(feed)) = feeds::detect(&input, &CsvDialect::default()) else { return };
+            read_all(feeds::open(input, feed.format, &FeedOptions { now_ms: NOW_MS, ..FeedOptions::default() }));
+        }
         "adjacency" => read_all(AdjacencyEventSource::open(input, defaults)),
         _ => {}
     }

@@ -71,6 +71,7 @@ mod retention;
 mod round_trip;
 mod schedule;
 mod sharding;
+mod shop_feeds;
 mod smoke;
 mod splits;
 mod stale_data_dirs;

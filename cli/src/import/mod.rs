@@ -13,6 +13,7 @@
 //! | [`registry`] | the cluster's import registry |
 //! | [`undo`] | undoing an import by its number |
 //! | [`visitor_merges`] | merging the visitors of an analytics export into their accounts |
+//! | [`whole_catalog`] | hiding the items that the files of a whole catalog lack |
 //! | [`report`] | rejected lines and the final summary |
 
 pub mod attributes;
@@ -27,6 +28,7 @@ pub mod sender;
 mod tests;
 pub mod undo;
 pub mod visitor_merges;
+pub mod whole_catalog;
 
 use crate::error::CliError;
 use docent_ingest::IngestError;

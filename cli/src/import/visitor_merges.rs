@@ -52,7 +52,7 @@ pub async fn run(
             Ok(MergeOutcome::Skipped(reason)) => warnings.record(format!("the visitor is not merged: {reason}")),
             Err(error) => {
                 let hint = "the events are imported, but not all visitors are merged; run the same import again, with \
-                            a key that has the role personal_data";
+                            a key that has the role personal-data";
                 return Err(CliError::from(error).with_hint(hint));
             }
         }

@@ -1,11 +1,13 @@
 //! Reads items and users from delimited files, JSON Lines and Parquet, with one record per entity.
 
-use crate::columns::{self, ColumnMapping};
+use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::convert;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
-use crate::item_fields::{NAMELESS_CATEGORIES_WARNING, parse_categories, parse_taken_down};
+use crate::item_fields::{
+    NAMELESS_CATEGORIES_WARNING, PUBLISHED_STATUS_WARNING, is_published_status, parse_categories, parse_taken_down,
+};
 use crate::json::JsonObject;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
@@ -37,12 +39,32 @@ enum EntityReader<T> {
         records: DelimitedReader,
         columns: ColumnMapping,
         attribute_columns: Vec<(String, usize)>,
+        id_field: &'static str,
         parse: CsvEntityParser<T>,
     },
     Jsonl {
         reader: ObjectReader,
+        id_field: FieldSynonyms,
         parse: JsonEntityParser<T>,
     },
+    /// A format whose lines are not one entity each, such as a shop's feed.
+    Custom(Box<dyn EntityRowReader<T>>),
+}
+
+/// One entity as it was parsed, before it is validated.
+pub(crate) struct EntityRow<T> {
+    pub(crate) line: u64,
+    /// The entity's id, if it could be read. It is known for many lines that are rejected.
+    pub(crate) id: Option<String>,
+    pub(crate) update: Result<EntityUpdate<T>, RejectReason>,
+}
+
+/// Parses the entities of a format of its own. [`EntitySource`] validates them and warns of repeated ids.
+pub(crate) trait EntityRowReader<T>: Send {
+    /// As [`ImportSource::plan_notes`].
+    fn plan_notes(&self) -> Vec<String>;
+    /// Returns the next entity, or `None` at the end.
+    fn next_row(&mut self) -> Result<Option<EntityRow<T>>>;
 }
 
 /// One record of a delimited file, with what is needed to read it.
@@ -72,6 +94,7 @@ pub struct EntitySource<T> {
     /// The hashes of the ids that have been read, for the warning about duplicates.
     seen_ids: HashSet<u64>,
     hasher: RandomState,
+    rejected_id: Option<String>,
 }
 
 /// Validates an item, and returns a warning if its dates keep it from being recommended now.
@@ -100,7 +123,11 @@ pub fn open_items_csv(input: InputFile, options: &EntityReadOptions) -> Result<E
 /// Opens a JSON Lines or Parquet file of items. Unmapped keys become attributes.
 pub fn open_items_jsonl(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
     columns::check_map(&options.dialect.map, &columns::ITEM_FIELDS)?;
-    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, parse: ObjectMapper::read_item };
+    let reader = EntityReader::Jsonl {
+        reader: ObjectReader::open(&input)?,
+        id_field: columns::ITEM_FIELDS[0],
+        parse: ObjectMapper::read_item,
+    };
     Ok(EntitySource::new(input, reader, validate_item, options))
 }
 
@@ -112,7 +139,11 @@ pub fn open_users_csv(input: InputFile, options: &EntityReadOptions) -> Result<E
 /// Opens a JSON Lines or Parquet file of users. Unmapped keys become attributes.
 pub fn open_users_jsonl(input: InputFile, options: &EntityReadOptions) -> Result<EntitySource<User>> {
     columns::check_map(&options.dialect.map, &columns::USER_FIELDS)?;
-    let reader = EntityReader::Jsonl { reader: ObjectReader::open(&input)?, parse: ObjectMapper::read_user };
+    let reader = EntityReader::Jsonl {
+        reader: ObjectReader::open(&input)?,
+        id_field: columns::USER_FIELDS[0],
+        parse: ObjectMapper::read_user,
+    };
     Ok(EntitySource::new(input, reader, validate_user, options))
 }
 
@@ -121,18 +152,30 @@ pub fn open_movielens_movies(input: InputFile) -> Result<EntitySource<Item>> {
     open_csv(input, &EntityReadOptions::default(), &columns::ITEM_FIELDS, "item_id", movie_from_row, validate_item)
 }
 
+/// Creates the source of the items that `reader` parses from `input`, and that it reports `warnings` about.
+pub(crate) fn open_item_rows(
+    input: InputFile,
+    reader: Box<dyn EntityRowReader<Item>>,
+    validate: EntityValidator<Item>,
+    warnings: ImportWarnings,
+) -> EntitySource<Item> {
+    let mut source = EntitySource::new(input, EntityReader::Custom(reader), validate, &EntityReadOptions::default());
+    source.mapper.warnings = warnings;
+    source
+}
+
 fn open_csv<T: ImportEntity>(
     input: InputFile,
     options: &EntityReadOptions,
-    fields: &[columns::FieldSynonyms],
-    id_field: &str,
+    fields: &[FieldSynonyms],
+    id_field: &'static str,
     parse: CsvEntityParser<T>,
     validate: EntityValidator<T>,
 ) -> Result<EntitySource<T>> {
     let mut records = options.dialect.open_records(&input)?;
     let columns = options.dialect.read_columns(&input, &mut records, fields, &[id_field])?;
     let attribute_columns = columns.unmapped_columns();
-    let reader = EntityReader::Csv { records, columns, attribute_columns, parse };
+    let reader = EntityReader::Csv { records, columns, attribute_columns, id_field, parse };
     Ok(EntitySource::new(input, reader, validate, options))
 }
 
@@ -148,7 +191,39 @@ impl<T: ImportEntity> EntitySource<T> {
             timestamp_parser: options.timestamp_parser.clone(),
             ..ObjectMapper::default()
         };
-        EntitySource { input, reader, validate, mapper, seen_ids: HashSet::new(), hasher: RandomState::new() }
+        EntitySource {
+            input,
+            reader,
+            validate,
+            mapper,
+            seen_ids: HashSet::new(),
+            hasher: RandomState::new(),
+            rejected_id: None,
+        }
+    }
+
+    fn parse_next(&mut self) -> Result<Option<EntityRow<T>>> {
+        match &mut self.reader {
+            EntityReader::Csv { records, columns, attribute_columns, id_field, parse } => {
+                let record =
+                    records.next_record().map_err(|error| IngestError::read_failed(self.input.name(), &error))?;
+                let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
+                let fields = match fields.and_then(|fields| columns.check_field_count(&fields).map(|()| fields)) {
+                    Ok(fields) => fields,
+                    Err(reason) => return Ok(Some(EntityRow { line, id: None, update: Err(reason) })),
+                };
+                let ObjectMapper { timestamp_parser, warnings, .. } = &self.mapper;
+                let update =
+                    parse(&TableRow { columns, attribute_columns, fields: &fields, timestamp_parser, warnings });
+                Ok(Some(EntityRow { line, id: columns.cell(&fields, id_field).map(str::to_owned), update }))
+            }
+            EntityReader::Jsonl { reader, id_field, parse } => {
+                let Some(SourceRow { line, record }) = reader.next_object()? else { return Ok(None) };
+                let id = record.as_ref().ok().and_then(|object| self.mapper.read_id(object, *id_field));
+                Ok(Some(EntityRow { line, id, update: record.and_then(|object| parse(&self.mapper, object)) }))
+            }
+            EntityReader::Custom(reader) => reader.next_row(),
+        }
     }
 
     /// Validates a parsed update and records its warnings.
@@ -225,7 +300,12 @@ impl TableRow<'_> {
 }
 
 pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, RejectReason> {
-    let published_ms = row.published_ms()?;
+    let published = row.columns.column_name("published").zip(row.cell("published"));
+    let is_published_a_status = published.is_some_and(|(column, value)| is_published_status(column, value));
+    if is_published_a_status {
+        row.warnings.record(PUBLISHED_STATUS_WARNING);
+    }
+    let published_ms = if is_published_a_status { None } else { row.published_ms()? };
     let categories = parse_categories(row.cell("categories").unwrap_or_default());
     let are_categories_readable = categories.is_some();
     if !are_categories_readable {
@@ -242,9 +322,11 @@ pub(crate) fn item_from_row(row: &TableRow<'_>) -> Result<EntityUpdate<Item>, Re
         is_taken_down: row.cell("is_taken_down").map_or(Ok(false), parse_taken_down)?,
         ..Item::default()
     });
-    // Unreadable categories are left as they are stored, and not removed like empty ones.
-    update.remove_empty_fields(|field| {
-        row.columns.has_cell(row.fields, field) && (field != "categories" || are_categories_readable)
+    // A field whose cell is not used is left as it is stored, and not removed like an empty one.
+    update.remove_empty_fields(|field| match field {
+        "categories" if !are_categories_readable => false,
+        "published" if is_published_a_status => false,
+        _ => row.columns.has_cell(row.fields, field),
     });
     Ok(update)
 }
@@ -286,33 +368,27 @@ impl<T: ImportEntity> ImportSource for EntitySource<T> {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        let EntityReader::Csv { columns, .. } = &self.reader else { return Vec::new() };
-        vec![format!("{}: {}", self.input.name(), columns::describe_mapping(&columns.mapped_fields()))]
+        match &self.reader {
+            EntityReader::Csv { columns, .. } => {
+                vec![format!("{}: {}", self.input.name(), columns::describe_mapping(&columns.mapped_fields()))]
+            }
+            EntityReader::Jsonl { .. } => Vec::new(),
+            EntityReader::Custom(reader) => reader.plan_notes(),
+        }
     }
 
     fn warnings(&self) -> ImportWarnings {
         self.mapper.warnings.clone()
     }
 
+    fn rejected_id(&self) -> Option<&str> {
+        self.rejected_id.as_deref()
+    }
+
     fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<T>>>> {
-        let (line, update) = match &mut self.reader {
-            EntityReader::Csv { records, columns, attribute_columns, parse } => {
-                let record =
-                    records.next_record().map_err(|error| IngestError::read_failed(self.input.name(), &error))?;
-                let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
-                let update = fields.and_then(|fields| {
-                    columns.check_field_count(&fields)?;
-                    let ObjectMapper { timestamp_parser, warnings, .. } = &self.mapper;
-                    parse(&TableRow { columns, attribute_columns, fields: &fields, timestamp_parser, warnings })
-                });
-                (line, update)
-            }
-            EntityReader::Jsonl { reader, parse } => {
-                let Some(SourceRow { line, record }) = reader.next_object()? else { return Ok(None) };
-                (line, record.and_then(|object| parse(&self.mapper, object)))
-            }
-        };
+        let Some(EntityRow { line, id, update }) = self.parse_next()? else { return Ok(None) };
         let record = update.and_then(|update| self.check_update(update));
+        self.rejected_id = id.filter(|id| record.is_err() && !id.is_empty());
         Ok(Some(SourceRow { line, record }))
     }
 }
@@ -390,5 +466,19 @@ mod tests {
         let warnings = source.warnings();
         assert_eq!(read_entities(source).len(), 3);
         assert_eq!(warnings.counts().into_values().collect::<Vec<_>>(), [1]);
+    }
+
+    #[test]
+    fn a_status_in_the_column_published_is_not_taken_for_a_time() {
+        let (_dir, table) = temp_input("id,Published\na,1\nb,-1\nc,TRUE\n");
+        let (_dir, objects) = temp_input("{\"id\":\"a\",\"published\":true}\n");
+        let options = EntityReadOptions::default();
+        for mut source in [open_items_csv(table, &options).unwrap(), open_items_jsonl(objects, &options).unwrap()] {
+            for row in crate::test_support::read_rows(&mut source) {
+                let update = row.record.unwrap();
+                assert_eq!((update.record.published_ms, update.removed_fields), (None, Vec::new()));
+            }
+            assert!(source.warnings().counts().contains_key(PUBLISHED_STATUS_WARNING));
+        }
     }
 }

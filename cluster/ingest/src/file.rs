@@ -181,6 +181,11 @@ impl InputFile {
         InputFile { partition, ..self }
     }
 
+    /// Returns the text encoding, if one was set.
+    pub(crate) fn encoding(&self) -> Option<&'static Encoding> {
+        self.encoding
+    }
+
     pub fn partition(&self) -> &[PartitionColumn] {
         &self.partition
     }
@@ -229,6 +234,11 @@ impl InputFile {
             FileFormat::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file)?),
         };
         Ok(decompressed)
+    }
+
+    /// Returns true for a file that is compressed as a whole, with gzip or zstd.
+    pub(crate) fn is_compressed(&self) -> bool {
+        matches!(self.format, FileFormat::Gzip | FileFormat::Zstd)
     }
 
     /// Returns true for a Parquet file, which has rows and no lines.

@@ -11,6 +11,15 @@ const NO_GENRES_MARKER: &str = "(no genres listed)";
 
 pub(crate) const NAMELESS_CATEGORIES_WARNING: &str = "the categories are not used: they are objects without a name";
 
+pub(crate) const PUBLISHED_STATUS_WARNING: &str =
+    "published holds a status and not a time, so it is not used and hides nothing; set expires_at to hide an item";
+
+/// Returns true if a column with this name and value says whether an item is published, and not when.
+pub(crate) fn is_published_status(column: &str, value: &str) -> bool {
+    let is_status = cells::parse_flag(value).is_some() || matches!(value, "-1" | "2");
+    is_status && column.eq_ignore_ascii_case("published")
+}
+
 /// Reads a printed list, or names separated by `|`. Returns `None` for a list of objects without names.
 pub(crate) fn parse_categories(text: &str) -> Option<Vec<String>> {
     let names = match cells::parse_list(text) {

@@ -37,6 +37,8 @@
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`entities`] | items and users from files with one record per entity |
 //! | [`properties`] | items from tables with one line per property |
+//! | [`feeds`] | items from the exports of Shopify and WooCommerce, and from Google Merchant feeds |
+//! | [`item_files`] | choosing the reader for each file of items |
 //! | [`upload`] | reading a file that arrives in chunks |
 //! | [`stream`] | reading the messages of a stream, such as a Kafka topic |
 //! | `error`, [`messages`] | errors that end the reading of a source, and the formatting of counts and times |
@@ -51,11 +53,13 @@ mod delta;
 pub mod entities;
 mod error;
 pub mod events;
+pub mod feeds;
 pub mod file;
 pub mod file_system;
 pub mod folders;
 pub mod ga4;
 mod item_fields;
+pub mod item_files;
 pub mod json;
 pub mod lines;
 pub mod messages;

@@ -65,6 +65,11 @@ impl LineReader {
         LineReader { lines_read, ..self }
     }
 
+    /// Returns the text of a reader that has not been used yet, for a format that does not consist of lines.
+    pub(crate) fn into_text(self) -> Box<dyn BufRead + Send> {
+        self.input
+    }
+
     /// Puts lines back, to be read again in their order.
     pub fn push_back_lines(&mut self, lines: impl DoubleEndedIterator<Item = InputLine>) {
         for line in lines.rev() {

@@ -181,6 +181,13 @@ impl ObjectMapper {
     /// Converts an object to an item update. Unmapped keys become attributes.
     pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
         let mut mapped = self.map_fields(object, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
+        let published = mapped.fields.get("published").and_then(json::attribute_text);
+        if let (Some(key), Some(value)) = (mapped.source_key("published"), published)
+            && item_fields::is_published_status(key, &value)
+        {
+            self.warnings.record(item_fields::PUBLISHED_STATUS_WARNING);
+            mapped.fields.remove("published");
+        }
         mapped.convert_field("published", |value| self.parse_year_or_time(value))?;
         for field in ["available_from", "expires_at"] {
             mapped.convert_field(field, |value| self.parse_time(value))?;
@@ -220,6 +227,17 @@ impl ObjectMapper {
             }
         }
         mapped.into_update(json::user_from_object, &self.warnings)
+    }
+
+    /// Returns the id of the item or user that an object describes, without checking the rest of it.
+    pub(crate) fn read_id(&self, object: &JsonObject, (field, synonyms): FieldSynonyms) -> Option<String> {
+        let mapped_path = self.map.iter().find(|(mapped, _)| mapped == field).map(|(_, path)| path.clone());
+        let path = mapped_path.or_else(|| find_key(object, field, synonyms))?;
+        match nested::get(object, &path)? {
+            Value::String(id) => Some(id.clone()),
+            Value::Number(number) => json::integer_digits(number).ok(),
+            _ => None,
+        }
     }
 
     /// Returns the `(field, key)` pairs by which an object would be read.

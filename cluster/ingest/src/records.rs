@@ -45,6 +45,7 @@ pub struct DelimitedReader {
     /// Columns that are appended to every record.
     partition: Vec<PartitionColumn>,
     is_header_next: bool,
+    max_record_lines: usize,
     /// The number of the last line that was found not to close an open quote. Remembering it keeps a file in which
     /// every line opens a quote from being searched again for each line.
     searched_until: u64,
@@ -59,6 +60,7 @@ impl DelimitedReader {
             quotes,
             partition: Vec::new(),
             is_header_next: false,
+            max_record_lines: MAX_RECORD_LINES,
             searched_until: 0,
         }
     }
@@ -67,6 +69,12 @@ impl DelimitedReader {
     #[must_use]
     pub fn with_partition(self, partition: &[PartitionColumn], has_header: bool) -> DelimitedReader {
         DelimitedReader { partition: partition.to_vec(), is_header_next: has_header, ..self }
+    }
+
+    /// Changes the number of lines after which a quote counts as unclosed.
+    #[must_use]
+    pub(crate) fn with_max_record_lines(self, max_record_lines: usize) -> DelimitedReader {
+        DelimitedReader { max_record_lines, ..self }
     }
 
     fn append_partition_columns(&mut self, mut fields: Vec<String>) -> Result<Vec<String>, RejectReason> {
@@ -110,7 +118,7 @@ impl DelimitedReader {
     fn parse_multiline_record(&mut self, first: &InputLine) -> std::io::Result<Result<Vec<String>, RejectReason>> {
         let mut lines_searched = self.searched_until.saturating_sub(first.number) as usize;
         let mut bytes = first.bytes.len() + self.lines.peeked_bytes(lines_searched);
-        while lines_searched < MAX_RECORD_LINES && bytes < MAX_RECORD_BYTES {
+        while lines_searched < self.max_record_lines && bytes < MAX_RECORD_BYTES {
             let Some(next) = self.lines.peek(lines_searched)? else { break };
             let Ok(text) = next.text() else { break };
             lines_searched += 1;

@@ -285,8 +285,48 @@ pub trait ImportSource: Send {
     fn has_more_rows_in_line(&self) -> bool {
         false
     }
+    /// Returns the id of the item or user of the last row, if that row was rejected and its id could still be read.
+    fn rejected_id(&self) -> Option<&str> {
+        None
+    }
     /// Returns the next row, or `None` at the end. After an error the source cannot be read any further.
     fn next_row(&mut self) -> Result<Option<SourceRow<Self::Record>>, IngestError>;
+}
+
+impl<S: ImportSource + ?Sized> ImportSource for Box<S> {
+    type Record = S::Record;
+
+    fn name(&self) -> &str {
+        (**self).name()
+    }
+
+    fn total_size(&self) -> u64 {
+        (**self).total_size()
+    }
+
+    fn position(&self) -> u64 {
+        (**self).position()
+    }
+
+    fn plan_notes(&self) -> Vec<String> {
+        (**self).plan_notes()
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        (**self).warnings()
+    }
+
+    fn has_more_rows_in_line(&self) -> bool {
+        (**self).has_more_rows_in_line()
+    }
+
+    fn rejected_id(&self) -> Option<&str> {
+        (**self).rejected_id()
+    }
+
+    fn next_row(&mut self) -> Result<Option<SourceRow<S::Record>>, IngestError> {
+        (**self).next_row()
+    }
 }
 
 /// Warns of an id such as `101.0`. It is kept as written, because text is never reinterpreted.

@@ -1,6 +1,7 @@
 //! The subcommands of `docent import` that read files of events, users or items.
 
 use super::file_flags::{DelimitedFileFlags, EventFlags, EventFormatFlag, TextFlags};
+use super::items::{self, ItemFlags};
 use crate::error::{CliError, Result};
 use crate::import::attributes::preview_attributes;
 use crate::import::event_preview::preview_events;
@@ -11,13 +12,12 @@ use crate::import::visitor_merges;
 use crate::path_arguments::LocationParser;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::events::{AdjacencyEventSource, JsonlEventSource};
-use docent_ingest::file::InputFile;
 use docent_ingest::ga4::VisitorLinks;
+use docent_ingest::item_files::has_json_objects;
 use docent_ingest::multi_item::MultiItemFormat;
-use docent_ingest::properties::PropertyTableSource;
 use docent_ingest::row::{self, EntityUpdate, ImportEntity};
 use docent_ingest::time::TimestampParser;
-use docent_ingest::{columns, entities, folders};
+use docent_ingest::{columns, entities};
 use docent_proto::v1::Event;
 use docent_storage::Location;
 use std::fmt;
@@ -54,8 +54,8 @@ pub(super) enum FileCommand {
         #[command(flatten)]
         events: EventFlags,
     },
-    /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms; unknown fields are
-    /// counted and skipped
+    /// Import events from JSON Lines, with the field names of POST /v1/events or common synonyms, or from a GA4
+    /// export; unknown fields are counted and skipped
     Jsonl {
         /// Files, folders or s3:// URLs to import
         #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
@@ -85,13 +85,16 @@ pub(super) enum FileCommand {
         delimited: DelimitedFileFlags,
     },
     /// Import items from JSON Lines or CSV (item_id, title, categories separated by |, description, published, other
-    /// columns as attributes; or one property per line). Take-down marks are applied
+    /// columns as attributes; or one property per line), from a Shopify or WooCommerce export, or from a Google
+    /// Merchant feed. Take-down marks are applied
     Items {
         /// Files, folders or s3:// URLs to import; .jsonl, .ndjson and .json are read as JSON Lines, others as CSV
         #[arg(required = true, value_name = "FILE", value_parser = LocationParser)]
         files: Vec<Location>,
         #[command(flatten)]
         delimited: DelimitedFileFlags,
+        #[command(flatten)]
+        items: ItemFlags,
     },
 }
 
@@ -164,7 +167,10 @@ pub(super) async fn import(
             }
         }
         FileCommand::Users { files, delimited } => import_users(files, delimited, target, options, report).await?,
-        FileCommand::Items { files, delimited } => import_items(files, delimited, target, options, report).await?,
+        FileCommand::Items { files, delimited, items } => {
+            let inputs = delimited.text.open_files(files, report)?;
+            items::import(inputs, delimited, items, target, options, report).await?;
+        }
     }
     Ok(())
 }
@@ -189,36 +195,6 @@ async fn import_users(
     Ok(())
 }
 
-/// Imports items. Property tables are imported last and together, because one item's properties may span several files.
-async fn import_items(
-    files: &[Location],
-    delimited: &DelimitedFileFlags,
-    target: &ImportTarget<'_>,
-    options: PipelineOptions,
-    report: &mut ImportReport,
-) -> Result<()> {
-    let read_options = delimited.read_options()?;
-    let timestamp_parser = &read_options.timestamp_parser;
-    let mut property_tables = Vec::new();
-    for input in delimited.text.open_files(files, report)? {
-        let source = if has_json_objects(&input) {
-            entities::open_items_jsonl(input, &read_options)?
-        } else if let Some(columns) = PropertyTableSource::detect_columns(&input, &read_options)? {
-            property_tables.push((input, columns));
-            continue;
-        } else {
-            entities::open_items_csv(input, &read_options)?
-        };
-        import_entities("items", source, timestamp_parser, target, options, report).await?;
-    }
-
-    if !property_tables.is_empty() {
-        let source = PropertyTableSource::new(property_tables, read_options.clone());
-        import_entities("items", source, timestamp_parser, target, options, report).await?;
-    }
-    Ok(())
-}
-
 /// Previews how the cluster will interpret the events, then imports them.
 pub(super) async fn import_events<S>(
     source: S,
@@ -236,7 +212,7 @@ where
 }
 
 /// Previews how the attributes of users or items will be stored, then imports them. `kind` names them in the report.
-async fn import_entities<T, S>(
+pub(super) async fn import_entities<T, S>(
     kind: &'static str,
     source: S,
     timestamp_parser: &TimestampParser,
@@ -256,9 +232,4 @@ where
         "fields that the file lacks are kept unless --replace is given; an empty cell or a null removes a value"
     });
     pipeline::run(kind, source, target, options, report).await
-}
-
-/// Returns true for JSON Lines and for Parquet, whose rows are read as JSON objects too.
-fn has_json_objects(input: &InputFile) -> bool {
-    input.is_parquet() || folders::is_json_lines(input.path())
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `file_flags` | the flags that describe the format of a file |
 //! | `files` | the subcommands that read files of events, users or items |
+//! | `items` | the import of items: tables, shop feeds and whole catalogs |
 //! | `datasets` | known public datasets and the generated one |
 //! | `full_export` | the directory that `docent export all` writes |
 
@@ -11,6 +12,7 @@ mod datasets;
 mod file_flags;
 mod files;
 mod full_export;
+mod items;
 
 pub use datasets::{import_generated, import_movielens};
 pub use file_flags::{EventFlags, TextFlags};

@@ -6,8 +6,10 @@ use super::reader::{UploadReader, UploadSource, check_chunk_length};
 use super::to_api_error;
 use crate::attributes::{PREVIEW_RECORDS, describe_attribute_types};
 use crate::convert::{AttributeConverter, AttributeFormats};
+use crate::csv::CsvDialect;
 use crate::entities::EntitySource;
 use crate::error::IngestError;
+use crate::feeds;
 use crate::file::InputFile;
 use crate::messages::{format_count, pluralize};
 use crate::preview::MAX_PREVIEW_BYTES;
@@ -44,8 +46,8 @@ pub struct InspectedUpload {
 /// Previews the import of a file that starts with `head`. `now_ms` bounds future timestamps.
 ///
 /// # Errors
-/// `Invalid` for a bad option, for a `head` that is empty or too long, and for a file that is not plain text. Whatever
-/// other options could solve is reported as the preview's problem instead.
+/// `Invalid` for a bad option, for a `head` that is empty or too long, for a file that is not plain text, and for a
+/// shop's feed that cannot be read in chunks. Whatever other options could solve is reported as the preview's problem instead.
 pub fn inspect_upload(
     file: UploadedFile,
     options: UploadOptions,
@@ -56,6 +58,7 @@ pub fn inspect_upload(
     let layout = UploadLayout::detect(file, options, &head)?;
     check_chunk_length(&head, layout.file.size_bytes)?;
     let input = layout.head_input(&head).map_err(to_api_error)?;
+    refuse_feed_that_needs_whole_file(&layout, &input).map_err(to_api_error)?;
     let preview = empty_preview(&layout);
     let mut builder = PreviewBuilder { layout, head, input, schema, now_ms, preview, inferred_types: BTreeMap::new() };
     let reader = match builder.inspect() {
@@ -69,6 +72,20 @@ pub fn inspect_upload(
         builder.preview.skip_reason = Some("this does not look like a table of events, items or users".to_owned());
     }
     Ok(InspectedUpload { preview: builder.preview, reader, inferred_types: builder.inferred_types })
+}
+
+/// Refuses XML, and the exports in which one product takes several rows, which a chunk could separate. They are looked
+/// for whatever the options say, because reading them as ordinary tables would store wrong items.
+fn refuse_feed_that_needs_whole_file(layout: &UploadLayout, input: &InputFile) -> Result<(), IngestError> {
+    let dialect = CsvDialect { has_header: true, ..layout.dialect() };
+    let is_table = layout.format == UploadFormat::Csv;
+    let detected = feeds::detect(input, &dialect)?;
+    let Some(feed) = detected.filter(|feed| feed.is_xml || (is_table && !feed.has_independent_rows())) else {
+        return Ok(());
+    };
+    let kind = if feed.is_xml { "XML".to_owned() } else { format!("a {}", feed.format.title) };
+    Err(IngestError::unreadable(format!("{} is {kind}, which must be read whole and cannot be uploaded", input.name()))
+        .with_hint("import it with `docent import items FILE`"))
 }
 
 fn empty_preview(layout: &UploadLayout) -> ImportPreview {
@@ -119,7 +136,7 @@ impl PreviewBuilder<'_> {
             self.preview.notes.push(format!("the option {name} does not apply to this file, and is ignored"));
         }
 
-        let source = UploadSource::open(&self.layout, kind, self.input.clone(), self.now_ms)?;
+        let source = UploadSource::open(&self.layout, kind, self.input.clone(), self.schema, self.now_ms)?;
         let mut reader = UploadReader::new(self.layout.clone(), kind, &self.head, self.input.lines_read())?;
         reader.attribute_formats = self.sample(source);
         if self.preview.sampled_rows == 0 {

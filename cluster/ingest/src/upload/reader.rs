@@ -8,6 +8,7 @@ use crate::csv::CsvEventSource;
 use crate::entities::{self, EntitySource};
 use crate::error::IngestError;
 use crate::events::JsonlEventSource;
+use crate::feeds::{self, FeedOptions};
 use crate::file::InputFile;
 use crate::nested::MAX_LIST_ELEMENTS;
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
@@ -63,6 +64,7 @@ impl UploadSource {
         layout: &UploadLayout,
         kind: ImportKind,
         input: InputFile,
+        schema: &Schema,
         now_ms: i64,
     ) -> Result<UploadSource, IngestError> {
         let options = layout.entity_options();
@@ -77,7 +79,14 @@ impl UploadSource {
             (ImportKind::Items, _) if layout.movielens_file == Some(MovieLensFile::Movies) => {
                 UploadSource::Items(entities::open_movielens_movies(input)?)
             }
-            (ImportKind::Items, UploadFormat::Csv) => UploadSource::Items(entities::open_items_csv(input, &options)?),
+            (ImportKind::Items, UploadFormat::Csv) => match feeds::detect(&input, &options.dialect)? {
+                Some(feed) => {
+                    let product_attribute = schema.product_attribute.clone();
+                    let options = FeedOptions { entity: options, kept_columns: Vec::new(), product_attribute, now_ms };
+                    UploadSource::Items(feeds::open(input, feed.format, &options)?)
+                }
+                None => UploadSource::Items(entities::open_items_csv(input, &options)?),
+            },
             (ImportKind::Items, UploadFormat::Jsonl) => {
                 UploadSource::Items(entities::open_items_jsonl(input, &options)?)
             }
@@ -152,7 +161,8 @@ impl UploadReader {
         check_chunk_length(data, remaining_bytes)?;
         let text = [&self.header, chunk::line_feed(self.layout.encoding()), data].concat();
         let input = self.layout.input(text.into(), data.len() as u64 == remaining_bytes).map_err(to_api_error)?;
-        let source = UploadSource::open(&self.layout, self.kind, input.clone(), now_ms).map_err(to_api_error)?;
+        let source =
+            UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
         let text = ChunkText { input, data, warnings };
         Ok(match source {
             UploadSource::CsvEvents(source) => UploadRows::Events(self.read_events(source, &text)?),

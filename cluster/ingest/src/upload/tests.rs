@@ -122,6 +122,19 @@ fn a_ga4_export_gives_the_same_rows_and_counts_however_it_is_divided() {
 }
 
 #[test]
+fn a_merchant_table_is_read_as_a_feed_and_other_feeds_name_the_command() {
+    let table = b"id\tprice\tavailability\na\t1 EUR\tin stock\nb\t2 EUR\tout of stock\n";
+    let chunks = upload(table, json!({}), 25, &ImportWarnings::default()).unwrap();
+    let Some(UploadRows::Items(rows)) = chunks.last() else { panic!("{chunks:?} has no items") };
+    assert_eq!(rows[0].record.as_ref().unwrap().record.attributes["in_stock"], "false");
+
+    for content in ["Handle,Title,Variant Price\na,A,1\n", "ID,Visibility in catalog\n1,hidden\n", "<rss></rss>"] {
+        let error = inspect("feed", content.as_bytes(), json!({"kind": "items"})).unwrap_err();
+        assert!(error.message.contains("`docent import items FILE`"), "{error}");
+    }
+}
+
+#[test]
 fn the_first_rows_decide_the_format_of_an_attribute_for_all_chunks() {
     // By itself, `no` could be a country.
     let chunks = upload(b"id,gift\na,yes\nb,no\n", json!({}), 6, &ImportWarnings::default()).unwrap();

@@ -1,0 +1,271 @@
+//! Recognizes the format of a feed by its header, and finds the column of each field.
+
+use super::FeedContext;
+use super::formats::{
+    DIMENSION, FEED_FORMATS, FeedField, FeedFormat, MAPPABLE_FIELDS, WOOCOMMERCE, WOOCOMMERCE_ADDITIONS,
+    WOOCOMMERCE_ORDER,
+};
+use crate::columns::{self, ColumnMapping};
+use crate::error::{IngestError, Result};
+use crate::messages::shorten_quote;
+use docent_types::limits::MAX_NAME_BYTES;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// The highest number of an option that is looked for.
+const MAX_OPTIONS: usize = 20;
+/// The most unused columns that a note names.
+const MAX_LISTED_COLUMNS: usize = 100;
+
+/// Returns the form in which names are compared: `g:image_link` and `Image Link` are both `imagelink`.
+fn normalize(name: &str) -> String {
+    let name = name.trim_start_matches("g:");
+    name.chars().filter(|character| character.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// Turns the name of a column or an option into one that filters can use without quotes, such as `shoe_size`.
+pub(super) fn attribute_name(name: &str) -> String {
+    let name = name.trim_start_matches("g:").to_lowercase();
+    let words: Vec<&str> = name.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let name = words.join("_");
+    name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned()
+}
+
+/// The index of each column, by its normalized name.
+struct ColumnIndexes(HashMap<String, usize>);
+
+impl ColumnIndexes {
+    fn new(header: &[String], format: &FeedFormat) -> ColumnIndexes {
+        let mut indexes = HashMap::new();
+        for (index, name) in header.iter().enumerate() {
+            indexes.entry(normalize(name)).or_insert(index);
+        }
+        if format.name == WOOCOMMERCE.name {
+            for (index, name) in woocommerce_names(header).into_iter().enumerate() {
+                indexes.entry(normalize(name)).or_insert(index);
+            }
+        }
+        indexes.remove("");
+        ColumnIndexes(indexes)
+    }
+
+    fn get(&self, name: &str) -> Option<usize> {
+        self.0.get(&normalize(name)).copied()
+    }
+
+    /// Returns the columns of each field that the header has, in the format's order of preference.
+    fn find_fields(&self, format: &FeedFormat) -> BTreeMap<FeedField, Vec<usize>> {
+        let mut fields = BTreeMap::new();
+        for (field, names) in format.columns {
+            let indexes: Vec<usize> = names.iter().filter_map(|name| self.get(name)).collect();
+            if !indexes.is_empty() {
+                fields.insert(*field, indexes);
+            }
+        }
+        fields
+    }
+
+    /// Returns the columns of the name and the value of each option.
+    fn find_options(&self, format: &FeedFormat) -> Vec<OptionColumns> {
+        let mut options = Vec::new();
+        for number in 1..=MAX_OPTIONS {
+            for (name, value) in format.option_columns {
+                let [name, value] = [name, value].map(|pattern| self.get(&pattern.replace("{}", &number.to_string())));
+                if let (Some(name), Some(value)) = (name, value) {
+                    options.push(OptionColumns { name, value });
+                }
+            }
+        }
+        options
+    }
+}
+
+/// Returns the English names of the first columns of a complete WooCommerce export in any language, or none for another
+/// header. Such an export has four adjacent columns whose names end in a unit, at a position that gives its version.
+fn woocommerce_names(header: &[String]) -> Vec<&'static str> {
+    for missing_count in 0..=WOOCOMMERCE_ADDITIONS.len() {
+        let missing = &WOOCOMMERCE_ADDITIONS[..missing_count];
+        let names: Vec<&str> = WOOCOMMERCE_ORDER.into_iter().filter(|name| !missing.contains(name)).collect();
+        let has_units_in_place =
+            names.iter().zip(header).all(|(name, column)| (*name == DIMENSION) == column.ends_with([')', '）']));
+        if header.len() >= names.len() && has_units_in_place {
+            return names;
+        }
+    }
+    Vec::new()
+}
+
+/// Returns the format that a header belongs to, if any.
+pub(super) fn recognize(header: &[String]) -> Option<&'static FeedFormat> {
+    FEED_FORMATS.into_iter().find(|format| {
+        let indexes = ColumnIndexes::new(header, format);
+        let fields = indexes.find_fields(format);
+        let has_signature = format.signatures.iter().any(|set| set.iter().all(|field| fields.contains_key(field)));
+        let is_distinct = format.distinctive_columns.is_empty()
+            || format.distinctive_columns.iter().any(|name| indexes.get(name).is_some());
+        has_signature && is_distinct && !(format.keeps_other_columns && is_better_read_plain(header, &fields))
+    })
+}
+
+/// Returns true if an ordinary import would find a field for which the feed's format has no column. Names such as `id`
+/// and `price` are also those of files that are no feeds, whose `name` or `genres` must not become attributes.
+fn is_better_read_plain(header: &[String], feed_fields: &BTreeMap<FeedField, Vec<usize>>) -> bool {
+    let Ok(plain) = ColumnMapping::from_header("", header, &columns::ITEM_FIELDS, &[], &[]) else { return false };
+    let has_docent_id = plain.column_name("item_id").is_some_and(|name| normalize(name) == "itemid");
+    let mut content_fields = MAPPABLE_FIELDS.iter().filter(|(_, field)| *field != FeedField::ChosenId);
+    let has_further_field =
+        content_fields.any(|(name, field)| plain.has_field(name) && !feed_fields.contains_key(field));
+    has_docent_id || has_further_field || plain.has_field("is_taken_down")
+}
+
+/// Checks that `--map` names only fields that a feed can take from another column.
+pub(super) fn check_map(map: &[(String, String)]) -> Result<()> {
+    map.iter().try_for_each(|(field, column)| mappable_field(field, column).map(drop))
+}
+
+fn mappable_field(name: &str, column: &str) -> Result<FeedField> {
+    match MAPPABLE_FIELDS.iter().find(|(mappable, _)| *mappable == name) {
+        Some((_, field)) => Ok(*field),
+        None => {
+            let names = MAPPABLE_FIELDS.map(|(name, _)| name).join(", ");
+            Err(IngestError::invalid_options(format!("--map {name}={column}: a shop's feed has no field {name:?}"))
+                .with_hint(format!("its fields are {names}; --format plain reads it as an ordinary table")))
+        }
+    }
+}
+
+/// The columns of one option, such as the size.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OptionColumns {
+    pub(super) name: usize,
+    pub(super) value: usize,
+}
+
+/// What each column of a feed holds.
+#[derive(Debug)]
+pub(super) struct FeedColumns {
+    header: Vec<String>,
+    fields: BTreeMap<FeedField, Vec<usize>>,
+    /// The columns that are copied, each with the name of its attribute.
+    pub(super) attributes: Vec<(String, usize)>,
+    pub(super) options: Vec<OptionColumns>,
+    /// Whether the chosen id is that of a variant, in a format whose items are otherwise whole products.
+    pub(super) has_variant_ids: bool,
+}
+
+impl FeedColumns {
+    /// Finds the format's columns in a header, and applies the user's choices.
+    ///
+    /// # Errors
+    /// No column holds the id, or the options name a field or a column that does not exist.
+    pub(super) fn resolve(context: &FeedContext, header: Vec<String>) -> Result<FeedColumns> {
+        let format = context.format;
+        let indexes = ColumnIndexes::new(&header, format);
+        let mut fields = indexes.find_fields(format);
+        let mut has_variant_ids = false;
+        for (name, column) in &context.options.entity.dialect.map {
+            let field = mappable_field(name, column)?;
+            let index = find_named_column(context, &header, &indexes, column)?;
+            if field == FeedField::ChosenId {
+                if fields.get(&FeedField::Id).is_some_and(|own| own.contains(&index)) {
+                    continue;
+                }
+                has_variant_ids = format.variant_id_columns.iter().any(|name| indexes.get(name) == Some(index));
+            }
+            fields.insert(field, vec![index]);
+        }
+
+        let options = indexes.find_options(format);
+        let mut columns = FeedColumns { header, fields, attributes: Vec::new(), options, has_variant_ids };
+        columns.check_has_id(context)?;
+        for (attribute, names) in format.attribute_columns {
+            let index = names.iter().find_map(|name| indexes.get(name));
+            columns.attributes.extend(index.map(|index| ((*attribute).to_owned(), index)));
+        }
+        let mut copied = if format.keeps_other_columns { columns.unused_indexes() } else { Vec::new() };
+        for column in &context.options.kept_columns {
+            copied.push(find_named_column(context, &columns.header, &indexes, column)?);
+        }
+        for index in copied {
+            columns.attributes.push((attribute_name(&columns.header[index]), index));
+        }
+        Ok(columns)
+    }
+
+    fn check_has_id(&self, context: &FeedContext) -> Result<()> {
+        if context.format.variants.id_fields().iter().any(|field| self.has(*field)) {
+            return Ok(());
+        }
+        let first_line = shorten_quote(&self.header.join(","));
+        let FeedContext { name, format, .. } = context;
+        Err(IngestError::invalid_options(format!(
+            "{name} lacks the id of a {}: its first line is: {first_line}",
+            format.title
+        ))
+        .with_hint("export the file with all columns, or read it as an ordinary table with --format plain"))
+    }
+
+    pub(super) fn header(&self) -> &[String] {
+        &self.header
+    }
+
+    pub(super) fn has(&self, field: FeedField) -> bool {
+        self.fields.contains_key(&field)
+    }
+
+    pub(super) fn has_stock(&self) -> bool {
+        self.has(FeedField::Availability) || self.has(FeedField::Quantity)
+    }
+
+    /// Returns the name of a field's first column, for messages.
+    pub(super) fn name(&self, field: FeedField) -> &str {
+        self.fields.get(&field).map_or("id", |indexes| &self.header[indexes[0]])
+    }
+
+    /// Returns a field's text in a row, which may be empty, or `None` if the file has no column for it.
+    pub(super) fn cell<'a>(&self, cells: &'a [String], field: FeedField) -> Option<&'a str> {
+        let mut texts = self.fields.get(&field)?.iter().map(|index| cell_text(&cells[*index]));
+        Some(texts.find(|text| !text.is_empty()).unwrap_or_default())
+    }
+
+    /// Returns a field's text in a row, unless it is empty or the file has no column for it.
+    pub(super) fn filled_cell<'a>(&self, cells: &'a [String], field: FeedField) -> Option<&'a str> {
+        self.cell(cells, field).filter(|text| !text.is_empty())
+    }
+
+    fn unused_indexes(&self) -> Vec<usize> {
+        let mut used: BTreeSet<usize> = self.fields.values().flatten().copied().collect();
+        used.extend(self.attributes.iter().map(|(_, index)| *index));
+        used.extend(self.options.iter().flat_map(|option| [option.name, option.value]));
+        (0..self.header.len()).filter(|index| !used.contains(index) && !self.header[*index].is_empty()).collect()
+    }
+
+    /// Lists the columns that are not used, if there are any.
+    pub(super) fn describe_unused(&self) -> Option<String> {
+        let unused = self.unused_indexes();
+        let mut names: Vec<String> =
+            unused.iter().take(MAX_LISTED_COLUMNS).map(|index| shorten_quote(&self.header[*index])).collect();
+        if unused.len() > MAX_LISTED_COLUMNS {
+            names.push(format!("{} more", unused.len() - MAX_LISTED_COLUMNS));
+        }
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+}
+
+/// Finds a column that the user has given by its name, or by its number counted from 1.
+fn find_named_column(context: &FeedContext, header: &[String], indexes: &ColumnIndexes, column: &str) -> Result<usize> {
+    let by_name = header.iter().position(|name| name == column).or_else(|| indexes.get(column));
+    let by_number = column.parse::<usize>().ok().filter(|number| (1..=header.len()).contains(number));
+    by_name.or(by_number.map(|number| number - 1)).ok_or_else(|| {
+        IngestError::invalid_options(format!("{} has no column {column:?}", context.name))
+            .with_hint(format!("its columns are {}", header.join(", ")))
+    })
+}
+
+/// Trims a cell, and removes the apostrophe that keeps a spreadsheet from reading it as a number or a formula.
+pub(super) fn cell_text(cell: &str) -> &str {
+    let text = cell.trim();
+    match text.strip_prefix('\'') {
+        Some(rest) if rest.starts_with(['=', '+', '-', '@']) || rest.bytes().all(|byte| byte.is_ascii_digit()) => rest,
+        _ => text,
+    }
+}

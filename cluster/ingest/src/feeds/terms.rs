@@ -1,0 +1,208 @@
+//! Reads what a variant costs and whether it can be ordered.
+
+use super::formats::FeedField;
+use super::offer::{Offer, RowReader};
+use crate::cells;
+use crate::time::TimestampParser;
+use docent_types::schema::attribute::parse_number;
+
+/// WooCommerce writes the hour without a leading zero.
+const SALE_TIME_FORMAT: &str = "%Y-%m-%d %H:%M:%S";
+/// No price is longer. The limit keeps the lowest prices of a whole file small.
+const MAX_PRICE_BYTES: usize = 40;
+
+/// An amount of money.
+#[derive(Clone, Debug)]
+struct Amount {
+    /// A plain decimal number, with the digits as they were written.
+    text: String,
+    value: f64,
+    currency: Option<&'static str>,
+}
+
+/// What a variant costs.
+#[derive(Clone, Debug)]
+pub(super) struct Pricing {
+    /// What a buyer pays now.
+    current: Amount,
+    /// The price without the reduction, if there is one.
+    regular: Option<Amount>,
+}
+
+impl Pricing {
+    /// Returns the cheaper of two prices, either of which may be missing.
+    pub(super) fn lower(first: Option<Pricing>, second: Option<Pricing>) -> Option<Pricing> {
+        first.into_iter().chain(second).min_by(|a, b| a.current.value.total_cmp(&b.current.value))
+    }
+}
+
+/// Whether a variant can be ordered. The order is from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Availability {
+    OutOfStock,
+    Preorder,
+    Backorder,
+    InStock,
+}
+
+impl Availability {
+    /// Reads the words of all formats. Some feeds have spaces in place of the underscores.
+    fn parse(text: &str) -> Option<Availability> {
+        match text.to_lowercase().replace([' ', '_', '-'], "").as_str() {
+            "instock" | "limitedavailability" | "1" => Some(Availability::InStock),
+            "outofstock" | "discontinued" | "0" => Some(Availability::OutOfStock),
+            "preorder" => Some(Availability::Preorder),
+            "backorder" | "onbackorder" | "availablefororder" => Some(Availability::Backorder),
+            _ => None,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Availability::OutOfStock => "out_of_stock",
+            Availability::Preorder => "preorder",
+            Availability::Backorder => "backorder",
+            Availability::InStock => "in_stock",
+        }
+    }
+}
+
+/// The stock of a variant, or of all variants of a product.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stock {
+    /// `None` if the row does not say.
+    availability: Option<Availability>,
+    /// The number of pieces, or `None` if the shop does not count them.
+    quantity: Option<u64>,
+}
+
+impl Stock {
+    /// Returns the stock of a product that has both variants.
+    pub(super) fn combine(self, other: Stock) -> Stock {
+        let quantity = self.quantity.into_iter().chain(other.quantity).reduce(u64::saturating_add);
+        Stock { availability: self.availability.max(other.availability), quantity }
+    }
+}
+
+impl RowReader<'_> {
+    /// Returns a row's price, or `None` if it has none that can be read.
+    pub(super) fn read_pricing(self, cells: &[String]) -> Option<Pricing> {
+        let price = self.read_amount(cells, FeedField::Price)?;
+        let sale_price = self.read_amount(cells, FeedField::SalePrice);
+        // Some generators of feeds write 0 where there is no sale.
+        let sale_price = sale_price.filter(|sale| sale.value > 0.0 && sale.value < price.value);
+        if let Some(sale_price) = sale_price
+            && self.is_sale_running(cells)
+        {
+            let currency = sale_price.currency.or(price.currency);
+            return Some(Pricing { current: Amount { currency, ..sale_price }, regular: Some(price) });
+        }
+        let regular = self.read_amount(cells, FeedField::CompareAtPrice).filter(|regular| regular.value > price.value);
+        Some(Pricing { current: price, regular })
+    }
+
+    fn read_amount(self, cells: &[String], field: FeedField) -> Option<Amount> {
+        let text = self.columns.filled_cell(cells, field)?;
+        let amount = parse_amount(text, self.context.format.has_ungrouped_prices);
+        if amount.is_none() {
+            let column = self.columns.name(field);
+            self.warn(format!("{column} is not an unambiguous price and is not used; write it as 1299.00 EUR"));
+        }
+        amount
+    }
+
+    fn is_sale_running(self, cells: &[String]) -> bool {
+        let (start, end) = match self.columns.filled_cell(cells, FeedField::SalePeriod) {
+            Some(period) => period.split_once('/').unwrap_or((period, "")),
+            None => (
+                self.columns.cell(cells, FeedField::SaleStart).unwrap_or_default(),
+                self.columns.cell(cells, FeedField::SaleEnd).unwrap_or_default(),
+            ),
+        };
+        let mut parser: TimestampParser = self.context.options.entity.timestamp_parser.clone();
+        parser.formats.push(SALE_TIME_FORMAT.to_owned());
+        let start_ms = if start.is_empty() { Ok(i64::MIN) } else { parser.parse(start) };
+        let end_ms = if end.is_empty() { Ok(i64::MAX) } else { parser.parse(end) };
+        let (Ok(start_ms), Ok(end_ms)) = (start_ms, end_ms) else {
+            self.warn("the period of the sale cannot be read, so the regular price is used");
+            return false;
+        };
+        (start_ms..=end_ms).contains(&self.context.options.now_ms)
+    }
+
+    pub(super) fn read_stock(self, cells: &[String]) -> Stock {
+        let is_tracked = self.columns.cell(cells, FeedField::InventoryTracker) != Some("");
+        // The quantity is negative if more was sold than there is, and a word if a variation shares its parent's stock.
+        let quantity = self.columns.cell(cells, FeedField::Quantity).and_then(parse_number).filter(|_| is_tracked);
+        let quantity = quantity.map(|quantity| quantity.max(0.0).ceil() as u64);
+        let availability = match self.columns.cell(cells, FeedField::Availability) {
+            Some("") => None,
+            Some(word) => self.read_availability(word),
+            None if quantity != Some(0) => Some(Availability::InStock),
+            None if self.can_oversell(cells) => Some(Availability::Backorder),
+            None => Some(Availability::OutOfStock),
+        };
+        Stock { availability, quantity }
+    }
+
+    fn read_availability(self, word: &str) -> Option<Availability> {
+        let flag =
+            cells::parse_flag(word).map(|flag| if flag { Availability::InStock } else { Availability::OutOfStock });
+        let availability = Availability::parse(word).or(flag);
+        if availability.is_none() {
+            let column = self.columns.name(FeedField::Availability);
+            self.warn(format!("{column} is not in_stock, out_of_stock, preorder or backorder, and is not used"));
+        }
+        availability
+    }
+
+    fn can_oversell(self, cells: &[String]) -> bool {
+        let policy = self.columns.cell(cells, FeedField::OversellPolicy).unwrap_or_default();
+        policy.eq_ignore_ascii_case("continue") || cells::parse_flag(policy) == Some(true)
+    }
+
+    /// Sets or removes the attributes of the price, unless the file has no column for it.
+    pub(super) fn set_pricing(self, offer: &mut Offer, pricing: Option<&Pricing>) {
+        if !self.columns.has(FeedField::Price) {
+            return;
+        }
+        let current = pricing.map(|pricing| &pricing.current);
+        let regular = pricing.and_then(|pricing| pricing.regular.as_ref());
+        self.set_attribute(offer, "price", current.map_or("", |amount| &amount.text));
+        self.set_attribute(offer, "regular_price", regular.map_or("", |amount| &amount.text));
+        match current {
+            Some(Amount { currency: Some(currency), .. }) => self.set_attribute(offer, "price_currency", currency),
+            Some(_) => {}
+            None => self.set_attribute(offer, "price_currency", ""),
+        }
+    }
+
+    /// Sets or removes the attributes of the stock, unless the file has no column for it.
+    pub(super) fn set_stock(self, offer: &mut Offer, stock: Stock) {
+        if !self.columns.has_stock() {
+            return;
+        }
+        let can_be_ordered = stock.availability.map(|availability| availability != Availability::OutOfStock);
+        self.set_attribute(offer, "availability", stock.availability.map_or("", Availability::name));
+        self.set_attribute(offer, "in_stock", &can_be_ordered.map(|flag| flag.to_string()).unwrap_or_default());
+        if self.columns.has(FeedField::Quantity) {
+            self.set_attribute(offer, "stock", &stock.quantity.map(|count| count.to_string()).unwrap_or_default());
+        }
+    }
+}
+
+/// Reads `9.90`, `9,90` or `9.90 EUR`. If `is_ungrouped`, a comma is the decimal sign even in `1,299`.
+fn parse_amount(text: &str, is_ungrouped: bool) -> Option<Amount> {
+    if text.len() > MAX_PRICE_BYTES {
+        return None;
+    }
+    let plain = if is_ungrouped { text.replacen(',', ".", 1) } else { text.to_owned() };
+    let (text, currency) = if parse_number(&plain).is_some() {
+        (plain, None)
+    } else if let Some(price) = cells::parse_price(text).or_else(|| cells::parse_price(&text.to_uppercase())) {
+        (price.amount, Some(price.currency))
+    } else {
+        (cells::parse_amount(text, "")?, None)
+    };
+    Some(Amount { value: parse_number(&text)?, text, currency })
+}

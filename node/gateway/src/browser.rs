@@ -151,6 +151,7 @@ pub(crate) fn redact_error(error: Error) -> Error {
     let is_about_scenario = ["filter", "boost", "reserve", "caps"].iter().any(|rule| field.starts_with(rule));
     let message = match error.kind {
         ErrorKind::Invalid if is_about_scenario => "the scenario is invalid; request it with a secret key to see why",
+        ErrorKind::Conflict if field == "event_types" => return error,
         ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => {
             return error;
         }

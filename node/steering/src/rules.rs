@@ -10,7 +10,7 @@ use crate::value_kinds::AttributeComparison;
 use docent_types::rules::{BusinessRules, Cap, Pin, Reserve};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
-use docent_types::{Error, Result};
+use docent_types::{Error, ErrorKind, Result};
 
 /// The business rules of one request. [`BusinessRules`] describes the settings.
 #[derive(Clone, Debug, Default)]
@@ -107,7 +107,7 @@ impl CompiledRules {
     /// user, whom the pipeline knows only by pseudonym.
     ///
     /// # Errors
-    /// `Invalid` for the field `exclude_own`.
+    /// `Conflict` for the field `exclude_own`.
     pub fn check_owner_attribute(&self, declared: &AttributeTypes) -> Result<()> {
         let (Some(name), Some(operand)) = (&self.options.exclude_own, &self.owner_attribute) else { return Ok(()) };
         if operand.field.value_type(declared) == Some(AttributeType::User) {
@@ -117,7 +117,7 @@ impl CompiledRules {
             "exclude_own needs an item attribute of the type user; add `{name} = \"user\"` to [item_attributes] with \
              `docent schema apply`, and then write the items again"
         );
-        Err(Error::invalid("exclude_own", message))
+        Err(Error::new(ErrorKind::Conflict, message).with_field_prefix("exclude_own"))
     }
 
     /// Passes each text with which a rule compares an attribute of the type `user` through `replace`.

@@ -66,7 +66,7 @@ impl UserListCall {
     /// Returns true if this kind of error says that the model version has not learned from orders. That is a valid
     /// response to a request for items bought together.
     pub fn is_absent_on_error(&self, error_kind: &str) -> bool {
-        matches!(self.list, UserListKind::BoughtTogether { .. }) && error_kind == "unsupported"
+        matches!(self.list, UserListKind::BoughtTogether { .. }) && error_kind == "conflict"
     }
 
     fn row_body(&self) -> Value {

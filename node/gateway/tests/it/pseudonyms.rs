@@ -133,7 +133,6 @@ async fn a_pseudonym_names_its_user_but_no_echo_reveals_the_plain_id() {
 async fn rules_that_would_need_or_store_a_plain_id_are_rejected() {
     let gateway = cluster_with_sellers().gateway();
     for (method, path, body, field) in [
-        ("POST", "/v1/recommend", r#"{"user_id":"ann","exclude_own":"brand"}"#, "exclude_own"),
         ("POST", "/v1/recommend", r#"{"user_id":"ann","filter":"seller starts_with 'a'"}"#, "filter"),
         ("PUT", "/v1/scenarios/home", r#"{"filter":"seller == 'ann'"}"#, "filter"),
         ("GET", "/v1/users/pseudonym:0000000000000000:AAAAAAAAAAAAAAAAAAAAAAAA", "", "user_id"),

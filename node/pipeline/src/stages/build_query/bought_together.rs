@@ -12,7 +12,7 @@ use docent_types::{Error, ErrorKind, ItemId, Result};
 /// Returns the query for `cart`, or `None` with a warning that says why there is none.
 ///
 /// # Errors
-/// `Unsupported` if the model version has not learned from orders.
+/// `Conflict` if the model version has not learned from orders.
 pub(super) async fn model_query(
     context: &QueryContext<'_, impl PipelineBackend>,
     version: u64,
@@ -46,7 +46,7 @@ pub(super) async fn model_query(
             // The original message reads like an outage, because it lists every replica that was tried.
             let message =
                 format!("model version {version} has not learned from orders; train with plain `docent train`");
-            Err(Error::new(ErrorKind::Unsupported, message))
+            Err(Error::new(ErrorKind::Conflict, message))
         }
         Err(error) => {
             report.coverage.record_missing_user_state(context.backend.item_shard(first_item_id)?);

@@ -5,12 +5,12 @@ use crate::context::QueryContext;
 use crate::report::QueryReport;
 use crate::stages::load_user::UserContext;
 use docent_proto::internal::shard::{PurchasesRequest, PurchasesResponse, ShardRequest, ShardResponse};
-use docent_types::{Error, Result};
+use docent_types::{Error, ErrorKind, Result};
 
 /// Returns the user's purchases. There are none if the user's shard does not respond, which the coverage reports.
 ///
 /// # Errors
-/// `Invalid` for an event type that the schema does not declare.
+/// `Conflict` for an event type that the schema does not declare.
 pub(super) async fn read_purchases(
     context: &QueryContext<'_, impl PipelineBackend>,
     user: &UserContext,
@@ -20,7 +20,7 @@ pub(super) async fn read_purchases(
     if let Some(name) = event_types.into_iter().flatten().find(|name| !context.schema().types.contains_key(*name)) {
         let message =
             format!("the schema does not declare the event type {name}; `docent schema show` lists the types");
-        return Err(Error::invalid("event_types", message));
+        return Err(Error::new(ErrorKind::Conflict, message).with_field_prefix("event_types"));
     }
     let Some(resolved) = &user.resolved else { return Ok(PurchasesResponse::default()) };
 

@@ -81,7 +81,11 @@ const KINDS: [(ErrorKind, &str); 14] = [
     (ErrorKind::NotLeader, "Nothing was done; send it again later, or to another node."),
     (ErrorKind::WrongShard, "Nothing was done; send it again later, or to another node."),
     (ErrorKind::Unavailable, "Nothing was done; send it again later, or to another node."),
-    (ErrorKind::DeadlineExceeded, "The request timed out; a read is safe to retry."),
+    (
+        ErrorKind::DeadlineExceeded,
+        "The request timed out; a read is safe to retry. This kind and `unavailable` have the status 408 if a list \
+         misses its own `deadline_ms` of at most 250.",
+    ),
     (ErrorKind::Unknown, "The outcome of a write is unknown; retry it, keeping the same `event_id` for each event."),
     (ErrorKind::Corrupt, "Stored bytes failed their checksum."),
     (ErrorKind::Internal, "A bug in Docent."),

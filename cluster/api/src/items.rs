@@ -49,9 +49,11 @@ pub struct Item {
     pub attributes: Attributes,
     /// Whether the item is taken down, which hides it from all recommendations until it is restored.
     #[serde(default, deserialize_with = "read_only::flag", skip_serializing_if = "Option::is_none")]
+    #[schema(read_only)]
     pub is_taken_down: Option<bool>,
     /// Number of stored events for the item, as last counted.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
+    #[schema(read_only)]
     pub events: Option<u64>,
 }
 
@@ -181,19 +183,42 @@ impl ItemChange {
     /// Converts an entry of a batch, which carries its own id.
     ///
     /// # Errors
-    /// `Invalid` if `item_id` is missing or malformed.
+    /// `Invalid` if `item_id` is missing or malformed, or if a field breaks its limit.
     pub fn into_change(mut self) -> Result<(ItemId, docent_types::item::ItemChange)> {
         let id = self.item_id.take().ok_or_else(|| Error::invalid("item_id", "item_id is missing"))?;
-        Ok((ItemId::new(id)?, self.into_domain()))
+        self.into_change_of(ItemId::new(id)?)
     }
 
     /// Converts the body of a request whose path has the item's `id`.
     ///
     /// # Errors
-    /// `Invalid` if `item_id` differs from `id`, or if `id` is malformed.
+    /// `Invalid` if `item_id` differs from `id`, if `id` is malformed, or if a field breaks its limit.
     pub fn into_change_for_path(self, id: &str) -> Result<(ItemId, docent_types::item::ItemChange)> {
         check_matches_path("item_id", self.item_id.as_deref(), id)?;
-        Ok((ItemId::new(id)?, self.into_domain()))
+        self.into_change_of(ItemId::new(id)?)
+    }
+
+    fn into_change_of(self, item_id: ItemId) -> Result<(ItemId, docent_types::item::ItemChange)> {
+        self.validate_each_field(&item_id)?;
+        Ok((item_id, self.into_domain()))
+    }
+
+    /// Checks the limits that do not depend on the stored item. The changed item is validated as a whole later, but
+    /// only if it exists, and without the attributes that are removed.
+    fn validate_each_field(&self, item_id: &ItemId) -> Result<()> {
+        let stub = docent_types::item::Item::stub(item_id.clone());
+        let with_texts = docent_types::item::Item {
+            title: self.title.clone().flatten(),
+            categories: self.categories.clone().flatten().unwrap_or_default(),
+            description: self.description.clone().flatten(),
+            ..stub.clone()
+        };
+        with_texts.validate()?;
+        for (name, value) in &self.attributes {
+            let attributes = BTreeMap::from([(name.clone(), value.clone().unwrap_or_default())]);
+            docent_types::item::Item { attributes, ..stub.clone() }.validate()?;
+        }
+        Ok(())
     }
 
     fn into_domain(self) -> docent_types::item::ItemChange {

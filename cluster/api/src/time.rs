@@ -1,5 +1,6 @@
 //! Points in time, as milliseconds or as RFC 3339 text.
 
+use jiff::fmt::temporal::Pieces;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -19,12 +20,28 @@ impl Timestamp {
     }
 }
 
+/// The first instant of the year 0. RFC 3339 has no negative years.
+const MIN_RFC_3339_MS: i64 = -62_167_219_200_000;
+
 /// Serializes a time as an RFC 3339 string, or as milliseconds if it is outside that format's range.
 pub(crate) fn text<S: Serializer>(time: &Option<Timestamp>, serializer: S) -> Result<S::Ok, S::Error> {
-    match time.map(|time| jiff::Timestamp::from_millisecond(time.0)) {
+    let writable_time = time.filter(|time| time.0 >= MIN_RFC_3339_MS);
+    match writable_time.map(|time| jiff::Timestamp::from_millisecond(time.0)) {
         Some(Ok(timestamp)) => serializer.collect_str(&timestamp),
         _ => time.serialize(serializer),
     }
+}
+
+/// Parses an RFC 3339 time. One on the last two days of the year 9999, which often stands for "never", may lie beyond
+/// jiff's range, and becomes the end of that range.
+fn parse_text(text: &str) -> Option<jiff::Timestamp> {
+    if let Ok(timestamp) = text.parse() {
+        return Some(timestamp);
+    }
+    let pieces = Pieces::parse(text).ok()?;
+    let is_complete = pieces.time().is_some() && pieces.offset().is_some();
+    (is_complete && pieces.date().year() == 9999)
+        .then(|| jiff::Timestamp::constant(jiff::Timestamp::MAX.as_second(), 0))
 }
 
 impl<'de> Deserialize<'de> for Timestamp {
@@ -52,10 +69,8 @@ impl Visitor<'_> for TimestampVisitor {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Timestamp, E> {
-        let parsed: Result<jiff::Timestamp, _> = text.parse();
-        parsed
-            .map(|timestamp| Timestamp(timestamp.as_millisecond()))
-            .map_err(|_| E::invalid_value(Unexpected::Str(text), &self))
+        let timestamp = parse_text(text).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))?;
+        Ok(Timestamp(timestamp.as_millisecond()))
     }
 }
 
@@ -65,7 +80,8 @@ impl PartialSchema for Timestamp {
             .schema_type(Type::String)
             .format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime)));
         let description = "A time: RFC 3339 text, or milliseconds since 1970. Requests may use either.";
-        AnyOfBuilder::new().item(text).item(i64::schema()).description(Some(description)).into()
+        let ms = ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(i64::MIN)).maximum(Some(u64::MAX));
+        AnyOfBuilder::new().item(text).item(ms).description(Some(description)).into()
     }
 }
 
@@ -85,5 +101,19 @@ mod tests {
         }
         assert!(parse("1.5").is_err());
         assert!(parse("\"2020-01-01\"").is_err());
+    }
+
+    #[test]
+    fn the_last_second_of_rfc_3339_is_accepted_and_can_be_read_back() {
+        let time: Timestamp = serde_json::from_str("\"9999-12-31T23:59:59Z\"").unwrap();
+        assert_eq!(Timestamp::from_ms_checked(time.0), Some(time));
+        assert!(serde_json::from_str::<Timestamp>("\"9999-12-31T23:59:59\"").is_err());
+    }
+
+    #[test]
+    fn a_time_before_the_year_0_is_written_in_milliseconds() {
+        let write = |ms| text(&Some(Timestamp(ms)), serde_json::value::Serializer).unwrap();
+        assert_eq!(write(MIN_RFC_3339_MS), "0000-01-01T00:00:00Z");
+        assert_eq!(write(MIN_RFC_3339_MS - 1), MIN_RFC_3339_MS - 1);
     }
 }

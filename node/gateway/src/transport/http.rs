@@ -6,7 +6,9 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `body`, `query`, `preconditions` | extractors for strict JSON bodies, query strings and `If-Match` |
+//! | `actions`, `objects_only` | strictness that axum and serde lack: the methods of actions, and no lists for structs |
 //! | `error`, `json` | conversion of errors and results into responses |
+//! | `short_deadline` | the status of a list that misses a very short deadline |
 //! | `data` | handlers for events, users and items |
 //! | `collector` | handlers for Segment's and RudderStack's SDKs |
 //! | `listing` | handlers for pages of items, users and jobs |
@@ -15,6 +17,7 @@
 //! | `admin` | handlers for the cluster, models, jobs and health |
 //! | `audience`, `experiments`, `keys`, `scenario`, `schedule`, `schema`, `study` | handlers for those resources |
 
+mod actions;
 mod admin;
 mod audience;
 pub(crate) mod body;
@@ -27,6 +30,7 @@ mod join_tokens;
 mod json;
 mod keys;
 mod listing;
+mod objects_only;
 mod preconditions;
 mod query;
 mod recommend;
@@ -35,6 +39,7 @@ mod request_option_tests;
 mod scenario;
 mod schedule;
 mod schema;
+mod short_deadline;
 mod study;
 mod user_export;
 
@@ -42,6 +47,7 @@ use crate::collector::BodyKind;
 use crate::gateway::Gateway;
 use crate::transport::access::take_caller_gateway;
 use crate::transport::origin::is_grpc;
+use actions::ObjectActions;
 use axum::Router;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Request, State};
@@ -50,10 +56,10 @@ use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter};
-use docent_api::operations::{HttpMethod, Route};
+use docent_api::operations::{HttpMethod, Route, RouteSpec};
 use docent_types::{Error, ErrorKind};
 use error::HttpError;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Renders the process's metrics in the Prometheus text format.
@@ -75,10 +81,10 @@ type PathSegment<T = String> = Result<axum::extract::Path<T>, PathRejection>;
 
 /// Builds the router for all routes in the table of operations.
 pub(crate) fn router(render_metrics: RenderMetrics) -> Router {
-    let mut router = Router::new();
+    let mut services: BTreeMap<&str, MethodRouter<RenderMetrics>> = BTreeMap::new();
     let mut registered = BTreeSet::new();
-    for route in Route::ALL {
-        let spec = route.spec();
+    let specs: Vec<RouteSpec> = Route::ALL.iter().map(|route| route.spec()).collect();
+    for (route, spec) in Route::ALL.iter().zip(&specs) {
         let path = path_without_action(spec.path);
         // Actions on the same object, such as `:take-down` and `:restore`, share one handler.
         if !registered.insert((spec.method, path)) {
@@ -92,9 +98,19 @@ pub(crate) fn router(render_metrics: RenderMetrics) -> Router {
         if !spec.accepts_if_match {
             service = service.route_layer(middleware::from_fn(preconditions::reject_if_match));
         }
+        let other_methods = services.remove(path).unwrap_or_default();
+        services.insert(path, other_methods.merge(service));
+    }
+
+    let mut router = Router::new();
+    for (path, service) in services {
+        let mut service = service.fallback(method_not_allowed);
+        if let Some(actions) = ObjectActions::for_path(path, &specs) {
+            service = service.layer(middleware::from_fn_with_state(Arc::new(actions), actions::check_method));
+        }
         router = router.route(path, service);
     }
-    router.fallback(not_found).method_not_allowed_fallback(method_not_allowed).with_state(render_metrics)
+    router.fallback(not_found).with_state(render_metrics)
 }
 
 /// Routes `method` to `handler`, whose state acts for the caller of each request.

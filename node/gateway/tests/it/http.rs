@@ -78,7 +78,7 @@ const CASES: &[HttpTestCase] = &[
     ("POST", "/v1/recommend", r#"{"list":"bought_together","item_ids":[]}"#, 400, "invalid", "item_ids"),
     ("POST", "/v1/recommend", r#"{"list":"similar","item_ids":["i1","i2"]}"#, 400, "invalid", "item_ids"),
     ("POST", "/v1/recommend", r#"{"user_id":"ann","event_types":["play"]}"#, 400, "invalid", "event_types"),
-    ("GET", "/v1/users/ann/buy-again?event_types=paly", "", 400, "invalid", "event_types"),
+    ("GET", "/v1/users/ann/buy-again?event_types=paly", "", 409, "conflict", "event_types"),
     ("POST", "/v1/recommend:rows", r#"{"rows":[]}"#, 400, "invalid", "rows"),
     ("POST", "/v1/recommend:rows", r#"{"rows":[{},{},{},{},{},{},{},{},{},{},{}]}"#, 400, "invalid", "rows"),
     ("GET", "/v1/users/ann/recommendations?user_id=bob", "", 400, "invalid", "user_id"),
@@ -102,7 +102,30 @@ const CASES: &[HttpTestCase] = &[
     ("GET", "/v1/items/nothing", "", 404, "not_found", "item_id"),
     ("GET", "/v1/items/nothing/similar", "", 404, "not_found", "item_id"),
     ("POST", "/v1/items/nothing:take-down", "", 404, "not_found", "item_id"),
-    ("POST", "/v1/items/i1:explode", "", 400, "invalid", "path"),
+    ("POST", "/v1/items/i1:explode", "", 405, "invalid", "method"),
+    ("POST", "/v1/items/nothing%3Atake-down", "", 404, "not_found", "item_id"),
+    ("PUT", "/v1/items/i1:restore", "{}", 405, "invalid", "method"),
+    ("GET", "/v1/items/i1%3Arestore", "", 404, "not_found", "item_id"),
+    ("GET", "/v1/jobs/7:cancel", "", 405, "invalid", "method"),
+    // The model of the fake cluster has not learned from orders.
+    ("GET", "/v1/items/i1/bought-together", "", 409, "conflict", ""),
+    ("POST", "/v1/models/77", "", 404, "not_found", ""),
+    ("PUT", "/v1/items/i1", "[]", 400, "invalid", "body"),
+    ("PUT", "/v1/items/i1", "{} {}", 400, "invalid", "body"),
+    ("PUT", "/v1/items", r#"{"items":[["i1"]]}"#, 400, "invalid", "items[0]"),
+    ("PUT", "/v1/users/ann", r#"{"consent":[true,true,true]}"#, 400, "invalid", "consent"),
+    ("PUT", "/v1/schema", r#"{"types":{"x":["neutral"]}}"#, 400, "invalid", "types.x"),
+    (
+        "PATCH",
+        "/v1/items",
+        r#"{"items":[{"item_id":"nothing","categories":[""]}]}"#,
+        400,
+        "invalid",
+        "items[0].categories",
+    ),
+    ("PATCH", "/v1/items/i1", r#"{"attributes":{"":null}}"#, 400, "invalid", "attributes"),
+    ("POST", "/v1/recommend", r#"{"user_id":"ann","session_id":""}"#, 400, "invalid", "session_id"),
+    ("POST", "/v1/recommend", r#"{"user_id":"ann","exclude_own":"brand"}"#, 409, "conflict", "exclude_own"),
     ("PUT", "/v1/schema", r#"{"types":{"x":{"meaning":"nice"}}}"#, 400, "invalid", "types.x.meaning"),
     ("PUT", "/v1/schema", r#"{"types":{"x":{"meaning":"neutral","hides":"soon"}}}"#, 400, "invalid", "types.x.hides"),
     ("PUT", "/v1/schema", r#"{"types":{"x":{"meaning":"neutral","weight":-1}}}"#, 400, "invalid", "types.x.weight"),
@@ -140,6 +163,24 @@ async fn bad_input_gets_its_status_kind_and_field() {
         );
         assert!(!error["message"].as_str().unwrap().is_empty());
     }
+}
+
+#[tokio::test]
+async fn an_object_and_its_actions_each_name_their_own_methods() {
+    let router = docent_gateway::service(FakeCluster::new().gateway(), Arc::new(String::new), ListenScope::Loopback);
+    for (path, expected) in [("/v1/jobs/7", "GET,HEAD"), ("/v1/jobs/7:cancel", "POST"), ("/v1/popular", "GET,HEAD")] {
+        let request = Request::builder().method("PUT").uri(path).body(Body::empty()).unwrap();
+        let response = router.clone().oneshot(request).await.unwrap();
+        assert_eq!((response.status().as_u16(), response.headers()["allow"].to_str().unwrap()), (405, expected));
+    }
+}
+
+#[tokio::test]
+async fn a_parameter_may_contain_the_replacement_character_but_no_invalid_utf_8() {
+    let gateway = FakeCluster::new().gateway();
+    assert_eq!(send(&gateway, "GET", "/v1/popular?&exclude_ids=%EF%BF%BD", "").await.0, 200);
+    let (status, response) = send(&gateway, "GET", "/v1/popular?n=1&&exclude_ids=%EF%BF", "").await;
+    assert_eq!((status.as_u16(), response["error"]["field"].as_str()), (400, Some("exclude_ids")));
 }
 
 #[tokio::test]

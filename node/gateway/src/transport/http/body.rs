@@ -1,6 +1,7 @@
 //! Extractors for request bodies. A body is strict JSON of at most 8 MiB, and errors name the field, line and column.
 
 use super::error::HttpError;
+use super::objects_only::ObjectsOnly;
 use crate::transport::connection_handler::{RequestResources, extract_rejection};
 use crate::transport::decoded_size;
 use crate::transport::gzip::RequestDecompressor;
@@ -13,7 +14,6 @@ use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use futures::StreamExt;
 use serde::de::DeserializeOwned;
-use std::error::Error as _;
 use std::sync::Arc;
 
 /// Extracts a JSON body, after decompressing it and reserving the memory for its decoded form.
@@ -127,13 +127,11 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
             format!("the body is not UTF-8: line {line}, byte {}", error.valid_up_to()),
         ));
     }
-    match axum::Json::from_bytes(bytes) {
-        Ok(axum::Json(value)) => Ok(value),
-        Err(rejection) => {
-            let text = rejection.source().map_or_else(|| rejection.body_text(), ToString::to_string);
-            Err(to_field_error(truncate_middle(text)))
-        }
-    }
+    let mut deserializer = serde_json::Deserializer::from_slice(bytes);
+    let value = serde_path_to_error::deserialize(ObjectsOnly(&mut deserializer))
+        .map_err(|error| to_field_error(truncate_middle(error.to_string())))?;
+    deserializer.end().map_err(|error| Error::invalid("body", error.to_string()))?;
+    Ok(value)
 }
 
 /// Converts the decoder's message into an error that names the field.

@@ -12,6 +12,7 @@ use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::request_options::{OptionScope, REQUEST_OPTIONS, RequestOption};
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, Result, UserId};
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -34,10 +35,11 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T>
 pub(super) fn decode_pairs(uri: &Uri) -> Result<Vec<(String, String)>> {
     let Query(pairs): Query<Vec<(String, String)>> =
         Query::try_from_uri(uri).map_err(|_| Error::invalid("query", "the query string cannot be decoded"))?;
+    let encoded_pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
     let mut names = BTreeSet::new();
-    for (name, value) in &pairs {
+    for ((name, _), encoded_pair) in pairs.iter().zip(encoded_pairs) {
         // The decoder replaces invalid UTF-8, and the result could be mistaken for another id.
-        if value.contains(char::REPLACEMENT_CHARACTER) {
+        if percent_decode_str(encoded_pair).decode_utf8().is_err() {
             return Err(Error::invalid(name, "the value is not UTF-8"));
         }
         if name != EXCLUDE_IDS && !names.insert(name) {
@@ -166,7 +168,7 @@ impl RecommendParams {
         }
         let mut viewer = None;
         if matches!(subject, QuerySubject::Similar(_) | QuerySubject::BoughtTogether(_) | QuerySubject::Popular(_)) {
-            viewer = user_or_visitor(plain.user_id, plain.session_id.as_deref())?.map(UserId::new).transpose()?;
+            viewer = parse_user_or_visitor(plain.user_id, plain.session_id.as_deref())?;
         } else {
             let has_second_user = plain.user_id.is_some() && !matches!(subject, QuerySubject::Onboarding(_));
             let viewer_parameters = [("user_id", has_second_user), ("session_id", plain.session_id.is_some())];
@@ -206,6 +208,12 @@ impl RecommendParams {
             session: plain.session,
         })
     }
+}
+
+/// Returns the user of a list: `user_id`, or else the visitor of `session_id`. Both must be valid if they are given.
+pub(super) fn parse_user_or_visitor(user_id: Option<String>, session_id: Option<&str>) -> Result<Option<UserId>> {
+    let visitor_id = user_or_visitor(None, session_id)?;
+    user_id.or(visitor_id).map(UserId::new).transpose()
 }
 
 /// Rejects the first of `parameters` that was given. Each is a name and whether the request has it.

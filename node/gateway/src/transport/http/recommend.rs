@@ -2,14 +2,13 @@
 
 use super::body::StrictJson;
 use super::error::HttpError;
-use super::query::RecommendParams;
-use super::{HttpState, PathSegment, decode_segment};
+use super::query::{RecommendParams, parse_user_or_visitor};
+use super::{HttpState, PathSegment, decode_segment, short_deadline};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
-use docent_types::id::user_or_visitor;
 use docent_types::list_kind::SubjectFields;
 use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
 use docent_types::{ItemId, UserId};
@@ -24,6 +23,11 @@ fn to_json_response(app: &HttpState, response: RecommendResponse) -> Response {
     })
 }
 
+async fn serve_list(app: &HttpState, request: RecommendRequest) -> Result<Response, HttpError> {
+    let response = short_deadline::run(app, request.deadline_ms, app.gateway.recommend(request)).await?;
+    Ok(to_json_response(app, response))
+}
+
 pub(super) fn to_recommend_request(
     mut body: recommendations::RecommendRequest,
 ) -> docent_types::Result<RecommendRequest> {
@@ -33,7 +37,7 @@ pub(super) fn to_recommend_request(
     let rules = body.take_rules();
     let subject_fields = SubjectFields {
         list: body.list.unwrap_or_default(),
-        user_id: user_or_visitor(body.user_id, body.session_id.as_deref())?.map(UserId::new).transpose()?,
+        user_id: parse_user_or_visitor(body.user_id, body.session_id.as_deref())?,
         item_ids: body.item_ids.map(|ids| parse_item_ids("item_ids", ids)).transpose()?,
         events: body.events.map(|events| events.into_iter().map(Into::into).collect()),
         event_types: body.event_types,
@@ -62,7 +66,7 @@ pub(super) async fn recommend(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::RecommendRequest>,
 ) -> Result<Response, HttpError> {
-    Ok(to_json_response(&app, app.gateway.recommend(to_recommend_request(body)?).await?))
+    serve_list(&app, to_recommend_request(body)?).await
 }
 
 pub(super) async fn recommend_batch(
@@ -84,7 +88,7 @@ pub(super) async fn recommend_rows(
         rows.push(to_recommend_request(row));
     }
     let page = RowsRequest {
-        user_id: user_or_visitor(body.user_id, body.session_id.as_deref())?.map(UserId::new).transpose()?,
+        user_id: parse_user_or_visitor(body.user_id, body.session_id.as_deref())?,
         rows,
         at_ms: body.at.map(|time| time.0),
         context: body.context,
@@ -110,7 +114,7 @@ pub(super) async fn recommendations(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::User(UserId::new(decode_segment(path)?)?);
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn bought_together(
@@ -119,7 +123,7 @@ pub(super) async fn bought_together(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::BoughtTogether(vec![ItemId::new(decode_segment(path)?)?]);
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn buy_again(
@@ -128,7 +132,7 @@ pub(super) async fn buy_again(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::buy_again(UserId::new(decode_segment(path)?)?, params.event_types())?;
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn similar(
@@ -137,22 +141,22 @@ pub(super) async fn similar(
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
     let subject = QuerySubject::Similar(ItemId::new(decode_segment(path)?)?);
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn popular(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
     let subject = QuerySubject::Popular(PopularityScope { category: params.category()?, is_trending: false });
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn trending(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
     let subject = QuerySubject::Popular(PopularityScope { category: params.category()?, is_trending: true });
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn onboarding(State(app): State<HttpState>, params: RecommendParams) -> Result<Response, HttpError> {
     let subject = QuerySubject::Onboarding(params.user_id().map(UserId::new).transpose()?);
-    Ok(to_json_response(&app, app.gateway.recommend(params.into_request(subject)?).await?))
+    serve_list(&app, params.into_request(subject)?).await
 }
 
 pub(super) async fn explain(
@@ -162,7 +166,8 @@ pub(super) async fn explain(
 ) -> super::JsonResult<recommendations::Explanation> {
     let (user, item) = decode_segment(path)?;
     let request = params.into_request(QuerySubject::User(UserId::new(user)?))?;
-    let explanation = app.gateway.explain(request, ItemId::new(item)?).await?;
+    let item_id = ItemId::new(item)?;
+    let explanation = short_deadline::run(&app, request.deadline_ms, app.gateway.explain(request, item_id)).await?;
     let schema = app.gateway.current_schema();
     Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))
 }
@@ -171,7 +176,9 @@ pub(super) async fn preview(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::PreviewRequest>,
 ) -> Result<Response, HttpError> {
-    Ok(to_json_response(&app, app.gateway.preview(to_recommend_request(body.request)?, body.version).await?))
+    let request = to_recommend_request(body.request)?;
+    let response = short_deadline::run(&app, request.deadline_ms, app.gateway.preview(request, body.version)).await?;
+    Ok(to_json_response(&app, response))
 }
 
 pub(super) async fn explain_preview(
@@ -179,7 +186,9 @@ pub(super) async fn explain_preview(
     StrictJson(body): StrictJson<recommendations::ExplainPreviewRequest>,
 ) -> super::JsonResult<recommendations::Explanation> {
     let request = to_recommend_request(body.request)?;
-    let explanation = app.gateway.explain_preview(request, body.version, body.item_id).await?;
+    let deadline_ms = request.deadline_ms;
+    let query = app.gateway.explain_preview(request, body.version, body.item_id);
+    let explanation = short_deadline::run(&app, deadline_ms, query).await?;
     let schema = app.gateway.current_schema();
     Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))
 }

@@ -3,6 +3,7 @@
 //! A value of any scalar or list type is stored as text: `9.5`, `true`, `red|blue`, `52.5,13.4`. In a response, an
 //! attribute gets the JSON type that corresponds to its declaration in the schema.
 
+use crate::patterns;
 use docent_types::limits::{MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{AttributeType, NUMBER_SEPARATOR, TAG_SEPARATOR, parse_number};
@@ -101,11 +102,12 @@ pub(crate) enum AttributeChange {}
 
 fn value_schemas() -> AnyOfBuilder {
     let list = |entry: RefOr<Schema>| ArrayBuilder::new().items(entry);
+    let tag = ObjectBuilder::new().schema_type(Type::String).pattern(Some(patterns::TAG));
     AnyOfBuilder::new()
         .item(String::schema())
         .item(f64::schema())
         .item(bool::schema())
-        .item(list(String::schema()))
+        .item(list(tag.into()))
         .item(list(f64::schema()))
 }
 

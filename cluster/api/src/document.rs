@@ -1,13 +1,18 @@
 //! Builds the OpenAPI document from the table of operations.
+//!
+//! utoipa derives the structure of each body from its Rust type. What the server checks after parsing is added to the
+//! resulting JSON, so that a request that matches the document is not rejected for its form (decision 0087).
 
 use crate::collector::CollectorErrorResponse;
 use crate::errors::{self, ErrorResponse};
 use crate::external_schemas::TrainSettings;
-use crate::limits::{self, FIELD_LIMITS, Limit, NodeLimits};
+use crate::limits::{self, NodeLimits};
 use crate::operations::{GROUPS, Operation, OperationGroup, Permission, Route};
-use crate::route::{HttpMethod, JsonType, NamedSchemas, QueryParameter, ResponseBody, ResponseSpec, RouteSpec};
-use docent_types::limits::{MAX_EVENT_ID_BYTES, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_REQUEST_BYTES};
+use crate::route::{HttpMethod, JsonType, NamedSchemas, ResponseBody, ResponseSpec, RouteSpec};
+use crate::{batch_entries, field_combinations, training_combinations};
+use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::training::AlgorithmRegistry;
+use serde_json::{Value, json};
 use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{self, OperationBuilder, ParameterBuilder, ParameterIn, PathsBuilder};
 use utoipa::openapi::request_body::RequestBodyBuilder;
@@ -15,8 +20,7 @@ use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::tag::TagBuilder;
 use utoipa::openapi::{
-    Components, ComponentsBuilder, Content, InfoBuilder, OpenApiBuilder, PathItem, Ref, RefOr, Required,
-    ResponseBuilder, Schema,
+    ComponentsBuilder, Content, InfoBuilder, OpenApiBuilder, PathItem, Ref, RefOr, Required, ResponseBuilder, Schema,
 };
 use utoipa::{PartialSchema, ToSchema};
 
@@ -30,14 +34,11 @@ const KEY_SCHEME_NAME: &str = "api_key";
 /// The name of the security scheme of publishable keys and user tokens.
 const BROWSER_SCHEME_NAME: &str = "browser_credential";
 
-/// The field and query parameter whose limit is a setting of the node.
-const DEADLINE_FIELD: &str = "deadline_ms";
-
 fn description() -> String {
     format!(
-        "Any node serves any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` as `%2F`. In a body, \
-         an id may also be an integer. Positions in a list count from 1. The length of a string is limited in bytes of \
-         UTF-8.\n\n\
+        "Any node serves any request. Ids are UTF-8 text; in a path they are percent-encoded, `/` as `%2F` and `:` as \
+         `%3A`. In a body, an id may also be an integer. Positions in a list count from 1. The length of a string is \
+         limited in bytes of UTF-8.\n\n\
          Bodies are strict JSON of at most {} MiB: an unknown field is rejected with an error that names it, as is an \
          unexpected parameter or body. The `Content-Type` may be left out.",
         MAX_REQUEST_BYTES >> 20
@@ -56,7 +57,25 @@ impl PartialSchema for OpenApi {
 impl ToSchema for OpenApi {}
 
 /// Builds the OpenAPI 3.1 document of the HTTP API. `algorithms` supplies the keys of the training settings.
-pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoipa::openapi::OpenApi {
+pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> Value {
+    let mut document = json!(describe_structure(algorithms, node_limits));
+    for route in Route::ALL {
+        let spec = route.spec();
+        let operation = &mut document["paths"][spec.path][spec.method.as_str().to_lowercase()];
+        limits::add_to_operation(operation, spec.id, node_limits);
+    }
+
+    let schemas = &mut document["components"]["schemas"];
+    let parsed_schemas = schemas.clone();
+    limits::add_to_fields(schemas, node_limits);
+    field_combinations::add_to(schemas);
+    training_combinations::add_to(schemas, algorithms);
+    batch_entries::add_to(schemas, &parsed_schemas);
+    document
+}
+
+/// Describes the routes, and their parameters and bodies as far as parsing checks them.
+fn describe_structure(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoipa::openapi::OpenApi {
     let mut paths = PathsBuilder::new();
     let mut schemas = NamedSchemas::new();
     let mut tags = Vec::new();
@@ -68,8 +87,8 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
         tags.push(TagBuilder::new().name(group.tag).description(Some(group.description)).build());
         for route in routes {
             let spec = route.spec();
-            let operation = describe_route(&spec, node_limits, &mut schemas).tag(group.tag);
-            let operation = add_permission(operation, route.operation().permission(), &mut schemas);
+            let operation = describe_route(&spec, &mut schemas).tag(group.tag);
+            let operation = add_permission(operation, route.operation().permission(), node_limits, &mut schemas);
             let mut operation = operation.build();
             if route.operation() == Operation::Collect {
                 use_collector_errors(&mut operation, &mut schemas);
@@ -79,8 +98,12 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
     }
 
     let error_content = json_content(&JsonType::for_type::<ErrorResponse>(), &mut schemas);
-    let error_response = ResponseBuilder::new().description(errors::description()).content(JSON, error_content);
-    let mut components = ComponentsBuilder::new()
+    let retry_after = HeaderBuilder::new().schema(u32::schema()).description(Some("Seconds to wait before a retry"));
+    let error_response = ResponseBuilder::new()
+        .description(errors::description())
+        .content(JSON, error_content)
+        .header("Retry-After", retry_after.build());
+    let components = ComponentsBuilder::new()
         .response(ERROR_RESPONSE_NAME, error_response)
         .security_scheme(KEY_SCHEME_NAME, key_scheme())
         .security_scheme(BROWSER_SCHEME_NAME, browser_scheme())
@@ -88,30 +111,9 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> utoi
         // Replaces the schema that the routes collected, which knows no algorithms.
         .schema(TrainSettings::name(), TrainSettings::schema_for_algorithms(algorithms))
         .build();
-    add_field_limits(&mut components, node_limits);
 
     let info = InfoBuilder::new().title("Docent").version(env!("CARGO_PKG_VERSION")).description(Some(description()));
     OpenApiBuilder::new().info(info.build()).paths(paths).components(Some(components)).tags(Some(tags)).build()
-}
-
-fn add_field_limits(components: &mut Components, node_limits: NodeLimits) {
-    // A test fails for a field that does not exist.
-    for (schema_name, field, limit) in FIELD_LIMITS {
-        if let Some(schema) = field_schema(components, schema_name, field) {
-            limit.add_to(schema);
-        }
-    }
-    if let Some(schema) = field_schema(components, "RecommendRequest", DEADLINE_FIELD) {
-        node_limits.deadline_limit().add_to(schema);
-        if let RefOr::T(Schema::Object(deadline)) = schema {
-            deadline.description = Some(node_limits.deadline_description());
-        }
-    }
-}
-
-fn field_schema<'a>(components: &'a mut Components, schema_name: &str, field: &str) -> Option<&'a mut RefOr<Schema>> {
-    let RefOr::T(Schema::Object(object)) = components.schemas.get_mut(schema_name)? else { return None };
-    object.properties.get_mut(field)
 }
 
 fn routes_in_group(group: &OperationGroup) -> Vec<Route> {
@@ -135,6 +137,7 @@ fn browser_scheme() -> SecurityScheme {
 fn add_permission(
     mut operation: OperationBuilder,
     permission: Permission,
+    node_limits: NodeLimits,
     schemas: &mut NamedSchemas,
 ) -> OperationBuilder {
     let Some(roles) = permission.roles else { return operation };
@@ -143,6 +146,10 @@ fn add_permission(
     }
     if permission.is_open_to_browsers {
         operation = operation.security(SecurityRequirement::new(BROWSER_SCHEME_NAME, Vec::<String>::new()));
+    }
+    if !node_limits.are_keys_required {
+        // An empty requirement allows requests without any credential.
+        operation = operation.security(SecurityRequirement::default());
     }
     let refusals = [
         ("401", "The API key is missing, wrong, expired or revoked".to_owned()),
@@ -178,7 +185,7 @@ fn openapi_method(method: HttpMethod) -> path::HttpMethod {
 }
 
 /// Describes one route, and appends the schemas that it refers to to `schemas`.
-fn describe_route(route: &RouteSpec, node_limits: NodeLimits, schemas: &mut NamedSchemas) -> OperationBuilder {
+fn describe_route(route: &RouteSpec, schemas: &mut NamedSchemas) -> OperationBuilder {
     let mut operation = OperationBuilder::new()
         .operation_id(Some(route.id))
         .summary(Some(route.summary))
@@ -190,7 +197,7 @@ fn describe_route(route: &RouteSpec, node_limits: NodeLimits, schemas: &mut Name
     }
     for query in &route.query_parameters {
         let required = if query.is_required { Required::True } else { Required::False };
-        let parameter = describe_query_parameter(route, query, node_limits);
+        let parameter = new_parameter(query.name, (query.schema)(), query.description);
         operation = operation.parameter(parameter.parameter_in(ParameterIn::Query).required(required));
     }
     if route.accepts_if_match {
@@ -203,22 +210,16 @@ fn describe_route(route: &RouteSpec, node_limits: NodeLimits, schemas: &mut Name
         let body = RequestBodyBuilder::new().content(JSON, json_content(body_type, schemas));
         operation = operation.request_body(Some(body.required(Some(Required::True)).build()));
     }
+    if !route.query_parameters.is_empty() {
+        // The HTTP library sends these before any handler runs, so they have no body.
+        operation = operation
+            .response("414", ResponseBuilder::new().description("The path and the query exceed 64 KiB"))
+            .response("431", ResponseBuilder::new().description("The path, the query and the headers exceed 128 KiB"));
+    }
     for response in &route.responses {
         operation = operation.response(response.status.to_string(), describe_response(route, response, schemas));
     }
     operation
-}
-
-fn describe_query_parameter(route: &RouteSpec, query: &QueryParameter, node_limits: NodeLimits) -> ParameterBuilder {
-    let mut schema = (query.schema)();
-    if query.name == DEADLINE_FIELD {
-        node_limits.deadline_limit().add_to(&mut schema);
-        return new_parameter(query.name, schema, &node_limits.deadline_description());
-    }
-    if let Some(limit) = limits::for_query_parameter(route.id, query.name) {
-        limit.add_to(&mut schema);
-    }
-    new_parameter(query.name, schema, query.description)
 }
 
 fn describe_response(route: &RouteSpec, spec: &ResponseSpec, schemas: &mut NamedSchemas) -> ResponseBuilder {
@@ -252,16 +253,16 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
     for (collection, segment) in segments.iter().zip(&segments[1..]) {
         let Some((name, _action)) = segment.strip_prefix('{').and_then(|rest| rest.split_once('}')) else { continue };
         let (schema, description) = match (*collection, name) {
-            ("users", "id") | (_, "user") => (text_schema(MAX_ID_BYTES), "Id of the user"),
-            ("items", "id") | (_, "item") => (text_schema(MAX_ID_BYTES), "Id of the item"),
-            (_, "event_id") => (text_schema(MAX_EVENT_ID_BYTES), "Id of the event"),
+            ("users", "id") | (_, "user") => (String::schema(), "Id of the user"),
+            ("items", "id") | (_, "item") => (String::schema(), "Id of the item"),
+            (_, "event_id") => (String::schema(), "Id of the event"),
             (_, "key_id") => (String::schema(), "Id of the API key"),
             (_, "write_key") => (String::schema(), "A publishable key or a user token"),
             (_, "version") => (u64::schema(), "Version of the model"),
-            (_, "token_id") => (text_schema(32), "The 32 hexadecimal digits with which the join token starts"),
+            (_, "token_id") => (String::schema(), "The 32 hexadecimal digits with which the join token starts"),
             (_, "receipt_id") => (String::schema(), "Id of the receipt"),
             (_, "job") => (u64::schema(), "Id of the job"),
-            (_, "name") => (text_schema(MAX_NAME_BYTES), "Name of characters from `a-z`, `0-9`, `-` and `_`"),
+            (_, "name") => (String::schema(), "Name of characters from `a-z`, `0-9`, `-` and `_`"),
             // A test fails for a parameter that is not described here.
             _ => continue,
         };
@@ -271,12 +272,6 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
     parameters
 }
 
-fn text_schema(max_bytes: usize) -> RefOr<Schema> {
-    let mut schema = String::schema();
-    Limit::Text(1, max_bytes).add_to(&mut schema);
-    schema
-}
-
 fn new_parameter(name: &str, schema: RefOr<Schema>, description: &str) -> ParameterBuilder {
     ParameterBuilder::new().name(name).schema(Some(schema)).description(Some(description))
 }
@@ -284,15 +279,16 @@ fn new_parameter(name: &str, schema: RefOr<Schema>, description: &str) -> Parame
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::FIELD_LIMITS;
     use crate::{events, items, recommendations, schedules, users};
     use serde::de::DeserializeOwned;
-    use serde_json::Value;
     use std::collections::{BTreeMap, BTreeSet};
 
-    const NODE_LIMITS: NodeLimits = NodeLimits { default_deadline_ms: 2_000, max_deadline_ms: 30_000 };
+    const NODE_LIMITS: NodeLimits =
+        NodeLimits { default_deadline_ms: 2_000, max_deadline_ms: 30_000, are_keys_required: true };
 
     fn document_as_json() -> Value {
-        serde_json::to_value(document(&AlgorithmRegistry::from_iter([]), NODE_LIMITS)).unwrap()
+        document(&AlgorithmRegistry::from_iter([]), NODE_LIMITS)
     }
 
     /// Collects the targets of all `$ref`s in a part of the document.
@@ -338,6 +334,25 @@ mod tests {
     }
 
     #[test]
+    fn a_key_is_optional_on_a_port_that_requires_none() {
+        let node_limits = NodeLimits { are_keys_required: false, ..NODE_LIMITS };
+        let paths = &document(&AlgorithmRegistry::from_iter([]), node_limits)["paths"];
+        assert_eq!(paths["/v1/items"]["put"]["security"], json!([{ "api_key": ["catalog"] }, {}]));
+    }
+
+    #[test]
+    fn the_entries_of_a_batch_have_the_fields_of_a_single_request_without_their_limits() {
+        let schemas = &document_as_json()["components"]["schemas"];
+        let entry = &schemas["RecommendBatchRequest"]["properties"]["queries"]["items"];
+        assert_eq!(entry["$ref"], "#/components/schemas/BatchRecommendRequest");
+
+        let single = schemas["RecommendRequest"]["properties"].as_object().unwrap();
+        let in_batch = schemas["BatchRecommendRequest"]["properties"].as_object().unwrap();
+        assert!(single.keys().eq(in_batch.keys()));
+        assert_eq!((&single["n"]["minimum"], &in_batch["n"]["minimum"]), (&json!(1), &json!(0)));
+    }
+
+    #[test]
     fn every_path_parameter_is_described() {
         for route in Route::ALL {
             let path = route.spec().path;
@@ -349,7 +364,7 @@ mod tests {
     fn no_two_types_share_a_schema_name() {
         let mut schemas = NamedSchemas::new();
         for route in Route::ALL {
-            let _operation = describe_route(&route.spec(), NODE_LIMITS, &mut schemas);
+            let _operation = describe_route(&route.spec(), &mut schemas);
         }
         let mut schemas_by_name = BTreeMap::new();
         for (name, schema) in schemas {
@@ -371,38 +386,34 @@ mod tests {
         ["maximum", "maxLength", "maxItems", "maxProperties"].into_iter().find_map(|keyword| schema[keyword].as_f64())
     }
 
-    #[test]
-    fn every_limit_is_in_the_document_and_agrees_with_its_description() {
-        assert_eq!(quoted_maximum("Events to send, at most 10,000."), Some(10_000.0));
-        let document = document_as_json();
-        for (schema_name, field, limit) in FIELD_LIMITS {
-            let schema = &document["components"]["schemas"][schema_name]["properties"][field];
-            let maximum: f64 = match *limit {
-                Limit::AtLeast(min) => {
-                    assert_eq!(schema["minimum"].as_f64(), Some(min.into()), "{schema_name}.{field}");
-                    continue;
-                }
-                Limit::Integer(_, max) => max.into(),
-                Limit::Number(_, max) => max,
-                Limit::Text(_, max) | Limit::Entries(_, max) => max as f64,
-            };
-            assert_eq!(documented_maximum(schema), Some(maximum), "{schema_name}.{field}");
-            let quoted = schema["description"].as_str().and_then(quoted_maximum);
-            assert!(quoted.is_none_or(|quoted| quoted == maximum), "{schema_name}.{field} quotes {quoted:?}");
+    /// Checks that a description that quotes a maximum quotes that of `schema`, if that has one.
+    fn assert_quotes_maximum(description: &Value, schema: &Value, subject: &str) {
+        let quoted = description.as_str().and_then(quoted_maximum);
+        if let (Some(quoted), Some(maximum)) = (quoted, documented_maximum(schema)) {
+            assert_eq!(quoted, maximum, "{subject}");
         }
     }
 
     #[test]
-    fn the_limits_of_query_parameters_agree_with_their_descriptions() {
+    fn the_limits_of_fields_agree_with_their_descriptions() {
+        assert_eq!(quoted_maximum("Events to send, at most 10,000."), Some(10_000.0));
+        let schemas = &document_as_json()["components"]["schemas"];
+        assert_eq!(documented_maximum(&schemas["IngestEventsRequest"]["properties"]["events"]), Some(10_000.0));
+        for (name, field, _) in FIELD_LIMITS {
+            let schema = &schemas[name]["properties"][field];
+            assert_quotes_maximum(&schema["description"], schema, &format!("{name}.{field}"));
+        }
+    }
+
+    #[test]
+    fn the_limits_of_parameters_agree_with_their_descriptions() {
+        let paths = &document_as_json()["paths"];
         for route in Route::ALL {
-            let route = route.spec();
-            for query in &route.query_parameters {
-                let parameter = describe_query_parameter(&route, query, NODE_LIMITS).build();
-                let maximum = documented_maximum(&serde_json::json!(parameter.schema));
-                let quoted = parameter.description.as_deref().and_then(quoted_maximum);
-                if maximum.is_some() && quoted.is_some() {
-                    assert_eq!(quoted, maximum, "{} of {}", query.name, route.id);
-                }
+            let spec = route.spec();
+            let operation = &paths[spec.path][spec.method.as_str().to_lowercase()];
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                let subject = format!("{} of {}", parameter["name"], spec.id);
+                assert_quotes_maximum(&parameter["description"], &parameter["schema"], &subject);
             }
         }
     }

@@ -66,12 +66,13 @@ pub struct Event {
     pub context: BTreeMap<String, String>,
     /// Number of the import that stored the event, counted from 1. Ignored in requests.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
+    #[schema(read_only)]
     pub import: Option<u64>,
 }
 
 /// Parses a number of any magnitude. One that exceeds `f32` becomes infinite, so that validation can reject that single
 /// event and name the field.
-fn saturating_f32<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f32>, D::Error> {
+pub(crate) fn saturating_f32<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<f32>, D::Error> {
     Ok(Option::<f64>::deserialize(deserializer)?.map(|value| value as f32))
 }
 

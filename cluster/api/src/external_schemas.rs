@@ -6,7 +6,7 @@
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
 use docent_types::{experiment, health, list_kind, metadata, placement, query, schema, shard, split};
-use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, Type};
+use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
@@ -64,6 +64,11 @@ enumerations! {
     Meaning: schema::FeedbackKind;
 }
 
+/// Returns the types of an optional field, for which `null` is the same as leaving it out.
+pub(crate) fn nullable(own_type: Type) -> SchemaType {
+    SchemaType::from_iter([own_type, Type::Null])
+}
+
 /// The value type of a field.
 #[derive(Clone, Copy)]
 enum FieldKind {
@@ -82,7 +87,8 @@ fn object(fields: &[FieldSpec]) -> ObjectBuilder {
             FieldKind::Number => Type::Number,
             FieldKind::Flag => Type::Boolean,
         };
-        object = object.property(*name, ObjectBuilder::new().schema_type(schema_type).description(Some(*description)));
+        object = object
+            .property(*name, ObjectBuilder::new().schema_type(nullable(schema_type)).description(Some(*description)));
     }
     object
 }
@@ -92,22 +98,19 @@ pub(crate) enum TrainSettings {}
 
 impl TrainSettings {
     /// Builds the schema with the common settings and those of every algorithm in `algorithms`.
+    /// [`crate::training_combinations`] adds their ranges, and which of them each algorithm takes.
     pub(crate) fn schema_for_algorithms(algorithms: &AlgorithmRegistry) -> RefOr<Schema> {
-        let mut schema =
-            object(&[]).property(ALGORITHM_KEY, setting_schema(SettingRange::Choice(&[]), algorithms.help()));
+        let mut schema = ObjectBuilder::new()
+            .schema_type(Type::Object)
+            .property(ALGORITHM_KEY, setting_schema(SettingRange::Choice(&[]), algorithms.help()));
         for setting in COMMON_SETTINGS.iter() {
-            let property = setting_schema(setting.range, setting.to_string());
-            schema = schema.property(setting.key, with_bounds(property, setting.range));
+            schema = schema.property(setting.key, setting_schema(setting.range, setting.to_string()));
         }
         for (setting, owners, help) in algorithms.keys() {
-            let mut property = setting_schema(setting.range, format!("{owners}: {help}"));
-            // The help includes the range. Where it differs between algorithms, no single range applies to all.
-            if help == setting.to_string() {
-                property = with_bounds(property, setting.range);
-            }
-            schema = schema.property(setting.key, property);
+            schema = schema.property(setting.key, setting_schema(setting.range, format!("{owners}: {help}")));
         }
-        let description = "Training settings. All are optional; a setting of a different algorithm is rejected.";
+        let description = "Training settings. All are optional, and `null` is the same as leaving one out. An unknown \
+                           setting, or one of a different algorithm, is rejected.";
         schema.description(Some(description)).examples([serde_json::json!({"dim": 64, "epochs": 10})]).into()
     }
 }
@@ -119,20 +122,7 @@ fn setting_schema(range: SettingRange, help: String) -> ObjectBuilder {
         SettingRange::Number { .. } | SettingRange::Positive { .. } => Type::Number,
         SettingRange::Choice(_) => Type::String,
     };
-    ObjectBuilder::new().schema_type(schema_type).description(Some(help))
-}
-
-fn with_bounds(schema: ObjectBuilder, range: SettingRange) -> ObjectBuilder {
-    match range {
-        SettingRange::Flag => schema,
-        SettingRange::Integer { min, max, step } => {
-            let maximum = (max < u64::MAX).then_some(max);
-            schema.minimum(Some(min)).maximum(maximum).multiple_of((step > 1).then_some(step))
-        }
-        SettingRange::Number { min, max } => schema.minimum(Some(min)).maximum(Some(max)),
-        SettingRange::Positive { max } => schema.exclusive_minimum(Some(0.0)).maximum(Some(max)),
-        SettingRange::Choice(words) => schema.enum_values(Some(words.iter().copied())),
-    }
+    ObjectBuilder::new().schema_type(nullable(schema_type)).description(Some(help))
 }
 
 /// Has only the common settings. The document replaces it with [`TrainSettings::schema_for_algorithms`].
@@ -160,18 +150,20 @@ const EVENT_TYPE: [FieldSpec; 4] = [
 
 fn scale() -> RefOr<Schema> {
     let description = "Minimum and maximum value. Default: unbounded";
-    ArrayBuilder::new().items(f64::schema()).min_items(Some(2)).max_items(Some(2)).description(Some(description)).into()
+    let numbers = ArrayBuilder::new().schema_type(nullable(Type::Array)).items(f64::schema());
+    numbers.min_items(Some(2)).max_items(Some(2)).description(Some(description)).into()
 }
 
 fn hides() -> RefOr<Schema> {
     let description = "How long an event hides its item from the user: `never`, `always`, or a number of days, as in \
                        `90 days` or 90. Default: `never`";
-    AnyOfBuilder::new().item(String::schema()).item(u32::schema()).description(Some(description)).into()
+    let null = ObjectBuilder::new().schema_type(Type::Null);
+    AnyOfBuilder::new().item(String::schema()).item(u32::schema()).item(null).description(Some(description)).into()
 }
 
 fn keep_days() -> RefOr<Schema> {
     let description = "Days after which events of this type are deleted. Default: `default_keep_days`";
-    ObjectBuilder::new().schema_type(Type::Integer).description(Some(description)).into()
+    ObjectBuilder::new().schema_type(nullable(Type::Integer)).description(Some(description)).into()
 }
 
 impl PartialSchema for EventType {

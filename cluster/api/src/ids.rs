@@ -17,14 +17,24 @@ pub(crate) enum Id {}
 /// The schema of the id of an event.
 pub(crate) enum EventId {}
 
+/// Returns the schema of the integers that are ids, which are those of `i64` and of `u64`.
+fn integer_schema() -> ObjectBuilder {
+    ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(i64::MIN)).maximum(Some(u64::MAX))
+}
+
+/// Returns the schema of what [`required`] parses.
+pub(crate) fn unlimited_schema() -> RefOr<Schema> {
+    let description = "An id in a batch. If it is empty or too long, its entry gets an error as its result.";
+    AnyOfBuilder::new().item(String::schema()).item(integer_schema()).description(Some(description)).into()
+}
+
 fn id_schema(max_bytes: usize) -> RefOr<Schema> {
     let text = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(max_bytes));
-    let integer = ObjectBuilder::new().schema_type(Type::Integer);
     let description = format!(
         "An id: a string of 1 to {max_bytes} bytes. A request may also give a signed or unsigned 64-bit integer, so \
          `42` and `\"42\"` are the same id. Responses always give a string."
     );
-    AnyOfBuilder::new().item(text).item(integer).description(Some(description)).into()
+    AnyOfBuilder::new().item(text).item(integer_schema()).description(Some(description)).into()
 }
 
 impl PartialSchema for Id {

@@ -30,14 +30,18 @@
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
 //! | `route` | the description of one HTTP route |
 //! | `document`, `reference` | the OpenAPI document and `docs/api.md` |
-//! | `limits` | the limits of fields and parameters in the OpenAPI document |
+//! | `limits`, `patterns` | the limits of single fields and parameters in the OpenAPI document |
+//! | `field_combinations`, `training_combinations`, `conditions` | the fields and settings that go together |
+//! | `batch_entries` | the schemas of entries that have results of their own |
 //! | `external_schemas`, `serde_names` | schemas for JSON types that `docent-types` defines |
 //! | `ids`, `list`, `path`, `read_only`, `time` | strict, bounded parsing of fields |
 
 pub mod attributes;
 pub mod audience;
+mod batch_entries;
 pub mod cluster;
 pub mod collector;
+mod conditions;
 pub mod data_quality;
 mod document;
 mod empty;
@@ -45,6 +49,7 @@ pub mod errors;
 pub mod events;
 pub mod experiments;
 mod external_schemas;
+mod field_combinations;
 mod ids;
 pub mod imports;
 pub mod items;
@@ -58,6 +63,7 @@ pub mod operations;
 pub mod overview;
 mod page_limit;
 mod path;
+mod patterns;
 mod permission;
 pub mod purges;
 mod read_only;
@@ -72,6 +78,7 @@ pub mod schema;
 mod serde_names;
 pub mod studies;
 mod time;
+mod training_combinations;
 pub mod uploads;
 pub mod user_export;
 pub mod users;

@@ -1,29 +1,51 @@
-//! Adds limits to the OpenAPI document, from the constants that the server enforces.
+//! Adds the limits of single fields and parameters to the OpenAPI document, from the constants that the server
+//! enforces.
 //!
-//! The attributes of utoipa take only literals, which could drift from those constants. Ids, request options and
-//! training settings are not listed here, because their schemas are built by hand and include their limits.
+//! The attributes of utoipa take only literals, which could drift from those constants, and its types lack keywords
+//! such as `not`. The limits are therefore added to the document's JSON.
 
+use crate::conditions::{has, if_present};
+use crate::patterns;
+use crate::uploads::{MAX_CHUNK_BYTES, MAX_DELIMITER_BYTES, MAX_FILE_NAME_BYTES};
 use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
+use docent_types::api_key::{ApiKeyKind, BOOTSTRAP_KEY_NAME, MAX_RATE_LIMIT, Role};
 use docent_types::audience::{MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE};
+use docent_types::context::LOCATION_KEY;
 use docent_types::experiment::{MAX_ARM_WEIGHT, MAX_ARMS};
+use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
-    MAX_CATEGORIES, MAX_DESCRIPTION_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_RESPONSE_ITEMS,
-    MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
+    MAX_CATEGORIES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES,
+    MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
+    MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES,
 };
+use docent_types::request_options::{AllowedValues, REQUEST_OPTIONS, RequestOption};
 use docent_types::retention::MAX_KEEP_DAYS;
 use docent_types::rules::{
     BOOST_FACTORS, MAX_BOOSTS, MAX_CAP_POSITIONS, MAX_CAPS, MAX_FILTER_BYTES, MAX_PINS, MAX_RESERVES, MAX_SCENARIOS,
     RESERVE_SHARES,
 };
-use docent_types::schema::MAX_TYPES;
 use docent_types::schema::collector::MAX_TRACKED_NAME_BYTES;
 use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
-use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS};
-use utoipa::openapi::{RefOr, Schema};
+use docent_types::schema::{MAX_HIDE_DAYS, MAX_TYPES};
+use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS, METRICS};
+use serde_json::{Value, json};
 
-use Limit::{AtLeast, Entries, Integer, Number, Text};
+use Limit::{
+    All, AtLeast, BuiltPattern, Choice, Each, Entries, FiniteF32, Integer, Keys, Keywords, Number, Pattern, Text,
+    Unique,
+};
+
+/// The largest number that rounds to 0 as an `f32`, which is 2 to the power of -150.
+pub(crate) const LARGEST_F32_UNDERFLOW: f64 = f32::from_bits(1) as f64 / 2.0;
+/// The smallest number that rounds to infinity as an `f32`. It lies half a step above the largest finite one.
+const SMALLEST_F32_OVERFLOW: f64 = f32::MAX as f64 + (f32::MAX - f32::MAX.next_down()) as f64 / 2.0;
+
+/// The most origins, and the most scenarios, to which a key can be limited.
+const MAX_KEY_SCOPE_ENTRIES: usize = 32;
+/// The field and query parameter whose limit is a setting of the node.
+const DEADLINE_FIELD: &str = "deadline_ms";
 
 /// The limits that are settings of the node that serves the document.
 #[derive(Clone, Copy, Debug)]
@@ -32,15 +54,17 @@ pub struct NodeLimits {
     pub default_deadline_ms: u64,
     /// The setting `gateway.deadline_ms_max`.
     pub max_deadline_ms: u64,
+    /// Whether the query port refuses requests without a key.
+    pub are_keys_required: bool,
 }
 
 impl NodeLimits {
     /// Returns the limit of `deadline_ms`, which is both a field and a query parameter.
-    pub(crate) fn deadline_limit(self) -> Limit {
+    fn deadline_limit(self) -> Limit {
         Integer(0, u32::try_from(self.max_deadline_ms).unwrap_or(u32::MAX))
     }
 
-    pub(crate) fn deadline_description(self) -> String {
+    fn deadline_description(self) -> String {
         format!(
             "Time limit in milliseconds, at most {} on this node (`gateway.deadline_ms_max`). Default: {} \
              (`gateway.deadline_ms_default`).",
@@ -49,139 +73,366 @@ impl NodeLimits {
     }
 }
 
-/// The inclusive minimum and maximum of a value or of its size.
+/// A limit of a value. Minimums and maximums are inclusive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
     Integer(u32, u32),
-    /// An integer without a maximum of its own.
+    /// An unsigned integer whose maximum is that of its type.
     AtLeast(u32),
     Number(f64, f64),
     /// The bytes of a string. JSON Schema counts characters, so it is more lenient for text that is not ASCII.
     Text(usize, usize),
     /// The entries of a list or a map.
     Entries(usize, usize),
+    /// A number that is stored as a finite `f32`.
+    FiniteF32,
+    /// A list without two equal entries.
+    Unique,
+    /// A regular expression from [`patterns`].
+    Pattern(&'static str),
+    /// A regular expression that is built from constants.
+    BuiltPattern(fn() -> String),
+    /// One of some words.
+    Choice(fn() -> Vec<&'static str>),
+    /// The limit of each entry of a list, or of each value of a map.
+    Each(&'static Limit),
+    /// The limit of each key of a map.
+    Keys(&'static Limit),
+    /// Several limits at once.
+    All(&'static [Limit]),
+    /// Any other keywords of JSON Schema, as an object.
+    Keywords(fn() -> Value),
 }
+
+/// The name of an event type, a category or an attribute, which may have any characters.
+const LABEL: Limit = Text(1, MAX_NAME_BYTES);
+/// The name of a scenario, a schedule, a study, an experiment, an arm or a key.
+const NAME: Limit = All(&[LABEL, Pattern(patterns::NAME)]);
+/// A field or an attribute of items by which a rule groups them.
+const ITEM_FIELD: Limit = All(&[LABEL, Keywords(|| not_matching(patterns::FILTER_ONLY_NAME))]);
+/// A session whose visitor gets a list. Its id becomes part of a user id.
+const SESSION_ID: Limit = Text(1, MAX_ID_BYTES - SESSION_USER_PREFIX.len());
+const TIME_FROM_1970: Limit = Keywords(|| json!({"minimum": 0, "pattern": patterns::YEAR_FROM_1970}));
+/// The real maximum of `at` moves with the clock.
+const REQUEST_TIME: Limit = All(&[TIME_FROM_1970, Keywords(|| json!({"maximum": i64::MAX}))]);
+const ATTRIBUTE_NAMES: Limit = All(&[Entries(0, MAX_ATTRIBUTES), Keys(&LABEL)]);
+const ITEM_ATTRIBUTE_VALUES: Limit = Each(&Keywords(|| text_or_list(patterns::NUMBER_LIST, MAX_VECTOR_BYTES)));
+const USER_ATTRIBUTES: Limit =
+    All(&[ATTRIBUTE_NAMES, Each(&Keywords(|| text_or_list(patterns::TAG_LIST, MAX_USER_LIST_BYTES)))]);
+const EVENT_CONTEXT: Limit = All(&[ATTRIBUTE_NAMES, Each(&Text(0, MAX_TEXT_BYTES))]);
+const CATEGORIES: Limit = All(&[Entries(0, MAX_CATEGORIES), Each(&LABEL)]);
+const ITEMS_WITH_IDS: Limit = All(&[Entries(0, MAX_BATCH_SIZE), Each(&Keywords(|| has("item_id")))]);
+const EVENT_TYPES: Limit = All(&[Entries(0, MAX_TYPES), Each(&LABEL)]);
+const DECLARATIONS: Limit = All(&[Entries(0, MAX_TYPES), Keys(&LABEL)]);
+const PROPERTY_PATH: Limit = All(&[Text(1, MAX_TRACKED_NAME_BYTES), Pattern(patterns::PROPERTY_PATH)]);
+const ORIGIN: Limit = All(&[
+    Text(1, MAX_ID_BYTES),
+    BuiltPattern(patterns::origin),
+    Keywords(|| not_matching(patterns::ORIGIN_WITH_DEFAULT_PORT)),
+]);
+const FILE_CHUNK: Limit = All(&[Text(4, 4 * MAX_CHUNK_BYTES.div_ceil(3)), Pattern(patterns::BASE64)]);
 
 /// The name of a schema, the name of one of its fields, and that field's limit.
 pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("IngestEventsRequest", "events", Entries(0, MAX_BATCH_SIZE)),
-    ("Event", "type", Text(1, MAX_NAME_BYTES)),
+    ("Event", "type", LABEL),
     ("Event", "recommendation_id", Text(1, MAX_ID_BYTES)),
     ("Event", "position", AtLeast(1)),
-    ("Event", "context", Entries(0, MAX_ATTRIBUTES)),
-    ("PutItemsRequest", "items", Entries(0, MAX_BATCH_SIZE)),
+    ("Event", "context", EVENT_CONTEXT),
+    ("PutItemsRequest", "items", ITEMS_WITH_IDS),
     ("Item", "title", Text(0, MAX_TEXT_BYTES)),
-    ("Item", "categories", Entries(0, MAX_CATEGORIES)),
+    ("Item", "categories", CATEGORIES),
     ("Item", "description", Text(0, MAX_DESCRIPTION_BYTES)),
-    ("Item", "attributes", Entries(0, MAX_ATTRIBUTES)),
-    ("ChangeItemsRequest", "items", Entries(0, MAX_BATCH_SIZE)),
+    ("Item", "attributes", All(&[ATTRIBUTE_NAMES, ITEM_ATTRIBUTE_VALUES])),
+    ("ChangeItemsRequest", "items", ITEMS_WITH_IDS),
     ("ItemChange", "title", Text(0, MAX_TEXT_BYTES)),
-    ("ItemChange", "categories", Entries(0, MAX_CATEGORIES)),
+    ("ItemChange", "categories", CATEGORIES),
     ("ItemChange", "description", Text(0, MAX_DESCRIPTION_BYTES)),
+    ("ItemChange", "attributes", All(&[Keys(&LABEL), ITEM_ATTRIBUTE_VALUES])),
     ("PutUsersRequest", "users", Entries(0, MAX_BATCH_SIZE)),
-    ("Profile", "attributes", Entries(0, MAX_ATTRIBUTES)),
-    ("User", "attributes", Entries(0, MAX_ATTRIBUTES)),
+    ("Profile", "attributes", USER_ATTRIBUTES),
+    ("User", "attributes", USER_ATTRIBUTES),
     ("User", "blocks", Entries(0, MAX_BLOCKS)),
+    ("User", "user_id", Keywords(read_only)),
+    ("User", "merged", Keywords(read_only)),
     ("UserChange", "block", Entries(0, MAX_BLOCKS)),
     ("UserChange", "unblock", Entries(0, MAX_BLOCKS)),
+    ("UserChange", "attributes", USER_ATTRIBUTES),
     ("EligibilityCheckUsers", "user_ids", Entries(0, MAX_AUDIENCE_PAGE_USERS)),
     ("BlockList", "item_ids", Entries(0, MAX_BLOCKS)),
     ("RecommendBatchRequest", "queries", Entries(0, MAX_BATCH_QUERIES)),
     ("RecommendRowsRequest", "rows", Entries(1, MAX_ROWS)),
-    ("RecommendRowsRequest", "context", Entries(0, MAX_ATTRIBUTES)),
-    ("RecommendRequest", "event_types", Entries(1, MAX_BUY_AGAIN_TYPES)),
+    ("RecommendRowsRequest", "session_id", SESSION_ID),
+    ("RecommendRequest", "event_types", All(&[Entries(1, MAX_BUY_AGAIN_TYPES), Each(&LABEL)])),
     ("RecommendRequest", "item_ids", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "events", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "candidates", Entries(0, MAX_RESPONSE_ITEMS as usize)),
-    ("RecommendRequest", "context", Entries(0, MAX_ATTRIBUTES)),
+    ("RecommendRequest", "context", All(&[EVENT_CONTEXT, Keywords(context_with_valid_place)])),
     ("RecommendRequest", "exclude_ids", Entries(0, MAX_EXCLUDED_ITEMS)),
     ("RecommendRequest", "boost", Entries(0, MAX_BOOSTS)),
-    ("RecommendRequest", "pins", Entries(0, MAX_PINS)),
+    ("RecommendRequest", "pins", All(&[Entries(0, MAX_PINS), Unique])),
     ("RecommendRequest", "reserve", Entries(0, MAX_RESERVES)),
     ("RecommendRequest", "caps", Entries(0, MAX_CAPS)),
+    ("RecommendRequest", "session_id", SESSION_ID),
+    ("RecommendRequest", "category", LABEL),
+    ("RecommendRequest", "at", REQUEST_TIME),
+    ("RecommendRequest", "scenario", NAME),
+    ("RecommendRequest", "cursor", Pattern(patterns::CURSOR)),
+    ("RecommendRequest", "session", Pattern(patterns::SESSION_TOKEN)),
     ("Scenario", "boost", Entries(0, MAX_BOOSTS)),
-    ("Scenario", "pins", Entries(0, MAX_PINS)),
+    ("Scenario", "pins", All(&[Entries(0, MAX_PINS), Unique])),
     ("Scenario", "reserve", Entries(0, MAX_RESERVES)),
     ("Scenario", "caps", Entries(0, MAX_CAPS)),
-    ("Boost", "filter", Text(0, MAX_FILTER_BYTES)),
+    ("Boost", "filter", Text(1, MAX_FILTER_BYTES)),
     ("Boost", "factor", Number(*BOOST_FACTORS.start(), *BOOST_FACTORS.end())),
     ("Pin", "position", Integer(1, MAX_RESPONSE_ITEMS)),
-    ("Reserve", "filter", Text(0, MAX_FILTER_BYTES)),
+    ("Reserve", "filter", Text(1, MAX_FILTER_BYTES)),
     ("Reserve", "count", Integer(1, MAX_RESPONSE_ITEMS)),
     ("Reserve", "share", Number(*RESERVE_SHARES.start(), *RESERVE_SHARES.end())),
-    ("Cap", "by", Text(1, MAX_NAME_BYTES)),
+    ("Cap", "by", ITEM_FIELD),
     ("Cap", "max", Integer(1, MAX_RESPONSE_ITEMS)),
     ("Cap", "within", Integer(1, MAX_CAP_POSITIONS)),
     ("ListScenariosResponse", "scenarios", Entries(0, MAX_SCENARIOS)),
-    ("Schema", "types", Entries(0, MAX_TYPES)),
-    ("Schema", "item_attributes", Entries(0, MAX_TYPES)),
-    ("Schema", "user_attributes", Entries(0, MAX_TYPES)),
-    ("Schema", "features", Entries(0, MAX_FEATURES)),
+    ("Schema", "revision", AtLeast(0)),
+    ("Schema", "types", DECLARATIONS),
+    ("Schema", "item_attributes", All(&[DECLARATIONS, Each(&BuiltPattern(patterns::item_attribute_type))])),
+    ("Schema", "user_attributes", All(&[DECLARATIONS, Each(&BuiltPattern(patterns::user_attribute_type))])),
+    ("Schema", "features", All(&[Entries(0, MAX_FEATURES), Keys(&LABEL)])),
     ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
-    ("Schema", "product_attribute", Text(1, MAX_NAME_BYTES)),
-    ("Schema", "collector", Entries(0, MAX_TYPES)),
-    ("CollectorMapping", "type", Text(1, MAX_NAME_BYTES)),
-    ("CollectorMapping", "item", Text(1, MAX_TRACKED_NAME_BYTES)),
-    ("CollectorMapping", "value", Text(1, MAX_TRACKED_NAME_BYTES)),
+    ("Schema", "product_attribute", LABEL),
+    (
+        "Schema",
+        "collector",
+        All(&[
+            Entries(0, MAX_TYPES),
+            Keys(&All(&[Text(1, MAX_TRACKED_NAME_BYTES), Pattern(patterns::TRACKED_EVENT_NAME)])),
+        ]),
+    ),
+    ("CollectorMapping", "type", LABEL),
+    ("CollectorMapping", "item", PROPERTY_PATH),
+    ("CollectorMapping", "value", PROPERTY_PATH),
     ("EventType", "keep_days", Integer(1, MAX_KEEP_DAYS)),
+    ("EventType", "weight", All(&[FiniteF32, Keywords(|| json!({"exclusiveMinimum": LARGEST_F32_UNDERFLOW}))])),
+    ("EventType", "scale", All(&[Unique, Each(&FiniteF32)])),
+    ("EventType", "likes_from", FiniteF32),
+    ("EventType", "dislikes_below", FiniteF32),
+    ("EventType", "hides", All(&[Integer(1, MAX_HIDE_DAYS), BuiltPattern(patterns::hide_policy)])),
     ("DeclaredFeature", "days", Integer(1, MAX_WINDOW_DAYS)),
+    ("DeclaredFeature", "scope", Pattern(patterns::FEATURE_SCOPE)),
+    ("DeclaredFeature", "measure", Choice(|| vec!["count", "rate", "recency"])),
     ("RecommendationStoreSettings", "keep_days", Integer(1, MAX_STORED_DAYS)),
     ("RecommendationStoreSettings", "fatigue", Integer(0, MAX_STORED_RECOMMENDATIONS)),
-    ("RecommendationStoreSettings", "purchases", Entries(1, MAX_TYPES)),
+    ("RecommendationStoreSettings", "purchases", All(&[Entries(1, MAX_TYPES), Each(&LABEL)])),
     ("StoredRecommendation", "items", Entries(0, MAX_STORED_ITEMS)),
     ("Impression", "position", AtLeast(1)),
-    ("StartExperimentRequest", "arms", Entries(2, MAX_ARMS)),
-    ("StartExperimentRequest", "purchase_types", Entries(0, MAX_TYPES)),
-    ("StartExperimentRequest", "refund_types", Entries(0, MAX_TYPES)),
+    ("StartExperimentRequest", "arms", All(&[Entries(2, MAX_ARMS), Unique])),
+    ("StartExperimentRequest", "purchase_types", EVENT_TYPES),
+    ("StartExperimentRequest", "refund_types", EVENT_TYPES),
+    ("StartExperimentRequest", "name", NAME),
+    ("StartExperimentRequest", "scenario", NAME),
+    ("StartExperimentRequest", "attribution_window", BuiltPattern(patterns::attribution_window)),
     ("ArmRequest", "weight", Integer(1, MAX_ARM_WEIGHT)),
+    ("ArmRequest", "version", AtLeast(0)),
+    ("ArmRequest", "name", NAME),
+    ("ArmRequest", "scenario", NAME),
+    ("ArmRequest", "schedule", NAME),
     ("SetScheduleRequest", "after_events", AtLeast(1)),
+    ("SetScheduleRequest", "every", BuiltPattern(patterns::schedule_interval)),
     ("StartStudyRequest", "space", Entries(1, MAX_DIMENSIONS)),
     ("StartStudyRequest", "trials", Integer(1, MAX_TRIALS)),
+    ("StartStudyRequest", "metric", Choice(|| METRICS.into())),
     ("SearchRangeSpec", "one_of", Entries(1, MAX_CHOICES)),
+    ("Schedule", "after_events", AtLeast(1)),
+    ("PreviewRequest", "version", AtLeast(0)),
+    ("ExplainPreviewRequest", "version", AtLeast(0)),
+    ("BasketEvent", "type", LABEL),
+    ("BasketEvent", "value", FiniteF32),
+    ("BasketEvent", "timestamp", TIME_FROM_1970),
+    ("ChangePlacementRequest", "action", Choice(|| vec!["drain", "resume", "remove", "move", "split", "cancel"])),
+    ("ChangePlacementRequest", "shard", BuiltPattern(patterns::shard_or_keyspace)),
+    ("ChangePlacementRequest", "node", AtLeast(0)),
+    ("ChangePlacementRequest", "from", AtLeast(0)),
+    ("ChangePlacementRequest", "to", AtLeast(0)),
+    ("CreateKeyRequest", "kind", Choice(key_kinds)),
+    ("CreateKeyRequest", "roles", Each(&Choice(|| Role::ALL.map(Role::name).into()))),
+    ("CreateKeyRequest", "name", All(&[NAME, Keywords(|| json!({"not": {"const": BOOTSTRAP_KEY_NAME}}))])),
+    ("CreateKeyRequest", "expires_in", BuiltPattern(patterns::key_lifetime)),
+    ("CreateKeyRequest", "rate_limit", Integer(1, MAX_RATE_LIMIT)),
+    ("CreateKeyRequest", "origins", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&ORIGIN)])),
+    ("CreateKeyRequest", "scenarios", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&NAME)])),
+    ("CreateKeyRequest", "attributes", All(&[Entries(0, MAX_ATTRIBUTES), Each(&LABEL)])),
+    ("UploadRequest", "data", FILE_CHUNK),
+    ("UploadChunkRequest", "data", FILE_CHUNK),
+    ("UploadedFile", "name", All(&[Text(1, MAX_FILE_NAME_BYTES), Pattern(patterns::FILE_NAME)])),
+    ("UploadedFile", "size_bytes", AtLeast(1)),
+    ("UploadedFile", "modified_ms", Keywords(|| json!({"minimum": i64::MIN, "maximum": i64::MAX}))),
+    ("UploadOptions", "unrated", FiniteF32),
+    ("UploadOptions", "delimiter", All(&[Text(0, MAX_DELIMITER_BYTES), Pattern(patterns::DELIMITER)])),
+    ("UploadOptions", "encoding", BuiltPattern(patterns::encoding_name)),
+    ("UploadOptions", "event_type", LABEL),
+    ("UploadOptions", "time_format", Pattern("%")),
+    ("UploadOptions", "context", Entries(0, MAX_BATCH_SIZE)),
     ("ListImportsResponse", "imports", Entries(0, MAX_IMPORTS)),
 ];
 
-/// Returns the limit of a query parameter of the route with this id.
-pub(crate) fn for_query_parameter(route_id: &str, name: &str) -> Option<Limit> {
-    match (route_id, name) {
-        ("get_user_events", "n") => Some(Integer(1, MAX_BATCH_SIZE as u32)),
-        ("get_audience", "n") => Some(Integer(1, MAX_AUDIENCE_SIZE)),
-        ("get_audience", "scan_ms") => Some(Integer(1, MAX_AUDIENCE_SCAN_MS)),
-        ("get_recommendation_history", "n") => Some(Integer(1, MAX_STORED_RECOMMENDATIONS)),
-        (_, "exclude_ids") => Some(Entries(0, MAX_EXCLUDED_ITEMS)),
-        (_, "user_id" | "item_id") => Some(Text(1, MAX_ID_BYTES)),
-        _ => None,
+/// Returns the limit of a path, query or header parameter of the route with this id.
+fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
+    Some(match (route_id, name) {
+        ("get_user_events", "n") => Integer(1, MAX_BATCH_SIZE as u32),
+        ("get_audience", "n") => Integer(1, MAX_AUDIENCE_SIZE),
+        ("get_audience", "scan_ms") => Integer(1, MAX_AUDIENCE_SCAN_MS),
+        ("get_recommendation_history", "n") => Integer(1, MAX_STORED_RECOMMENDATIONS),
+        (_, "id" | "user" | "item" | "user_id" | "item_id" | "prefix") => Text(1, MAX_ID_BYTES),
+        (_, "event_id" | "after") => Text(1, MAX_EVENT_ID_BYTES),
+        (_, "session_id") => SESSION_ID,
+        (_, "exclude_ids") => All(&[Entries(0, MAX_EXCLUDED_ITEMS), Each(&Text(1, MAX_ID_BYTES))]),
+        (_, "name" | "scenario") => NAME,
+        (_, "category") => LABEL,
+        (_, "event_types") => BuiltPattern(patterns::event_type_list),
+        (_, "context.place") => All(&[Text(0, MAX_TEXT_BYTES), BuiltPattern(patterns::place)]),
+        (_, "at") => REQUEST_TIME,
+        (_, "job" | "version") => AtLeast(0),
+        (_, "cursor") => Pattern(patterns::CURSOR),
+        (_, "session") => Pattern(patterns::SESSION_TOKEN),
+        (_, "key_id") => Pattern(patterns::KEY_ID),
+        (_, "token_id" | "receipt_id") => Pattern(patterns::RANDOM_ID),
+        (_, "If-Match") => Pattern(patterns::ETAG),
+        _ => return RequestOption::find(name).and_then(for_request_option),
+    })
+}
+
+fn for_request_option(option: &RequestOption) -> Option<Limit> {
+    match option.allowed {
+        AllowedValues::Boolean | AllowedValues::Switch => None,
+        AllowedValues::Integer { min, max } => Some(Integer(min, max)),
+        AllowedValues::Number { min, max } => Some(Number(min, max)),
+        AllowedValues::TimeWindow => Some(BuiltPattern(patterns::window)),
+        AllowedValues::AttributeName => Some(ITEM_FIELD),
+        AllowedValues::FilterExpression => Some(Text(0, MAX_FILTER_BYTES)),
     }
 }
 
-impl Limit {
-    /// Sets the keywords that express this limit. A schema that is a reference or a union stays unchanged.
-    pub(crate) fn add_to(self, schema: &mut RefOr<Schema>) {
-        let RefOr::T(schema) = schema else { return };
-        match (self, schema) {
-            (Integer(min, max), Schema::Object(integer)) => {
-                integer.minimum = Some(min.into());
-                integer.maximum = Some(max.into());
-            }
-            (AtLeast(min), Schema::Object(integer)) => integer.minimum = Some(min.into()),
-            (Number(min, max), Schema::Object(number)) => {
-                number.minimum = Some(min.into());
-                number.maximum = Some(max.into());
-            }
-            (Text(min, max), Schema::Object(text)) => {
-                text.min_length = (min > 0).then_some(min);
-                text.max_length = Some(max);
-            }
-            (Entries(min, max), Schema::Object(map)) => {
-                map.min_properties = (min > 0).then_some(min);
-                map.max_properties = Some(max);
-            }
-            (Entries(min, max), Schema::Array(list)) => {
-                list.min_items = (min > 0).then_some(min);
-                list.max_items = Some(max);
-            }
-            _ => {}
+/// Adds the limits of all fields to `schemas`, the named schemas of the document.
+pub(crate) fn add_to_fields(schemas: &mut Value, node_limits: NodeLimits) {
+    for (name, field, limit) in FIELD_LIMITS {
+        limit.add_to(field_schema(schemas, name, field));
+    }
+    for option in REQUEST_OPTIONS {
+        let Some(limit) = for_request_option(option) else { continue };
+        for name in ["RecommendRequest", "Scenario"] {
+            limit.add_to(field_schema(schemas, name, option.name));
         }
+    }
+    for name in ["RecommendRequest", "RecommendRowsRequest"] {
+        node_limits.deadline_limit().add_to(field_schema(schemas, name, DEADLINE_FIELD));
+    }
+    field_schema(schemas, "RecommendRequest", DEADLINE_FIELD)["description"] =
+        node_limits.deadline_description().into();
+}
+
+fn field_schema<'a>(schemas: &'a mut Value, name: &str, field: &str) -> &'a mut Value {
+    let schema = schemas.pointer_mut(&format!("/{name}/properties/{field}"));
+    schema.unwrap_or_else(|| panic!("there is a limit for {name}.{field}, but no such field"))
+}
+
+/// Adds the limits of the parameters of one route to its `operation` in the document.
+pub(crate) fn add_to_operation(operation: &mut Value, route_id: &str, node_limits: NodeLimits) {
+    for parameter in operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten() {
+        let name = parameter["name"].as_str().unwrap_or_default();
+        if name == DEADLINE_FIELD {
+            node_limits.deadline_limit().add_to(&mut parameter["schema"]);
+            parameter["description"] = node_limits.deadline_description().into();
+        } else if let Some(limit) = for_parameter(route_id, name) {
+            limit.add_to(&mut parameter["schema"]);
+        }
+    }
+    // The path names the item. The body may repeat its id, so that `PUT` accepts what `GET` returns.
+    if matches!(route_id, "put_item" | "patch_item") {
+        let body = &mut operation["requestBody"]["content"]["application/json"]["schema"];
+        set_keywords(body, if_present("item_id", read_only()));
+    }
+}
+
+fn read_only() -> Value {
+    json!({"readOnly": true})
+}
+
+fn not_matching(pattern: &str) -> Value {
+    json!({"not": {"type": "string", "pattern": pattern}})
+}
+
+fn key_kinds() -> Vec<&'static str> {
+    [ApiKeyKind::Secret, ApiKeyKind::Publishable, ApiKeyKind::Signing].map(ApiKeyKind::name).into()
+}
+
+/// Limits the text of an attribute. It may be longer if it is a list in its stored form.
+fn text_or_list(list_pattern: &str, max_list_bytes: usize) -> Value {
+    json!({
+        "if": {"pattern": list_pattern},
+        "then": {"maxLength": max_list_bytes},
+        "else": {"maxLength": MAX_TEXT_BYTES}
+    })
+}
+
+/// Limits one key of a request's context. Under `properties`, it would make generated types more than a plain map.
+fn context_with_valid_place() -> Value {
+    let text = json!({"type": "string", "pattern": patterns::place()});
+    let degrees = |max: i32| json!({"type": "number", "minimum": -max, "maximum": max});
+    let numbers = json!({"type": "array", "prefixItems": [degrees(90), degrees(180)], "minItems": 2, "maxItems": 2});
+    // A list of one string is stored as that string, and an empty list as an empty one.
+    let text_in_list = json!({"type": "array", "items": text, "maxItems": 1});
+    let place = if_present(LOCATION_KEY, json!({"anyOf": [text, numbers, text_in_list]}));
+    json!({"dependentSchemas": {LOCATION_KEY: place}})
+}
+
+impl Limit {
+    /// Sets the keywords that express this limit. Each of them applies only to values of its own type, so `schema`
+    /// may also be a reference or a union.
+    fn add_to(self, schema: &mut Value) {
+        let is_list = schema.get("items").is_some();
+        match self {
+            Integer(min, max) => set_keywords(schema, json!({"minimum": min, "maximum": max})),
+            // utoipa describes unsigned integers with the signed formats, which end at half of their range.
+            AtLeast(min) if schema["format"] == "int32" => {
+                set_keywords(schema, json!({"format": "int64", "minimum": min, "maximum": u32::MAX}));
+            }
+            AtLeast(min) => set_keywords(schema, json!({"format": "uint64", "minimum": min, "maximum": u64::MAX})),
+            Number(min, max) => set_keywords(schema, json!({"minimum": min, "maximum": max})),
+            Text(min, max) => set_size(schema, "Length", min, max),
+            Entries(min, max) => set_size(schema, if is_list { "Items" } else { "Properties" }, min, max),
+            FiniteF32 => {
+                schema["format"] = "double".into();
+                schema["exclusiveMinimum"] = (-SMALLEST_F32_OVERFLOW).into();
+                schema["exclusiveMaximum"] = SMALLEST_F32_OVERFLOW.into();
+            }
+            Unique => schema["uniqueItems"] = true.into(),
+            Pattern(pattern) => schema["pattern"] = pattern.into(),
+            BuiltPattern(build) => schema["pattern"] = build().into(),
+            Choice(list_words) => {
+                let is_nullable = schema["type"].as_array().is_some_and(|types| types.contains(&"null".into()));
+                let words = list_words().into_iter().map(Value::from);
+                schema["enum"] = words.chain(is_nullable.then_some(Value::Null)).collect();
+            }
+            Each(limit) => limit.add_to(&mut schema[if is_list { "items" } else { "additionalProperties" }]),
+            Keys(limit) => limit.add_to(&mut schema["propertyNames"]),
+            All(limits) => limits.iter().for_each(|limit| limit.add_to(schema)),
+            Keywords(build) => set_keywords(schema, build()),
+        }
+    }
+}
+
+/// Sets the maximum of a size such as `Length`, and its minimum unless that is 0.
+fn set_size(schema: &mut Value, size: &str, min: usize, max: usize) {
+    if min > 0 {
+        schema[format!("min{size}")] = min.into();
+    }
+    schema[format!("max{size}")] = max.into();
+}
+
+fn set_keywords(schema: &mut Value, keywords: Value) {
+    let Value::Object(keywords) = keywords else { return };
+    for (keyword, value) in keywords {
+        schema[keyword] = value;
     }
 }

@@ -272,7 +272,7 @@ pub struct BasketEvent {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     pub event_type: Option<String>,
     /// A number that qualifies the event, such as a rating, a price or the seconds watched.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "crate::events::saturating_f32", skip_serializing_if = "Option::is_none")]
     pub value: Option<f32>,
     /// Time of the event. Default: just before the request's time, in the order given.
     #[serde(skip_serializing_if = "Option::is_none")]

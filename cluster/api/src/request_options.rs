@@ -1,10 +1,9 @@
 //! The JSON fields, query parameters and OpenAPI schemas of the request options, all derived from the table in
 //! [`docent_types::request_options`].
 
+use crate::external_schemas::nullable;
 use crate::route::{QueryParameter, RouteSpec};
-use docent_types::limits::MAX_NAME_BYTES;
 use docent_types::request_options::{AllowedValues, OptionScope, REQUEST_OPTIONS, RequestOption};
-use docent_types::rules::MAX_FILTER_BYTES;
 use docent_types::with_request_options;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::{RefOr, Schema};
@@ -72,44 +71,41 @@ pub(crate) fn convert_list<T, U: From<T>>(list: Option<Vec<T>>) -> Option<Vec<U>
     list.map(|list| list.into_iter().map(U::from).collect())
 }
 
-/// Generates a schema function for each option, because utoipa and [`QueryParameter`] take functions without arguments.
+/// Generates schema functions for each option, because utoipa and [`QueryParameter`] take functions without arguments.
 macro_rules! declare_schema_functions {
     ([$($(#[doc = $doc:literal])+ $name:ident: $type:ident $details:tt)+]) => {
+        /// The schemas of the fields of a body, which may be `null`.
         pub(crate) mod schemas {
             $(pub(crate) fn $name() -> super::RefOr<super::Schema> {
-                super::option_schema(stringify!($name))
+                super::option_schema(stringify!($name), true)
             })+
         }
 
-        /// The schema function of each option, in the order of the table.
-        const SCHEMA_FUNCTIONS: &[fn() -> RefOr<Schema>] = &[$(schemas::$name),+];
+        /// The schema function of each option as a query parameter, in the order of the table.
+        const SCHEMA_FUNCTIONS: &[fn() -> RefOr<Schema>] = &[$(|| option_schema(stringify!($name), false)),+];
     };
 }
 
 with_request_options!(declare_schema_functions);
 
-fn option_schema(name: &str) -> RefOr<Schema> {
+/// Returns the type and the description of an option. [`crate::limits`] adds its range.
+fn option_schema(name: &str, is_nullable: bool) -> RefOr<Schema> {
     let option = RequestOption::find(name).expect("the name comes from the table");
     let schema = ObjectBuilder::new().description(Some(option.help()));
-    let schema = match option.allowed {
-        AllowedValues::Boolean | AllowedValues::Switch => schema.schema_type(Type::Boolean),
-        AllowedValues::Integer { min, max } => schema
-            .schema_type(Type::Integer)
-            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Int32)))
-            .minimum(Some(min))
-            .maximum(Some(max)),
-        AllowedValues::Number { min, max } => schema
-            .schema_type(Type::Number)
-            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Double)))
-            .minimum(Some(min))
-            .maximum(Some(max)),
-        AllowedValues::TimeWindow => schema.schema_type(Type::String).pattern(Some("^[0-9]+[hdw]$")),
-        AllowedValues::AttributeName => {
-            schema.schema_type(Type::String).min_length(Some(1)).max_length(Some(MAX_NAME_BYTES))
+    let (own_type, schema) = match option.allowed {
+        AllowedValues::Boolean | AllowedValues::Switch => (Type::Boolean, schema),
+        AllowedValues::Integer { .. } => {
+            (Type::Integer, schema.format(Some(SchemaFormat::KnownFormat(KnownFormat::Int32))).minimum(Some(0)))
         }
-        AllowedValues::FilterExpression => schema.schema_type(Type::String).max_length(Some(MAX_FILTER_BYTES)),
+        AllowedValues::Number { .. } => {
+            (Type::Number, schema.format(Some(SchemaFormat::KnownFormat(KnownFormat::Double))))
+        }
+        AllowedValues::TimeWindow | AllowedValues::AttributeName | AllowedValues::FilterExpression => {
+            (Type::String, schema)
+        }
     };
-    schema.into()
+    let types = if is_nullable { nullable(own_type) } else { own_type.into() };
+    schema.schema_type(types).into()
 }
 
 impl RouteSpec {

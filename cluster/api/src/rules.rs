@@ -24,6 +24,7 @@ with_request_options! {
     pub struct Scenario {
         /// Revision, which increases with each change. Ignored in requests.
         #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(read_only)]
         pub revision: Option<u64>,
     }
 }

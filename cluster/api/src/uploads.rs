@@ -11,6 +11,10 @@ use utoipa::ToSchema;
 
 /// The most bytes of a file that one request carries. In Base64, and with a cursor, they fit into a request's body.
 pub const MAX_CHUNK_BYTES: usize = 4 << 20;
+/// The longest name of an uploaded file, in bytes.
+pub const MAX_FILE_NAME_BYTES: usize = 256;
+/// The longest field delimiter of a CSV file, in bytes.
+pub const MAX_DELIMITER_BYTES: usize = 16;
 
 /// Body of `POST /v1/imports:preview` and `POST /v1/imports:start`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]

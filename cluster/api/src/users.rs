@@ -38,15 +38,18 @@ pub struct User {
     pub blocks: Option<Vec<String>>,
     /// Number of stored events.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
+    #[schema(read_only)]
     pub events: Option<u64>,
     /// If this id is an alias, the id of the account that it was merged into.
     #[serde(default, deserialize_with = "read_only::text")]
+    #[schema(read_only)]
     pub merged_into: Option<String>,
     /// Ids of the visitors that were merged into this account.
     #[serde(default, deserialize_with = "read_only::texts")]
     pub merged: Vec<String>,
     /// For a user who came back after an erasure, the time of that erasure in milliseconds since 1970.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
+    #[schema(read_only)]
     pub last_erased_ms: Option<u64>,
 }
 

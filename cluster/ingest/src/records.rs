@@ -7,14 +7,13 @@ use crate::error::{IngestError, Result};
 use crate::file::PartitionColumn;
 use crate::lines::{InputLine, LineReader};
 use crate::row::RejectReason;
+use docent_api::uploads::MAX_DELIMITER_BYTES;
 
 /// The maximum number of lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
 const MAX_RECORD_LINES: usize = 200;
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// The maximum number of fields of one record. Each takes memory even if it is empty.
 const MAX_FIELDS: usize = 10_000;
-/// The maximum length of a delimiter. A longer one is almost certainly a mistake.
-const MAX_DELIMITER_BYTES: usize = 16;
 
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -131,9 +131,14 @@ impl Default for GatewaySettings {
 }
 
 impl GatewaySettings {
-    /// Returns the settings that the OpenAPI document states as limits.
+    /// Returns the settings that the OpenAPI document states as limits. They are those of a loopback port; any
+    /// other always requires keys.
     pub fn node_limits(&self) -> NodeLimits {
-        NodeLimits { default_deadline_ms: self.deadline_ms_default, max_deadline_ms: self.deadline_ms_max }
+        NodeLimits {
+            default_deadline_ms: self.deadline_ms_default,
+            max_deadline_ms: self.deadline_ms_max,
+            are_keys_required: self.require_keys,
+        }
     }
 
     /// Returns true if a port with these settings speaks TLS. `is_loopback` says whether its address is a loopback one.

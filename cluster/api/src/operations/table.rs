@@ -37,6 +37,7 @@ use crate::rules::{ListScenariosResponse, Scenario};
 use crate::schedules::{ListSchedulesResponse, Schedule, SetScheduleRequest};
 use crate::schema::{Schema, SchemaChange};
 use crate::studies::{ListStudiesResponse, StartStudyRequest, Study};
+use crate::time::Timestamp;
 use crate::uploads::{ImportPreview, UploadChunkRequest, UploadProgress, UploadRequest};
 use crate::user_export::UserExport;
 use crate::users::{
@@ -59,6 +60,8 @@ const NO_SUCH_EXPERIMENT: &str = "There is no such experiment";
 const SESSION_ID: &str = "Instead of `user_id`: the session of a visitor, who is the user `session:ID`";
 const STORE_IS_OFF: &str = "The recommendation store is off";
 const ONLY_COUNTED: &str = "Send a call that is counted but not stored";
+const LIST_NEEDS_OTHER_STATE: &str =
+    "The schema does not declare what the request names, or the model version cannot give this kind of list";
 const PAGE_OF_ITEMS: &str = "The requested number of items, or all eligible items if there are fewer";
 
 operations! {
@@ -428,7 +431,8 @@ operations! {
                 .summary("Recommend items to a user or a basket, or rank a list")
                 .body::<RecommendRequest>()
                 .returns::<RecommendResponse>(PAGE_OF_ITEMS)
-                .error(Unsupported, "A reserved field is set, or the model version cannot give this kind of list"),
+                .error(Conflict, LIST_NEEDS_OTHER_STATE)
+                .error(Unsupported, "A reserved field is set"),
             GetRecommendations: get("/v1/users/{id}/recommendations", "get_recommendations")
                 .summary("Recommend items to a user")
                 .with_list_parameters()
@@ -1252,10 +1256,11 @@ impl RouteSpec {
     fn with_user_parameters(self) -> RouteSpec {
         self.with_request_options(OptionScope::UserLists)
             .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
-            .query::<String>("at", "Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now")
+            .query::<Timestamp>("at", "Time for which the model ranks, up to 366 days ahead. Default: now")
             .query::<bool>("explain", "Adds the reasons for each item. Default: false")
             .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
             .query::<String>("session", "`session` of an earlier response; this response is then at least as fresh")
+            .error(Conflict, LIST_NEEDS_OTHER_STATE)
             .error(Unsupported, "A reserved parameter is set")
     }
 }

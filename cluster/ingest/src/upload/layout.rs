@@ -16,8 +16,8 @@ use crate::time::{self, TimestampParser, TimestampUnit};
 use crate::{IngestError, folders, ga4, nested};
 use bytes::Bytes;
 use docent_api::uploads::{
-    ColumnUsage, ImportKind, PreviewColumn, PreviewField, UploadFormat, UploadOptions, UploadQuotes,
-    UploadTimestampUnit, UploadedFile,
+    ColumnUsage, ImportKind, MAX_FILE_NAME_BYTES, PreviewColumn, PreviewField, UploadFormat, UploadOptions,
+    UploadQuotes, UploadTimestampUnit, UploadedFile,
 };
 use docent_types::schema::RATING;
 use docent_types::{Error, Result, codec, event};
@@ -26,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const MAX_FILE_NAME_BYTES: usize = 256;
 /// The limit on all options together, which every cursor repeats.
 const MAX_OPTIONS_BYTES: usize = 16 << 10;
 /// The most columns that a preview lists.

@@ -208,7 +208,7 @@ pub(crate) async fn control_access(
 
     let caller = policy.gateway.with_principal(principal);
     request.extensions_mut().insert(CallerGateway(caller.clone()));
-    if operation == Some(Operation::GetCaller) {
+    if matches!(operation, Some(Operation::GetCaller | Operation::GetOpenApi)) {
         request.extensions_mut().insert(AreKeysRequired(policy.are_keys_required));
     }
     let is_stream = operation.is_some_and(|operation| operation.permission().kind == AccessKind::Stream);

@@ -13,10 +13,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::to_value(docent_api::document(&crate::fake_cluster::fake_algorithms(), settings().node_limits()))
-        .unwrap()
-});
+static DOCUMENT: LazyLock<Value> = LazyLock::new(|| docent_api::document(&fake_algorithms(), settings().node_limits()));
 
 /// Returns true if a request's path matches `template`, such as `/v1/items/{id}:restore`.
 fn matches_template(template: &str, path: &str) -> bool {
@@ -115,7 +112,9 @@ fn validate(schema: &Value, value: &Value, location: &str) -> Result<(), String>
 async fn the_document_is_served_and_the_validator_detects_mismatches() {
     let gateway = FakeCluster::new().gateway();
     let (status, document) = send(&gateway, "GET", "/v1/openapi.json", "").await;
-    assert_eq!((status.as_u16(), &document), (200, &*DOCUMENT));
+    // serde_json may parse the last digit of a long fraction differently, so both sides go through text.
+    let expected: Value = serde_json::from_str(&DOCUMENT.to_string()).unwrap();
+    assert_eq!((status.as_u16(), document), (200, expected));
     let consent = &DOCUMENT["components"]["schemas"]["Consent"];
     let validate = |json: &str| validate(consent, &serde_json::from_str(json).unwrap(), "consent");
     assert_eq!(validate(r#"{"collect": true, "recommend": true, "train": false}"#), Ok(()));

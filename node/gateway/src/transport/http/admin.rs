@@ -5,9 +5,12 @@ use super::error::HttpError;
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use crate::principal::Role;
+use crate::transport::access::AreKeysRequired;
+use axum::Extension;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use docent_api::NodeLimits;
 use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
 use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
@@ -93,12 +96,14 @@ pub(super) async fn cancel_job(State(app): State<HttpState>, path: PathSegment, 
 }
 
 /// Serves the OpenAPI document. It is large, so it is built once and off the async threads.
-pub(super) async fn openapi(State(app): State<HttpState>) -> Result<Response, HttpError> {
+pub(super) async fn openapi(
+    State(app): State<HttpState>,
+    Extension(AreKeysRequired(are_keys_required)): Extension<AreKeysRequired>,
+) -> Result<Response, HttpError> {
     app.gateway.principal.authorize(Operation::GetOpenApi)?;
     let inner = &app.gateway.inner;
-    let limits = inner.settings.node_limits();
-    let build =
-        || docent_api::document(&inner.algorithms, limits).to_json().expect("the document is serializable").into();
+    let limits = NodeLimits { are_keys_required, ..inner.settings.node_limits() };
+    let build = || docent_api::document(&inner.algorithms, limits).to_string().into();
     let document = block_in_place_if(true, || inner.openapi_document.get_or_init(build).clone());
     Ok(([(header::CONTENT_TYPE, "application/json")], document).into_response())
 }

@@ -135,7 +135,7 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
 #[test]
 fn every_option_is_in_the_openapi_document_with_its_description_and_range() {
     let node_limits = crate::GatewaySettings::default().node_limits();
-    let document = json!(docent_api::document(&AlgorithmRegistry::from_iter([]), node_limits));
+    let document = docent_api::document(&AlgorithmRegistry::from_iter([]), node_limits);
     for option in REQUEST_OPTIONS {
         let is_for_popular_lists = option.scope == OptionScope::PopularLists;
         let path = if is_for_popular_lists { "/v1/trending" } else { "/v1/users/{id}/recommendations" };
@@ -147,7 +147,9 @@ fn every_option_is_in_the_openapi_document_with_its_description_and_range() {
             assert_eq!(schema["maximum"].as_f64(), example_json(option).as_f64(), "{}", option.name);
         }
         for body_type in ["RecommendRequest", "Scenario"] {
-            assert_eq!(&document["components"]["schemas"][body_type]["properties"][option.name], schema);
+            let mut nullable_schema = schema.clone();
+            nullable_schema["type"] = json!([schema["type"], "null"]);
+            assert_eq!(document["components"]["schemas"][body_type]["properties"][option.name], nullable_schema);
         }
     }
 }

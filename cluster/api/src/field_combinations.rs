@@ -1,0 +1,127 @@
+//! Adds to the OpenAPI document which fields of a request go together, such as those that each kind of list takes.
+//!
+//! The combinations of training settings are in [`crate::training_combinations`].
+
+use crate::conditions::{all_of, any_of, equals, has, has_matching, if_present, lacks, lacks_or_equals, require};
+use crate::patterns;
+use docent_types::experiment::DEFAULT_REFUND_TYPES;
+use serde_json::{Value, json};
+
+/// The fields of items that cannot be the product attribute, unless the schema declares an attribute of that name.
+const BUILT_IN_ITEM_FIELDS: [&str; 6] = ["id", "item_id", "title", "description", "category", "categories"];
+
+/// Adds the conditions to `schemas`, the named schemas of the document.
+pub(crate) fn add_to(schemas: &mut Value) {
+    for (name, condition) in [
+        ("RecommendRequest", fields_of_each_list()),
+        ("Reserve", count_or_share()),
+        ("ChangePlacementRequest", fields_of_each_placement_action()),
+        ("CreateKeyRequest", fields_of_each_kind_of_key()),
+        ("StartExperimentRequest", purchases_are_not_default_refunds()),
+        ("ArmRequest", any_of([lacks(&["version"]), lacks(&["schedule"])])),
+        ("SetScheduleRequest", schedule_has_trigger_and_no_fixed_parent()),
+        ("SearchRangeSpec", interval_or_choice()),
+        ("Schema", product_attribute_is_not_built_in()),
+        ("EventType", only_positive_types_have_thresholds()),
+        ("CollectorMapping", any_of([has("type"), lacks(&["item", "value"])])),
+    ] {
+        require(&mut schemas[name], condition);
+    }
+}
+
+/// Mirrors `docent_types::list_kind::SubjectFields`.
+fn fields_of_each_list() -> Value {
+    let has_user = any_of([has("user_id"), has("session_id")]);
+    let user_or_basket = any_of([
+        all_of([has_user.clone(), lacks(&["item_ids", "events"])]),
+        all_of([has("item_ids"), lacks(&["events"])]),
+        all_of([has("events"), lacks(&["item_ids"])]),
+    ]);
+    any_of([
+        all_of([
+            lacks_or_equals("list", "recommendations"),
+            user_or_basket,
+            lacks(&["event_types", "category", "window"]),
+        ]),
+        all_of([equals("list", "buy_again"), has_user, lacks(&["item_ids", "events", "category", "window"])]),
+        all_of([
+            equals("list", "bought_together"),
+            has_matching("item_ids", json!({"type": "array", "minItems": 1})),
+            lacks(&["events", "event_types", "category", "window"]),
+        ]),
+        all_of([
+            equals("list", "similar"),
+            has_matching("item_ids", json!({"type": "array", "minItems": 1, "maxItems": 1})),
+            lacks(&["events", "event_types", "category", "window"]),
+        ]),
+        all_of([
+            has_matching("list", json!({"enum": ["popular", "trending"]})),
+            lacks(&["item_ids", "events", "event_types"]),
+        ]),
+    ])
+}
+
+fn count_or_share() -> Value {
+    any_of([all_of([has("count"), lacks(&["share"])]), all_of([has("share"), lacks(&["count"])])])
+}
+
+/// Mirrors [`crate::cluster::ChangePlacementRequest::into_change`].
+fn fields_of_each_placement_action() -> Value {
+    let has_one_shard = has_matching("shard", json!({"type": "string", "pattern": patterns::shard()}));
+    any_of([
+        all_of([
+            has_matching("action", json!({"enum": ["drain", "resume", "remove"]})),
+            has("node"),
+            lacks(&["shard", "from", "to"]),
+        ]),
+        all_of([equals("action", "move"), has_one_shard.clone(), has("from"), has("to"), lacks(&["node"])]),
+        all_of([equals("action", "split"), has("shard"), lacks(&["node", "from", "to"])]),
+        all_of([equals("action", "cancel"), has_one_shard, lacks(&["node", "from", "to"])]),
+    ])
+}
+
+/// Mirrors `docent_types::api_key::ApiKey::validate`.
+fn fields_of_each_kind_of_key() -> Value {
+    let is_empty = |field| if_present(field, json!({"maxItems": 0}));
+    any_of([
+        all_of([
+            lacks_or_equals("kind", "secret"),
+            has_matching("roles", json!({"minItems": 1})),
+            is_empty("origins"),
+            is_empty("scenarios"),
+            is_empty("attributes"),
+        ]),
+        all_of([has_matching("kind", json!({"enum": ["publishable", "signing"]})), is_empty("roles")]),
+    ])
+}
+
+/// No type may be both a purchase and a refund. JSON Schema can state that only for the default refund types.
+fn purchases_are_not_default_refunds() -> Value {
+    let other_types = json!({"items": {"not": {"enum": DEFAULT_REFUND_TYPES}}});
+    any_of([has("refund_types"), if_present("purchase_types", other_types)])
+}
+
+fn schedule_has_trigger_and_no_fixed_parent() -> Value {
+    all_of([any_of([has("every"), has("after_events")]), if_present("settings", lacks(&["warm_from"]))])
+}
+
+fn interval_or_choice() -> Value {
+    let suits_its_scale = any_of([lacks_or_equals("log", false), if_present("low", json!({"exclusiveMinimum": 0}))]);
+    any_of([
+        all_of([has("low"), has("high"), suits_its_scale, lacks(&["one_of"])]),
+        all_of([has("one_of"), lacks(&["low", "high", "log"])]),
+    ])
+}
+
+fn product_attribute_is_not_built_in() -> Value {
+    let mut alternatives = vec![if_present("product_attribute", json!({"not": {"enum": BUILT_IN_ITEM_FIELDS}}))];
+    for name in BUILT_IN_ITEM_FIELDS {
+        let is_declared = has_matching("item_attributes", has_matching(name, json!({"enum": ["text", "number"]})));
+        alternatives.push(all_of([equals("product_attribute", name), is_declared]));
+    }
+    any_of(alternatives)
+}
+
+fn only_positive_types_have_thresholds() -> Value {
+    any_of([equals("meaning", "positive"), lacks(&["likes_from", "dislikes_below"])])
+}

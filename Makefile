@@ -58,6 +58,7 @@ test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout 
 TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || echo 2)
 test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=N for a larger machine
 	$(call run-tests,--tests,$(TEST_THREADS))
+	$(MAKE) --no-print-directory test-openapi-boundaries
 	$(MAKE) --no-print-directory test-web
 
 .PHONY: setup-web test-binary test-web console-screenshots typescript-examples typescript-types
@@ -115,6 +116,17 @@ python-types: test-binary ## Generate the Python client's types from the OpenAPI
 bench-frames: programs ## A frame of a million events from Python, beside `docent import` of the same events. ARGS=--help
 	python_path=$$(.ci/python-client slow target/python-client)
 	PYTHONPATH="$$python_path" DOCENT_BINARY=target/release/docent python3 clients/python/scripts/benchmark_frames.py $(ARGS)
+
+OPENAPI_SECONDS ?= 600
+JSONSCHEMA_RS := jsonschema-rs==0.60.3
+.PHONY: test-openapi test-openapi-boundaries
+test-openapi: test-binary ## Schemathesis with all checks against a cluster. OPENAPI_SECONDS=600, ARGS for `schemathesis run`
+	[ -d target/schemathesis ] || .ci/pip target/schemathesis schemathesis==4.32.5 hypothesis==6.179.0 $(JSONSCHEMA_RS)
+	PYTHONPATH=target/schemathesis python3 -B chaos-tests/openapi/fuzz.py target/debug/docent --seconds $(OPENAPI_SECONDS) $(ARGS)
+
+test-openapi-boundaries: test-binary ## A part of `make test`: a node and its OpenAPI document agree on the edges of all limits
+	[ -d target/jsonschema-rs ] || .ci/pip target/jsonschema-rs $(JSONSCHEMA_RS)
+	PYTHONPATH=target/jsonschema-rs python3 -B chaos-tests/openapi/boundaries.py target/debug/docent
 
 quality: programs ## The default model on the questions of a shop, beside simple baselines; at most half an hour. ARGS=--help
 	target/release/docent-bench quality $(ARGS)

@@ -1,8 +1,8 @@
 //! Builds the client of a bucket from the `AWS_*` environment variables, and checks them with one impatient request.
 //!
-//! The client itself retries for minutes, which suits a transfer that is under way, but not a mistyped endpoint.
+//! The client itself retries for a minute, which suits a transfer that is under way, but not a mistyped endpoint.
 
-use crate::errors::{root_cause, translate_error};
+use crate::errors::{is_error_response, root_cause, translate_error};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path as ObjectKey;
 use object_store::{BackoffConfig, Certificate, ClientOptions, GetOptions, ObjectStore, RetryConfig};
@@ -15,12 +15,24 @@ use std::time::Duration;
 
 /// The time limit of one attempt at a request, which transfers at most a part of an upload.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// A request is repeated, with exponential backoff, until it has reached either limit.
-const MAX_RETRIES: usize = 12;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+/// These retries take about a minute, which outlasts the restart of a server. Each delay is a random one of up to `base`
+/// times the previous one. With the library's default of 2, delays hardly grow, and ten retries take three seconds.
+const TRANSFER_RETRIES: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(200),
+        max_backoff: Duration::from_secs(5),
+        base: 10.0,
+    },
+    max_retries: 16,
+    retry_timeout: Duration::from_secs(300),
+};
 /// The limits of the first request.
-const MAX_CHECK_RETRIES: usize = 2;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const CHECK_RETRIES: RetryConfig = RetryConfig {
+    backoff: BackoffConfig { init_backoff: Duration::from_millis(100), max_backoff: Duration::from_secs(1), base: 2.0 },
+    max_retries: 3,
+    retry_timeout: CHECK_TIMEOUT,
+};
 
 const CREDENTIALS_ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SKIP_SIGNATURE=true for a \
                                   public bucket";
@@ -141,9 +153,8 @@ fn invalid_settings(message: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::InvalidInput, message.into())
 }
 
-fn build(builder: AmazonS3Builder, max_retries: usize) -> io::Result<AmazonS3> {
-    let retry = RetryConfig { backoff: BackoffConfig::default(), max_retries, retry_timeout: RETRY_TIMEOUT };
-    let client = builder.with_retry(retry).build();
+fn build(builder: AmazonS3Builder, retries: RetryConfig) -> io::Result<AmazonS3> {
+    let client = builder.with_retry(retries).build();
     client.map_err(|error| invalid_settings(format!("the AWS_* variables are not usable: {}", root_cause(&error))))
 }
 
@@ -154,13 +165,13 @@ pub(crate) async fn connect(bucket: &str, settings: &ConnectionSettings, key: &O
     let builder = settings.builder(bucket)?;
     settings.check_credentials()?;
 
-    let impatient_client = build(builder.clone(), MAX_CHECK_RETRIES)?;
+    let impatient_client = build(builder.clone(), CHECK_RETRIES)?;
     if !settings.is_true("AWS_SKIP_SIGNATURE") {
         fetch_credentials(&impatient_client).await?;
     }
     let server = settings.endpoint()?.map_or_else(|| "Amazon S3".to_owned(), String::from);
     check_bucket(&impatient_client, &server, key).await?;
-    build(builder, MAX_RETRIES)
+    build(builder, TRANSFER_RETRIES)
 }
 
 async fn fetch_credentials(client: &AmazonS3) -> io::Result<()> {
@@ -178,19 +189,22 @@ async fn check_bucket(client: &AmazonS3, server: &str, key: &ObjectKey) -> io::R
     let request = client.get_opts(&key, GetOptions::new().with_range(Some(0..1_u64)));
     let error = match tokio::time::timeout(CHECK_TIMEOUT, request).await {
         Ok(Ok(_)) => return Ok(()),
-        Ok(Err(error)) => translate_error(error),
-        Err(_) => io::Error::new(ErrorKind::NotConnected, "the server does not respond"),
+        Ok(Err(error)) => error,
+        Err(_) => return Err(unreachable_server(server, "the server does not respond")),
     };
+    let has_responded = is_error_response(&error);
+    let error = translate_error(error);
     match error.kind() {
         ErrorKind::InvalidInput => Err(error),
-        ErrorKind::NotConnected => {
-            let message =
-                format!("{error}; check that {server} is up, and that AWS_ENDPOINT_URL and AWS_REGION are right");
-            Err(io::Error::new(ErrorKind::NotConnected, message))
-        }
-        // The object may be missing or empty, and the credentials need not allow reading it.
+        ErrorKind::NotConnected if !has_responded => Err(unreachable_server(server, &error.to_string())),
+        // The object may be missing or empty, the credentials need not allow reading it, and the server may be busy.
         _ => Ok(()),
     }
+}
+
+fn unreachable_server(server: &str, reason: &str) -> io::Error {
+    let advice = format!("check that {server} is up, and that AWS_ENDPOINT_URL and AWS_REGION are right");
+    io::Error::new(ErrorKind::NotConnected, format!("{reason}; {advice}"))
 }
 
 #[cfg(test)]

@@ -78,6 +78,11 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     std::iter::successors(Some(error), |&error| error.source())
 }
 
+/// Returns true if the error is a response of the server, and false if none was received.
+pub(crate) fn is_error_response(error: &object_store::Error) -> bool {
+    ErrorResponse::find_in(&error.to_string()).is_some()
+}
+
 /// Describes the innermost cause of an error, without quoting a response.
 pub(crate) fn root_cause(error: &object_store::Error) -> String {
     match ErrorResponse::find_in(&error.to_string()) {

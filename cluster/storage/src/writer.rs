@@ -3,7 +3,8 @@
 //! A local file is written as `NAME.partial` and renamed. An object appears at once anyway, when its single request or
 //! its multipart upload ends.
 
-use crate::bucket::{BackgroundRequest, ObjectLocation, run_request};
+use crate::bucket::{BackgroundRequest, ObjectLocation, block_on, run_request};
+use crate::errors::translate_error;
 use crate::location::Location;
 use object_store::multipart::{MultipartStore, PartId};
 use std::collections::VecDeque;
@@ -11,6 +12,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The size of the first parts of an upload. A smaller object is sent in one request.
 const MIN_PART_BYTES: usize = 8 << 20;
@@ -18,6 +20,8 @@ const MIN_PART_BYTES: usize = 8 << 20;
 const PARTS_PER_SIZE: usize = 2_000;
 const MAX_PARTS: usize = 10_000;
 const MAX_PARTS_IN_FLIGHT: usize = 2;
+/// An upload is often aborted because the server is down, and its error should then not wait for all retries.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The ending of the object that holds the id of the running upload of another one.
 const UPLOAD_RECORD_SUFFIX: &str = ".upload";
 const MAX_UPLOAD_ID_BYTES: u64 = 4_096;
@@ -244,7 +248,11 @@ impl Drop for ObjectWriter {
 
 /// Discards the parts of a multipart upload, unless it has ended already.
 fn abort_upload(object: &ObjectLocation, id: &str) -> io::Result<()> {
-    match run_request(object.client()?.abort_multipart(&object.object_key()?, &id.to_owned())) {
+    let client = object.client()?;
+    let key = object.object_key()?;
+    let id = id.to_owned();
+    let request = client.abort_multipart(&key, &id);
+    match block_on(async { tokio::time::timeout(ABORT_TIMEOUT, request).await?.map_err(translate_error) }) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result,
     }

@@ -87,7 +87,7 @@ impl Bucket {
 
     /// Returns the folder that holds all objects of the bucket.
     pub fn root(&self) -> Location {
-        Location::Bucket(ObjectLocation { bucket: self.clone(), key: String::new() })
+        Location::Bucket(ObjectLocation { bucket: self.clone(), key: String::new(), is_prefix: true })
     }
 }
 
@@ -97,6 +97,8 @@ pub struct ObjectLocation {
     bucket: Bucket,
     /// The key has no slash at either end. It is empty for the root.
     key: String,
+    /// Set if this can only be a folder: it is the root, or was written with a slash at its end.
+    is_prefix: bool,
 }
 
 impl ObjectLocation {
@@ -106,7 +108,13 @@ impl ObjectLocation {
     }
 
     fn with_key(&self, key: impl Into<String>) -> ObjectLocation {
-        ObjectLocation { bucket: self.bucket.clone(), key: key.into() }
+        let key = key.into();
+        let is_prefix = key.is_empty() || key.ends_with('/');
+        ObjectLocation { bucket: self.bucket.clone(), key: key.trim_end_matches('/').to_owned(), is_prefix }
+    }
+
+    pub(crate) fn is_prefix(&self) -> bool {
+        self.is_prefix
     }
 
     pub(crate) fn join(&self, relative_path: &str) -> ObjectLocation {
@@ -153,7 +161,7 @@ impl ObjectLocation {
     }
 
     pub(crate) fn head(&self) -> io::Result<Option<StoredFile>> {
-        if self.key.is_empty() {
+        if self.is_prefix {
             return Ok(None);
         }
         let client = self.client()?;

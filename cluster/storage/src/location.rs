@@ -91,7 +91,7 @@ impl Location {
             return Err("s3:// must be followed by a bucket's name, of letters, digits, dots and hyphens".to_owned());
         }
         let root = Bucket::from_environment(bucket).root();
-        let location = root.join(key.trim_end_matches('/'));
+        let location = root.join(key);
         if let Location::Bucket(object) = &location
             && !object.has_valid_key()
         {
@@ -354,6 +354,7 @@ pub(crate) fn temporary_file_error(error: io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{FilePurpose, FileWriter};
 
     fn parse(text: &str) -> Result<Location, String> {
         Location::parse(Path::new(text))
@@ -379,6 +380,14 @@ mod tests {
         let file = parse("s3://lake").unwrap().join("a").join("b.csv");
         assert_eq!(file.name(), "b.csv");
         assert_eq!(file.parent().unwrap(), parse("s3://lake/a").unwrap());
+    }
+
+    #[test]
+    fn a_url_that_ends_with_a_slash_is_not_written_as_a_file() {
+        for url in ["s3://lake", "s3://lake/exports/"] {
+            let error = FileWriter::create(&parse(url).unwrap(), FilePurpose::Export).err().unwrap();
+            assert!(error.to_string().contains("it is a folder"), "{url}: {error}");
+        }
     }
 
     #[test]

@@ -133,8 +133,8 @@ struct ObjectWriter {
 
 impl ObjectWriter {
     fn create(object: &ObjectLocation, purpose: FilePurpose) -> io::Result<ObjectWriter> {
-        if object.name().is_empty() {
-            return Err(io::Error::new(ErrorKind::InvalidInput, "it is a bucket; name a file, as in s3://BUCKET/FILE"));
+        if object.is_prefix() {
+            return Err(io::Error::new(ErrorKind::InvalidInput, "it is a folder; add the name of a file"));
         }
         // Connect now, so that wrong settings are reported before the caller has produced the content.
         object.client()?;

@@ -12,7 +12,7 @@ pub struct ExpiryPlan {
     pub expired: Vec<Location>,
     /// The incomplete backups to remove.
     pub abandoned: Vec<IncompleteBackup>,
-    /// For each backup that is kept although it may be too old, a sentence that says why.
+    /// For each backup that is kept although it may be too old, a sentence that says why; or one that there is none.
     pub notes: Vec<String>,
 }
 
@@ -23,7 +23,11 @@ pub struct ExpiryPlan {
 pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
     let mut plan = ExpiryPlan::default();
     let mut backups = Vec::new();
-    for path in manifest::list_backups(location)? {
+    let paths = manifest::list_backups(location)?;
+    if paths.is_empty() {
+        plan.notes.push(format!("{location} holds no backup"));
+    }
+    for path in paths {
         match manifest::read(&path) {
             Ok(backup) => backups.push(backup),
             Err(failure) => plan

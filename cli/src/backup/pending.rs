@@ -28,6 +28,13 @@ fn is_upload_folder(folder: &Location) -> bool {
     name.strip_prefix(UPLOAD_PREFIX).is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
 }
 
+/// Returns true for a name of the form `.NAME.ID.partial`.
+fn is_partial_folder(folder: &Location) -> bool {
+    let name = folder.name();
+    let name_and_id = name.strip_prefix('.').and_then(|rest| rest.strip_suffix(PARTIAL_SUFFIX)?.rsplit_once('.'));
+    name_and_id.is_some_and(|(_, id)| u64::from_str_radix(id, 16).is_ok())
+}
+
 /// A backup that is being written. If it is dropped before [`PendingBackup::commit`], its files are removed.
 pub struct PendingBackup {
     target: Location,
@@ -137,8 +144,7 @@ pub struct IncompleteBackup {
 pub fn find_incomplete_backups(folder: &Location) -> Result<Vec<IncompleteBackup>> {
     let mut candidates = Vec::new();
     for subfolder in list_folders(folder)? {
-        let name = subfolder.name();
-        if name.starts_with('.') && name.ends_with(PARTIAL_SUFFIX) {
+        if is_partial_folder(&subfolder) {
             candidates.push(subfolder);
         } else if matches!(subfolder, Location::Bucket(_)) {
             candidates.extend(list_folders(&subfolder)?.into_iter().filter(is_upload_folder));

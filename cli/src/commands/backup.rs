@@ -131,7 +131,12 @@ fn run_list(flags: &GlobalFlags, dir: &Location) -> Result<()> {
     let mut rows = Vec::new();
     let mut json_entries = Vec::new();
     let mut damage_messages = Vec::new();
-    for path in manifest::list_backups(dir)? {
+    let paths = manifest::list_backups(dir)?;
+    // A mistyped prefix of a bucket is no error, because it cannot be told from an empty folder.
+    if paths.is_empty() {
+        output::print_note(format!("{dir} holds no backup"));
+    }
+    for path in paths {
         let name = path.name();
         let damage = match manifest::read(&path) {
             Ok(backup) => {

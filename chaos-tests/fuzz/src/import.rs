@@ -43,7 +43,8 @@ pub(crate) fn run(input: &[u8]) {
         unrated: None,
     };
     let backslashes = CsvDialect { quotes: QuoteStyle::Backslash, ..CsvDialect::default() };
-    let format = StreamFormat { map: Vec::new(), encoding: None, defaults: defaults.clone() };
+    let format =
+        StreamFormat { map: Vec::new(), event_format: Default::default(), encoding: None, defaults: defaults.clone() };
     match name {
         "events.message" => read_message(EventStreamReader::new(format), contents),
         "items.message" => read_message(EntityStreamReader::for_items(format), contents),

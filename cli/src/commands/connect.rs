@@ -1,6 +1,6 @@
 //! `docent connect kafka`. The flags are in every build, and the connector only in those with the feature `kafka`.
 
-use crate::commands::import::{EventFlags, MAX_CONCURRENT_BATCHES, TextFlags, check_range};
+use crate::commands::import::{EventFlags, EventFormatFlag, MAX_CONCURRENT_BATCHES, TextFlags, check_range};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use docent_ingest::columns;
@@ -48,6 +48,9 @@ pub struct KafkaArgs {
     /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
     #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
     pub map: Vec<(String, String)>,
+    /// Form of the records of events
+    #[arg(long, value_enum, default_value_t)]
+    format: EventFormatFlag,
     #[command(flatten)]
     text: TextFlags,
     #[command(flatten)]
@@ -176,7 +179,12 @@ impl KafkaArgs {
     /// `--timestamp` is not a time.
     pub fn stream_format(&self) -> Result<StreamFormat> {
         let defaults = self.events.defaults(&self.text)?;
-        Ok(StreamFormat { map: self.map.clone(), encoding: self.text.encoding, defaults })
+        Ok(StreamFormat {
+            map: self.map.clone(),
+            event_format: self.format.into(),
+            encoding: self.text.encoding,
+            defaults,
+        })
     }
 }
 

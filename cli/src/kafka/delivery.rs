@@ -196,7 +196,13 @@ mod tests {
             now_ms: 0,
             unrated: None,
         };
-        let mut reader = EventStreamReader::new(StreamFormat { map: Vec::new(), encoding: None, defaults }).unwrap();
+        let mut reader = EventStreamReader::new(StreamFormat {
+            map: Vec::new(),
+            event_format: Default::default(),
+            encoding: None,
+            defaults,
+        })
+        .unwrap();
         let value = serde_json::json!({"event_id": event_id, "user_id": "u", "item_id": item_id}).to_string();
         let record = OwnedMessage::new(Some(value.into()), None, "t".into(), Timestamp::CreateTime(1), 0, offset, None);
         let mut batch = Batch::new(10);

@@ -16,6 +16,7 @@ use docent_client::ClusterClient;
 use docent_ingest::row::ImportRecord;
 use docent_ingest::stream::StreamReader;
 use docent_runtime::{Clock, Supervisor, SystemClock};
+use docent_types::schema::AttributeSchema;
 use rdkafka::TopicPartitionList;
 use rdkafka::consumer::Consumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -23,7 +24,7 @@ use rdkafka::message::BorrowedMessage;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 /// The longest wait for a record.
@@ -40,7 +41,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct GroupMember {
     consumer: KafkaConsumer,
     topics: Vec<String>,
-    cluster: ClusterClient,
+    cluster: Arc<ClusterClient>,
+    attributes: watch::Receiver<AttributeSchema>,
     dead_letters: DeadLetterSink,
     options: DeliveryOptions,
     report: Arc<ConnectorReport>,
@@ -64,7 +66,8 @@ impl GroupMember {
     /// Creates a member that has not joined yet. It must be called inside the runtime that is to send the batches.
     pub(super) fn new(
         config: &KafkaConfig,
-        cluster: ClusterClient,
+        cluster: Arc<ClusterClient>,
+        attributes: watch::Receiver<AttributeSchema>,
         dead_letters: DeadLetterSink,
         options: DeliveryOptions,
         report: Arc<ConnectorReport>,
@@ -74,7 +77,7 @@ impl GroupMember {
         let consumer = config.client_config().create_with_context(context).map_err(client_creation_failed)?;
         let topics = config.topics.clone();
         let runtime = Handle::current();
-        Ok(GroupMember { consumer, topics, cluster, dead_letters, options, report, supervisor, runtime })
+        Ok(GroupMember { consumer, topics, cluster, attributes, dead_letters, options, report, supervisor, runtime })
     }
 
     /// Joins the group, and stores the records of one assignment after the other until the connector is to stop. Blocks.
@@ -175,6 +178,9 @@ impl GroupMember {
         let mut is_paused = false;
         let end = loop {
             if let Some(record) = self.poll()? {
+                if batch.record_count() == 0 {
+                    reader.set_attribute_schema(self.attributes.borrow().clone());
+                }
                 batch.add(&record, reader, clock.now_ms());
             }
             if let Some(end) = self.assignment_end(batch_tx.is_closed()) {

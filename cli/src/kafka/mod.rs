@@ -46,14 +46,18 @@ use group_member::GroupMember;
 use monitor::LagMonitor;
 use offsets::{OffsetClient, PartitionOffsets};
 use report::{ConnectorReport, ProblemSource};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
 /// The time between a signal and the exit. It is below the 30 seconds after which Kubernetes kills a process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 /// The pause between two attempts to reach the cluster at the start.
 const CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The interval at which the schema is read again.
+const SCHEMA_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs `docent connect kafka`.
 pub(crate) async fn run(flags: &GlobalFlags, args: &KafkaArgs) -> Result<()> {
@@ -65,13 +69,13 @@ pub(crate) async fn run(flags: &GlobalFlags, args: &KafkaArgs) -> Result<()> {
     }
 }
 
-async fn run_with_reader<R>(flags: &GlobalFlags, args: &KafkaArgs, mut reader: R) -> Result<()>
+async fn run_with_reader<R>(flags: &GlobalFlags, args: &KafkaArgs, reader: R) -> Result<()>
 where
     R: StreamReader<Record: dry_run::Describe>,
     for<'a> ImportTarget<'a>: BatchSender<R::Record>,
 {
     let config = KafkaConfig::from_args(args)?;
-    let cluster = flags.cluster_client()?;
+    let cluster = Arc::new(flags.cluster_client()?);
     let log_format = if flags.is_json() { LogFormat::Json } else { LogFormat::Text };
     let log_settings = TelemetrySettings { format: log_format, ..TelemetrySettings::default() };
     let exporter = telemetry::start(&log_settings).map_err(CliError::failed)?;
@@ -90,17 +94,26 @@ where
     let startup = async {
         let end_offsets = prepare_topics(args, offsets.clone()).await?;
         let dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
-        reader.set_attribute_schema(wait_for_cluster(&cluster, &report).await?);
-        Ok::<_, CliError>((end_offsets, dead_letters))
+        let attributes = wait_for_cluster(&cluster, &report).await?;
+        Ok::<_, CliError>((end_offsets, dead_letters, attributes))
     };
-    let (end_offsets, dead_letters) = tokio::select! {
+    let (end_offsets, dead_letters, attributes) = tokio::select! {
         prepared = startup => prepared?,
         signal = signals.next() => return stopped_by_signal(args, signal),
     };
 
     tracing::info!("reading {} as group {}; bad records go to {dead_letters}", config.topics.join(", "), config.group);
     let options = DeliveryOptions { batch_size: args.batch, max_in_flight: args.parallel, replace: args.replace };
-    let member = GroupMember::new(&config, cluster, dead_letters, options, report.clone(), supervisor.clone())?;
+    let (attributes_tx, attributes_rx) = watch::channel(attributes);
+    let member = GroupMember::new(
+        &config,
+        cluster.clone(),
+        attributes_rx,
+        dead_letters,
+        options,
+        report.clone(),
+        supervisor.clone(),
+    )?;
     let monitor = LagMonitor::new(offsets, end_offsets, report.clone(), supervisor.clone());
     let mut consuming = spawn_blocking(move || member.run(reader));
     let mut monitoring = spawn_blocking(move || monitor.run());
@@ -113,6 +126,7 @@ where
         end_reached = &mut monitoring => {
             stop(&supervisor, consuming, &mut signals).await.and(end_reached.map_err(thread_failed))
         }
+        never = follow_schema(&cluster, attributes_tx, &report), if args.kind != RecordKind::Events => match never {},
         signal = signals.next() => {
             tracing::info!("{signal} received; committing and leaving the group");
             stop(&supervisor, consuming, &mut signals).await.and(stopped_by_signal(args, signal))
@@ -154,12 +168,27 @@ async fn wait_for_cluster(cluster: &ClusterClient, report: &ConnectorReport) -> 
     }
 }
 
+/// Keeps the attribute types up to date. The cluster leaves checking them to whoever imports items and users.
+async fn follow_schema(
+    cluster: &ClusterClient,
+    attributes: watch::Sender<AttributeSchema>,
+    report: &ConnectorReport,
+) -> Infallible {
+    loop {
+        tokio::time::sleep(SCHEMA_INTERVAL).await;
+        match schema::fetch_attribute_types(cluster).await {
+            Ok(current) => {
+                attributes.send_replace(current);
+            }
+            Err(error) => {
+                report.record_problem(ProblemSource::Cluster, "schema", &format!("cannot read the schema: {error}"));
+            }
+        }
+    }
+}
+
 /// Tells the consumer to finish, and waits until it has left the group, the time is up, or another signal arrives.
-async fn stop(
-    supervisor: &Supervisor,
-    consuming: tokio::task::JoinHandle<Result<()>>,
-    signals: &mut ShutdownSignals,
-) -> Result<()> {
+async fn stop(supervisor: &Supervisor, consuming: JoinHandle<Result<()>>, signals: &mut ShutdownSignals) -> Result<()> {
     let stopped = async {
         supervisor.shutdown(SHUTDOWN_TIMEOUT).await;
         consuming.await.map_err(thread_failed)?

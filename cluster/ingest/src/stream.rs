@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::events::{EventDefaults, hash_field};
 use crate::json::{self, JsonObject};
 use crate::lines::MAX_LINE_BYTES;
-use crate::object_mapper::{MappedEvent, ObjectMapper};
+use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
 use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Event, Item, User};
@@ -36,6 +36,7 @@ pub struct StreamMessage<'a> {
 pub struct StreamFormat {
     /// Explicit `(field, key)` pairs.
     pub map: Vec<(String, String)>,
+    pub event_format: EventFormat,
     /// `None` means UTF-8.
     pub encoding: Option<&'static Encoding>,
     /// Items and users use only the `timestamp_parser`. An event for which neither the object nor these defaults have a
@@ -54,7 +55,7 @@ pub trait StreamReader: Send + Sync + 'static {
     /// Returns a key such that records with equal keys must be stored in the order of their messages.
     fn ordering_key(record: &Self::Record) -> &str;
 
-    /// Makes the reader convert attributes to the types that the cluster's schema declares.
+    /// Makes the reader convert attributes to the types that the cluster's schema declares, and reject what does not fit.
     fn set_attribute_schema(&mut self, _attributes: AttributeSchema) {}
 
     /// Returns a shared handle to the warnings collected while reading.
@@ -184,16 +185,14 @@ impl<T: ImportEntity> EntityStreamReader<T> {
         update.check_removals()?;
         warn_if_float_id("the id", update.record.id(), warnings);
 
-        // A converter that had learned from earlier messages would read this one differently after a restart. The types
-        // are checked by the cluster, whose schema may be newer than this reader's.
+        // A converter that had learned from earlier messages would read this one differently after a restart.
         let mut converter = AttributeConverter::with_formats(
             self.attribute_types.clone(),
             AttributeFormats::default(),
             self.mapper.timestamp_parser.clone(),
             warnings.clone(),
         );
-        converter.convert(&mut update);
-        Ok(update)
+        converter.convert_and_check(update)
     }
 }
 
@@ -222,6 +221,7 @@ impl StreamFormat {
         ObjectMapper {
             map: self.map.clone(),
             timestamp_parser: self.defaults.timestamp_parser.clone(),
+            event_format: self.event_format,
             ..ObjectMapper::default()
         }
     }
@@ -264,7 +264,7 @@ mod tests {
 
     fn format(map: &[(&str, &str)]) -> StreamFormat {
         let defaults = EventDefaults { timestamp_ms: None, ..event_defaults() };
-        StreamFormat { map: owned_pairs(map), encoding: None, defaults }
+        StreamFormat { map: owned_pairs(map), event_format: EventFormat::Auto, encoding: None, defaults }
     }
 
     fn message(value: &[u8]) -> StreamMessage<'_> {
@@ -358,5 +358,7 @@ mod tests {
         assert_eq!(item.item_id, "lamp");
         assert_eq!(item.attributes["price"], "2.50");
         assert_eq!(item.attributes["sale"], "true");
+        let reason = reader.read(&message(br#"{"product":{"code":"pen"},"sale":"soon"}"#), 0).remove(0).unwrap_err();
+        assert!(reason.to_string().contains("sale"), "{reason}");
     }
 }

@@ -59,7 +59,7 @@ impl From<QuotesFlag> for QuoteStyle {
 
 /// The values of `--format` for events.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
-pub(super) enum EventFormatFlag {
+pub(crate) enum EventFormatFlag {
     /// Recognized by their keys
     #[default]
     Auto,

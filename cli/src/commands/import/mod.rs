@@ -15,6 +15,7 @@ mod full_export;
 mod items;
 
 pub use datasets::{import_generated, import_movielens};
+pub(crate) use file_flags::EventFormatFlag;
 pub use file_flags::{EventFlags, TextFlags};
 
 use crate::commands::generate::DatasetSizeFlags;

@@ -22,7 +22,7 @@ const MEANING_TONES: Record<EventType["meaning"], Tone> = {
 const EVENT_TYPE_COLUMNS: Column<NamedEventType>[] = [
   { header: "Type", cell: (type) => <code className="data-id">{type.name}</code> },
   { header: "Meaning", cell: (type) => <Badge tone={MEANING_TONES[type.meaning]}>{capitalize(type.meaning)}</Badge> },
-  { header: "Hides the item", cell: ({ hides = "never" }) => describeHiding(hides) },
+  { header: "Hides the item", cell: ({ hides }) => describeHiding(hides ?? "never") },
   { header: "Values", isSecondary: true, cell: describeValues },
   {
     header: "Kept for",
@@ -139,7 +139,7 @@ function describeHiding(hides: string | number): string {
 
 function describeValues(type: EventType): string {
   const parts = [];
-  if (type.scale !== undefined) {
+  if (type.scale) {
     parts.push(type.scale.join(" to "));
   }
   if (type.likes_from !== undefined) {

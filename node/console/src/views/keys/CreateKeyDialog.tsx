@@ -4,7 +4,7 @@ import type { CreateKeyResponse } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { ActionDialog, Checkbox, type Choice, SegmentedControl, SelectField, TextField } from "@/ui";
-import { EMPTY_KEY_FORM, type KeyForm, type KeyKind, toCreateKeyRequest } from "./keyForm";
+import { EMPTY_KEY_FORM, type KeyForm, type KeyKind, type Role, toCreateKeyRequest } from "./keyForm";
 
 const KINDS: Choice<KeyKind>[] = [
   { value: "secret", label: "Secret" },
@@ -18,7 +18,7 @@ const KIND_HINTS: Record<KeyKind, string> = {
   signing: "For your servers, which use it to sign short-lived tokens for the browsers of signed-in users.",
 };
 
-const ROLES = [
+const ROLES: { name: Role; hint: string }[] = [
   { name: "ingest", hint: "Send events and users' attributes" },
   { name: "query", hint: "Request recommendations" },
   { name: "catalog", hint: "Manage items, scenarios and the schema" },
@@ -103,7 +103,7 @@ export function CreateKeyDialog({
 }
 
 function RoleFields({ form: { roles }, onChange }: FieldGroupProps) {
-  function setRole(role: string, isChecked: boolean) {
+  function setRole(role: Role, isChecked: boolean) {
     onChange({ roles: isChecked ? [...roles, role] : roles.filter((other) => other !== role) });
   }
 

@@ -4,10 +4,12 @@ import type { CreateKeyRequest } from "@docent/client";
 
 export type KeyKind = "secret" | "publishable" | "signing";
 
+export type Role = NonNullable<CreateKeyRequest["roles"]>[number];
+
 export interface KeyForm {
   name: string;
   kind: KeyKind;
-  roles: string[];
+  roles: Role[];
   /** Such as `90d`, or empty for a key that never expires. */
   lifetime: string;
   rateLimit: string;

@@ -43,7 +43,7 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
         placeholder='Such as category == "Comedy"'
         value={rules.filter ?? ""}
         error={errorOfField(list, "filter")}
-        rejectedFilter={list.request?.filter}
+        rejectedFilter={list.request?.filter ?? undefined}
         onChange={(filter) => changeRules({ filter })}
       />
       {boosts.map((boost, index) => (

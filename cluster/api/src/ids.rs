@@ -110,7 +110,7 @@ impl Visitor<'_> for IdVisitor {
     /// An integer that exceeds 64 bits also arrives here, with its last digits already lost.
     fn visit_f64<E: Error>(self, _: f64) -> Result<String, E> {
         Err(E::custom(
-            "an id must be a string or a 64-bit integer, without a fraction or an exponent; send this one as a string",
+            "an id must be a string or a 64-bit integer whose digits are all written out; send this one as a string",
         ))
     }
 }

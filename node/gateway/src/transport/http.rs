@@ -6,7 +6,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `body`, `query`, `preconditions` | extractors for strict JSON bodies, query strings and `If-Match` |
-//! | `actions`, `objects_only` | strictness that axum and serde lack: the methods of actions, and no lists for structs |
+//! | `actions`, `json_types` | the methods of actions, and the objects and integers of JSON Schema |
 //! | `error`, `json` | conversion of errors and results into responses |
 //! | `short_deadline` | the status of a list that misses a very short deadline |
 //! | `data` | handlers for events, users and items |
@@ -28,9 +28,9 @@ mod experiments;
 mod imports;
 mod join_tokens;
 mod json;
+mod json_types;
 mod keys;
 mod listing;
-mod objects_only;
 mod preconditions;
 mod query;
 mod recommend;
@@ -56,6 +56,7 @@ use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter};
+use body::discard_body;
 use docent_api::operations::{HttpMethod, Route, RouteSpec};
 use docent_types::{Error, ErrorKind};
 use error::HttpError;
@@ -95,7 +96,9 @@ pub(crate) fn router(render_metrics: RenderMetrics) -> Router {
         if !spec.accepts_query_string() {
             service = service.route_layer(middleware::from_fn(reject_query_string));
         }
-        if !spec.accepts_if_match {
+        if spec.accepts_if_match {
+            service = service.route_layer(middleware::from_fn(preconditions::check_if_match));
+        } else {
             service = service.route_layer(middleware::from_fn(preconditions::reject_if_match));
         }
         let other_methods = services.remove(path).unwrap_or_default();
@@ -274,7 +277,9 @@ async fn reject_query_string(request: Request, next: Next) -> Result<Response, H
         None => Ok(next.run(request).await),
         Some(query) => {
             let name = query.split(['=', '&']).next().unwrap_or_default();
-            Err(Error::invalid(name, "this path takes no parameters; use the request body").into())
+            let error = Error::invalid(name, "this path takes no parameters; use the request body");
+            discard_body(request).await;
+            Err(error.into())
         }
     }
 }
@@ -295,7 +300,8 @@ async fn not_found(request: Request) -> Response {
     HttpError::from(Error::new(ErrorKind::NotFound, "there is no such path; see the routes under /v1")).into_response()
 }
 
-async fn method_not_allowed() -> HttpError {
+async fn method_not_allowed(request: Request) -> HttpError {
+    discard_body(request).await;
     let error = Error::invalid("method", "this path does not take this method");
     HttpError::with_status(error, StatusCode::METHOD_NOT_ALLOWED)
 }

@@ -8,6 +8,7 @@ use docent_gateway::{Gateway, GatewaySettings};
 use docent_types::*;
 use serde_json::Value;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tower::ServiceExt;
 
 /// Sends a request, and fails the test if the response does not match the OpenAPI document.
@@ -172,6 +173,22 @@ async fn an_object_and_its_actions_each_name_their_own_methods() {
         let request = Request::builder().method("PUT").uri(path).body(Body::empty()).unwrap();
         let response = router.clone().oneshot(request).await.unwrap();
         assert_eq!((response.status().as_u16(), response.headers()["allow"].to_str().unwrap()), (405, expected));
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_is_rejected_for_its_head_is_read_to_its_end() {
+    let router = docent_gateway::service(FakeCluster::new().gateway(), Arc::new(String::new), ListenScope::Loopback);
+    for path in ["/v1/items/i1", "/v1/items", "/v1/items?dry_run=true", "/v1/items/i1:restore", "/v1/popular"] {
+        let is_read = Arc::new(AtomicBool::new(false));
+        let is_read_by_router = is_read.clone();
+        let body = Body::from_stream(futures::stream::once(async move {
+            is_read_by_router.store(true, Ordering::Relaxed);
+            Ok::<_, std::io::Error>("{}")
+        }));
+        let request = Request::builder().method("PUT").uri(path).header("if-match", "1").body(body).unwrap();
+        let response = router.clone().oneshot(request).await.unwrap();
+        assert!(response.status().is_client_error() && is_read.load(Ordering::Relaxed), "{path}");
     }
 }
 

@@ -4,6 +4,7 @@
 //! Without this check, `PUT /v1/items/i7:restore` would create an item of that name. An id that does end like an
 //! action is written with `%3A`.
 
+use super::body::discard_body;
 use super::error::HttpError;
 use super::path_without_action;
 use axum::extract::{Request, State};
@@ -56,6 +57,7 @@ pub(super) async fn check_method(State(actions): State<Arc<ObjectActions>>, requ
         return next.run(request).await;
     }
 
+    discard_body(request).await;
     let hint = format!("an action is a POST to a path that ends with {}", actions.suffixes.join(" or "));
     if allowed_methods.is_empty() {
         let error = Error::new(ErrorKind::NotFound, format!("there is no such path; {hint}"));

@@ -1,7 +1,7 @@
 //! Extractors for request bodies. A body is strict JSON of at most 8 MiB, and errors name the field, line and column.
 
 use super::error::HttpError;
-use super::objects_only::ObjectsOnly;
+use super::json_types::SchemaTyped;
 use crate::transport::connection_handler::{RequestResources, extract_rejection};
 use crate::transport::decoded_size;
 use crate::transport::gzip::RequestDecompressor;
@@ -71,6 +71,13 @@ pub(crate) async fn read_plain_body(request: &mut Request, max_bytes: usize) -> 
     }
 }
 
+/// Reads and discards the body of a request that is rejected for its head. The connection would otherwise be closed
+/// while the client is still sending, and the client would see that instead of the error.
+pub(super) async fn discard_body(request: Request) {
+    // A limit of 0 keeps nothing in memory. The request has failed already, so a further error does not matter.
+    let _ = read_body(request.into_body(), 0).await;
+}
+
 /// Reads a whole body into memory.
 ///
 /// # Errors
@@ -128,7 +135,7 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
         ));
     }
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let value = serde_path_to_error::deserialize(ObjectsOnly(&mut deserializer))
+    let value = serde_path_to_error::deserialize(SchemaTyped(&mut deserializer))
         .map_err(|error| to_field_error(truncate_middle(error.to_string())))?;
     deserializer.end().map_err(|error| Error::invalid("body", error.to_string()))?;
     Ok(value)
@@ -189,6 +196,14 @@ mod tests {
         let error = parse::<IngestEventsRequest>(body.as_bytes()).map(|_| ()).unwrap_err();
         assert_eq!(error.field.as_deref(), Some("events"));
         assert!(error.message.len() < 3_000 && error.message.contains("line 1"), "{error}");
+    }
+
+    #[test]
+    fn a_whole_number_is_an_integer_unless_it_may_have_lost_digits() {
+        let json = br#"{"events":[{"user_id":42.0,"item_id":-1e3,"position":3.0,"timestamp":1.5e3}]}"#;
+        let plain = br#"{"events":[{"user_id":"42","item_id":"-1000","position":3,"timestamp":1500}]}"#;
+        assert_eq!(parse::<IngestEventsRequest>(json).unwrap(), parse(plain).unwrap());
+        assert_eq!(field_of(r#"{"events":[{"user_id":9007199254740993.0,"item_id":"i"}]}"#), "events[0].user_id");
     }
 
     #[test]

@@ -1,16 +1,33 @@
-//! Makes serde read structs only from JSON objects.
+//! Makes serde agree with JSON Schema on what an object is, and what an integer is.
 //!
-//! A derived `Deserialize` also reads a struct from a list of its fields in order. `[]` would thus be a valid item that
-//! erases all metadata, and `[true, false, true]` a consent. serde has no attribute against that, so [`ObjectsOnly`]
-//! wraps the deserializer, and everything through which a nested value is reached.
+//! - A derived `Deserialize` also reads a struct from a list of its fields in order. `[]` would thus be a valid item
+//!   that erases all metadata, and `[true, false, true]` a consent.
+//! - serde does not read an integer from `10.0`, although that is the same JSON number as `10`, and languages without
+//!   an integer type write it.
+//!
+//! serde has no attributes for either, so [`SchemaTyped`] wraps the deserializer, and everything through which a nested
+//! value is reached.
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
-/// Behaves like the wrapped deserializer, visitor, seed or collection, except that it reads a struct as a map.
-pub(super) struct ObjectsOnly<T>(pub(super) T);
+/// From this magnitude on, a number with a fraction or an exponent may have lost digits when it was parsed.
+const MIN_INEXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
-/// Implements methods of `Deserializer` that need no wrapped visitor, because they read no struct of the API.
+/// Behaves like the wrapped deserializer, visitor, seed or collection, except that it reads a struct only from an
+/// object, and presents whole numbers as integers.
+pub(super) struct SchemaTyped<T>(pub(super) T);
+
+/// Implements methods of `Deserializer` that only wrap the visitor.
+macro_rules! wrap_visitor {
+    ($($method:ident)+) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+            self.0.$method(SchemaTyped(visitor))
+        }
+    )+};
+}
+
+/// Implements methods of `Deserializer` that need no wrapped visitor, because they read no struct or integer of the API.
 macro_rules! forward_methods {
     ($($method:ident($($argument:ident: $type:ty),*))+) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, D::Error> {
@@ -19,7 +36,7 @@ macro_rules! forward_methods {
     )+};
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for ObjectsOnly<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for SchemaTyped<D> {
     type Error = D::Error;
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -28,25 +45,18 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for ObjectsOnly<D> {
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_map(ObjectsOnly(visitor))
+        self.0.deserialize_map(SchemaTyped(visitor))
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_map(ObjectsOnly(visitor))
-    }
-
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_seq(ObjectsOnly(visitor))
-    }
-
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_option(ObjectsOnly(visitor))
+    wrap_visitor! {
+        deserialize_any deserialize_map deserialize_seq deserialize_option
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
     }
 
     forward_methods! {
-        deserialize_any() deserialize_ignored_any() deserialize_identifier() deserialize_unit() deserialize_bool()
-        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_f32() deserialize_f64()
-        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64()
+        deserialize_ignored_any() deserialize_identifier() deserialize_unit() deserialize_bool()
+        deserialize_f32() deserialize_f64()
         deserialize_char() deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
         deserialize_unit_struct(name: &'static str)
         deserialize_newtype_struct(name: &'static str)
@@ -56,12 +66,42 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for ObjectsOnly<D> {
     }
 }
 
-/// Has only the methods that serde_json calls for a map, a list or an option.
-impl<'de, V: Visitor<'de>> Visitor<'de> for ObjectsOnly<V> {
+/// Has only the methods that serde_json calls.
+impl<'de, V: Visitor<'de>> Visitor<'de> for SchemaTyped<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.expecting(f)
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<V::Value, E> {
+        if number.fract() != 0.0 || number.abs() >= MIN_INEXACT_INTEGER {
+            self.0.visit_f64(number)
+        } else if number < 0.0 {
+            self.0.visit_i64(number as i64)
+        } else {
+            self.0.visit_u64(number as u64)
+        }
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<V::Value, E> {
+        self.0.visit_i64(number)
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<V::Value, E> {
+        self.0.visit_u64(number)
+    }
+
+    fn visit_bool<E: Error>(self, flag: bool) -> Result<V::Value, E> {
+        self.0.visit_bool(flag)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<V::Value, E> {
+        self.0.visit_str(text)
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
+        self.0.visit_unit()
     }
 
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
@@ -69,27 +109,27 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for ObjectsOnly<V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        self.0.visit_some(ObjectsOnly(deserializer))
+        self.0.visit_some(SchemaTyped(deserializer))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(ObjectsOnly(entries))
+        self.0.visit_seq(SchemaTyped(entries))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
-        self.0.visit_map(ObjectsOnly(entries))
+        self.0.visit_map(SchemaTyped(entries))
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for ObjectsOnly<A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for SchemaTyped<A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_element_seed(ObjectsOnly(seed))
+        self.0.next_element_seed(SchemaTyped(seed))
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for ObjectsOnly<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for SchemaTyped<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
@@ -97,14 +137,14 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ObjectsOnly<A> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_value_seed(ObjectsOnly(seed))
+        self.0.next_value_seed(SchemaTyped(seed))
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for ObjectsOnly<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for SchemaTyped<S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        self.0.deserialize(ObjectsOnly(deserializer))
+        self.0.deserialize(SchemaTyped(deserializer))
     }
 }

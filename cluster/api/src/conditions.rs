@@ -44,12 +44,17 @@ pub(crate) fn any_of(conditions: impl IntoIterator<Item = Value>) -> Value {
     json!({"anyOf": Value::from_iter(conditions)})
 }
 
-/// Makes the objects of a schema meet `condition`.
-///
-/// The condition goes under `if` and `then`, which validators apply and generators of types skip. Directly in the
-/// schema, its `anyOf` would turn one plain generated type into a union of many.
+/// Returns a part of `schema` whose keywords validators always apply, and generators of types skip: the `then` of an
+/// `if` that every value meets.
+pub(crate) fn validation_only(schema: &mut Value) -> &mut Value {
+    schema["if"] = json!({});
+    &mut schema["then"]
+}
+
+/// Makes the objects of a schema meet `condition`. Directly in the schema, its `anyOf` would turn one plain generated
+/// type into a union of many.
 pub(crate) fn require(schema: &mut Value, condition: Value) {
-    assert!(schema.get("if").is_none(), "a schema takes one condition; combine them with all_of");
-    schema["if"] = json!({"type": "object"});
-    schema["then"] = condition;
+    let part = validation_only(schema);
+    assert!(part.is_null(), "a schema takes one condition; combine them with all_of");
+    *part = condition;
 }

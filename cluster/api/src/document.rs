@@ -24,7 +24,7 @@ use utoipa::openapi::{
 };
 use utoipa::{PartialSchema, ToSchema};
 
-const JSON: &str = "application/json";
+pub(crate) const JSON: &str = "application/json";
 
 /// The name of the default response, which describes the errors that any route can return.
 const ERROR_RESPONSE_NAME: &str = "Error";
@@ -69,8 +69,8 @@ pub fn document(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -> Valu
     let parsed_schemas = schemas.clone();
     limits::add_to_fields(schemas, node_limits);
     field_combinations::add_to(schemas);
-    training_combinations::add_to(schemas, algorithms);
     batch_entries::add_to(schemas, &parsed_schemas);
+    training_combinations::add_to(&mut document, algorithms);
     document
 }
 

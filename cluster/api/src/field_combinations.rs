@@ -19,7 +19,7 @@ pub(crate) fn add_to(schemas: &mut Value) {
         ("CreateKeyRequest", fields_of_each_kind_of_key()),
         ("StartExperimentRequest", purchases_are_not_default_refunds()),
         ("ArmRequest", any_of([lacks(&["version"]), lacks(&["schedule"])])),
-        ("SetScheduleRequest", schedule_has_trigger_and_no_fixed_parent()),
+        ("SetScheduleRequest", any_of([has("every"), has("after_events")])),
         ("SearchRangeSpec", interval_or_choice()),
         ("Schema", product_attribute_is_not_built_in()),
         ("EventType", only_positive_types_have_thresholds()),
@@ -99,10 +99,6 @@ fn fields_of_each_kind_of_key() -> Value {
 fn purchases_are_not_default_refunds() -> Value {
     let other_types = json!({"items": {"not": {"enum": DEFAULT_REFUND_TYPES}}});
     any_of([has("refund_types"), if_present("purchase_types", other_types)])
-}
-
-fn schedule_has_trigger_and_no_fixed_parent() -> Value {
-    all_of([any_of([has("every"), has("after_events")]), if_present("settings", lacks(&["warm_from"]))])
 }
 
 fn interval_or_choice() -> Value {

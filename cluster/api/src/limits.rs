@@ -4,7 +4,8 @@
 //! The attributes of utoipa take only literals, which could drift from those constants, and its types lack keywords
 //! such as `not`. The limits are therefore added to the document's JSON.
 
-use crate::conditions::{has, if_present};
+use crate::conditions::{has, if_present, validation_only};
+use crate::document::JSON;
 use crate::patterns;
 use crate::uploads::{MAX_CHUNK_BYTES, MAX_DELIMITER_BYTES, MAX_FILE_NAME_BYTES};
 use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
@@ -33,8 +34,8 @@ use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS, METRICS};
 use serde_json::{Value, json};
 
 use Limit::{
-    All, AtLeast, BuiltPattern, Choice, Each, Entries, FiniteF32, Integer, Keys, Keywords, Number, Pattern, Text,
-    Unique,
+    All, AtLeast, BuiltPattern, Choice, Each, Entries, FiniteF32, Integer, Keys, Keywords, Number, Pattern, ReadOnly,
+    Text, Unique,
 };
 
 /// The largest number that rounds to 0 as an `f32`, which is 2 to the power of -150.
@@ -86,6 +87,8 @@ pub(crate) enum Limit {
     Entries(usize, usize),
     /// A number that is stored as a finite `f32`.
     FiniteF32,
+    /// A field that responses have, and that a request need not send.
+    ReadOnly,
     /// A list without two equal entries.
     Unique,
     /// A regular expression from [`patterns`].
@@ -153,8 +156,8 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Profile", "attributes", USER_ATTRIBUTES),
     ("User", "attributes", USER_ATTRIBUTES),
     ("User", "blocks", Entries(0, MAX_BLOCKS)),
-    ("User", "user_id", Keywords(read_only)),
-    ("User", "merged", Keywords(read_only)),
+    ("User", "user_id", ReadOnly),
+    ("User", "merged", ReadOnly),
     ("UserChange", "block", Entries(0, MAX_BLOCKS)),
     ("UserChange", "unblock", Entries(0, MAX_BLOCKS)),
     ("UserChange", "attributes", USER_ATTRIBUTES),
@@ -286,7 +289,8 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         (_, "id" | "user" | "item" | "user_id" | "item_id" | "prefix") => Text(1, MAX_ID_BYTES),
         (_, "event_id" | "after") => Text(1, MAX_EVENT_ID_BYTES),
         (_, "session_id") => SESSION_ID,
-        (_, "exclude_ids") => All(&[Entries(0, MAX_EXCLUDED_ITEMS), Each(&Text(1, MAX_ID_BYTES))]),
+        // The length of the query string limits their number long before `MAX_EXCLUDED_ITEMS` does.
+        (_, "exclude_ids") => Each(&Text(1, MAX_ID_BYTES)),
         (_, "name" | "scenario") => NAME,
         (_, "category") => LABEL,
         (_, "event_types") => BuiltPattern(patterns::event_type_list),
@@ -297,7 +301,7 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         (_, "session") => Pattern(patterns::SESSION_TOKEN),
         (_, "key_id") => Pattern(patterns::KEY_ID),
         (_, "token_id" | "receipt_id") => Pattern(patterns::RANDOM_ID),
-        (_, "If-Match") => Pattern(patterns::ETAG),
+        (_, "If-Match") => All(&[Pattern(patterns::ETAG), Keywords(|| json!({"examples": ["\"5f0c1e7a9b3d4c68\""]}))]),
         _ => return RequestOption::find(name).and_then(for_request_option),
     })
 }
@@ -316,7 +320,7 @@ fn for_request_option(option: &RequestOption) -> Option<Limit> {
 /// Adds the limits of all fields to `schemas`, the named schemas of the document.
 pub(crate) fn add_to_fields(schemas: &mut Value, node_limits: NodeLimits) {
     for (name, field, limit) in FIELD_LIMITS {
-        limit.add_to(field_schema(schemas, name, field));
+        limit.add_to_field(field_schema(schemas, name, field));
     }
     for option in REQUEST_OPTIONS {
         let Some(limit) = for_request_option(option) else { continue };
@@ -349,13 +353,9 @@ pub(crate) fn add_to_operation(operation: &mut Value, route_id: &str, node_limit
     }
     // The path names the item. The body may repeat its id, so that `PUT` accepts what `GET` returns.
     if matches!(route_id, "put_item" | "patch_item") {
-        let body = &mut operation["requestBody"]["content"]["application/json"]["schema"];
-        set_keywords(body, if_present("item_id", read_only()));
+        let body = &mut operation["requestBody"]["content"][JSON]["schema"];
+        set_keywords(body, if_present("item_id", json!({"readOnly": true})));
     }
-}
-
-fn read_only() -> Value {
-    json!({"readOnly": true})
 }
 
 fn not_matching(pattern: &str) -> Value {
@@ -368,11 +368,7 @@ fn key_kinds() -> Vec<&'static str> {
 
 /// Limits the text of an attribute. It may be longer if it is a list in its stored form.
 fn text_or_list(list_pattern: &str, max_list_bytes: usize) -> Value {
-    json!({
-        "if": {"pattern": list_pattern},
-        "then": {"maxLength": max_list_bytes},
-        "else": {"maxLength": MAX_TEXT_BYTES}
-    })
+    json!({"maxLength": max_list_bytes, "anyOf": [{"maxLength": MAX_TEXT_BYTES}, {"pattern": list_pattern}]})
 }
 
 /// Limits one key of a request's context. Under `properties`, it would make generated types more than a plain map.
@@ -387,8 +383,21 @@ fn context_with_valid_place() -> Value {
 }
 
 impl Limit {
-    /// Sets the keywords that express this limit. Each of them applies only to values of its own type, so `schema`
-    /// may also be a reference or a union.
+    fn add_to_field(self, schema: &mut Value) {
+        let is_reference_or_union = ["$ref", "oneOf", "anyOf"].iter().any(|keyword| schema.get(keyword).is_some());
+        if is_reference_or_union { self.add_for_validators(schema) } else { self.add_to(schema) }
+    }
+
+    /// Adds the limit of a reference, a union or the entries of a list, where generators of types do not look. They
+    /// would declare a type for it, whose name can displace a real one: the entries of `items` would become `Item`.
+    fn add_for_validators(self, schema: &mut Value) {
+        match self {
+            Choice(_) | ReadOnly => self.add_to(schema),
+            _ => self.add_to(validation_only(schema)),
+        }
+    }
+
+    /// Sets the keywords that express this limit. Each of them applies only to values of its own type.
     fn add_to(self, schema: &mut Value) {
         let is_list = schema.get("items").is_some();
         match self {
@@ -406,6 +415,7 @@ impl Limit {
                 schema["exclusiveMinimum"] = (-SMALLEST_F32_OVERFLOW).into();
                 schema["exclusiveMaximum"] = SMALLEST_F32_OVERFLOW.into();
             }
+            ReadOnly => schema["readOnly"] = true.into(),
             Unique => schema["uniqueItems"] = true.into(),
             Pattern(pattern) => schema["pattern"] = pattern.into(),
             BuiltPattern(build) => schema["pattern"] = build().into(),
@@ -414,7 +424,8 @@ impl Limit {
                 let words = list_words().into_iter().map(Value::from);
                 schema["enum"] = words.chain(is_nullable.then_some(Value::Null)).collect();
             }
-            Each(limit) => limit.add_to(&mut schema[if is_list { "items" } else { "additionalProperties" }]),
+            Each(limit) if is_list => limit.add_for_validators(&mut schema["items"]),
+            Each(limit) => limit.add_to_field(&mut schema["additionalProperties"]),
             Keys(limit) => limit.add_to(&mut schema["propertyNames"]),
             All(limits) => limits.iter().for_each(|limit| limit.add_to(schema)),
             Keywords(build) => set_keywords(schema, build()),

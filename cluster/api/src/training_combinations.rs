@@ -5,7 +5,9 @@
 //! `chaos-tests/openapi/boundaries.py` compares the result with what a cluster accepts.
 
 use crate::conditions::{all_of, any_of, equals, has_matching, if_present, lacks, lacks_or_equals, require};
+use crate::document::JSON;
 use crate::limits::LARGEST_F32_UNDERFLOW;
+use crate::operations::Route;
 use docent_types::training::{
     ALGORITHM_KEY, AlgorithmRegistry, AlgorithmSpec, COMMON_SETTINGS, RawSettings, SettingDefault, SettingRange,
     SettingSpec, SettingValue,
@@ -22,11 +24,15 @@ const SEARCHABLE_COMMON_KEYS: [&str; 2] = ["min_positives", "history_max"];
 /// The most dimensions of a model that has a popularity bias, which takes up one more.
 const MAX_DIM_WITH_BIAS: u64 = 511;
 
-/// Adds the ranges and combinations of settings to `schemas`, the named schemas of the document.
-pub(crate) fn add_to(schemas: &mut Value, algorithms: &AlgorithmRegistry) {
+/// Adds the ranges and combinations of settings to the document.
+///
+/// Each request that takes settings has its own conditions, and refers to them by name. Schemathesis expands a
+/// schema into alternatives, and gives up on one that includes all of them, or that narrows them further.
+pub(crate) fn add_to(document: &mut Value, algorithms: &AlgorithmRegistry) {
     let variants = list_variants(algorithms);
     let shared_ranges = shared_ranges(&variants);
 
+    let schemas = &mut document["components"]["schemas"];
     let mut searched_ranges = Map::new();
     for (key, range) in &shared_ranges {
         for (keyword, value) in range_keywords(*range) {
@@ -42,12 +48,36 @@ pub(crate) fn add_to(schemas: &mut Value, algorithms: &AlgorithmRegistry) {
 
     let names = algorithms.algorithms().iter().map(|algorithm| Value::from(algorithm.name()));
     schemas["TrainSettings"]["properties"][ALGORITHM_KEY]["enum"] = names.chain([Value::Null]).collect();
-    let jobs = variants.iter().map(|variant| variant.job_condition(&shared_ranges));
-    require(&mut schemas["TrainSettings"], any_of(jobs));
 
-    let studies = variants.iter().map(|variant| variant.study_condition(&shared_ranges));
+    let job = any_variant(document, "job", &variants, |variant| variant.job_condition(&shared_ranges));
+    let start_training = Route::StartTraining.spec();
+    require(&mut document["paths"][start_training.path]["post"]["requestBody"]["content"][JSON]["schema"], job);
+
+    let schedule = any_variant(document, "schedule", &variants, |variant| {
+        all_of([variant.job_condition(&shared_ranges), lacks(&["warm_from"])])
+    });
+    require(&mut document["components"]["schemas"]["SetScheduleRequest"]["properties"]["settings"], schedule);
+
+    let study = any_variant(document, "study", &variants, |variant| variant.study_condition(&shared_ranges));
     let space = if_present("space", json!({"properties": searched_ranges}));
-    require(&mut schemas["StartStudyRequest"], all_of([space, any_of(studies)]));
+    require(&mut document["components"]["schemas"]["StartStudyRequest"], all_of([space, study]));
+}
+
+/// Adds a named condition for each variant to the document, and returns the condition that one of them is met. They
+/// are not among the schemas, because generators would declare a type for each.
+fn any_variant(
+    document: &mut Value,
+    request: &str,
+    variants: &[AlgorithmVariant],
+    build_condition: impl Fn(&AlgorithmVariant) -> Value,
+) -> Value {
+    let mut references = Vec::new();
+    for variant in variants {
+        let name = format!("{request}_of_{}", variant.name);
+        document["components"]["x-conditions"][&name] = build_condition(variant);
+        references.push(json!({"$ref": format!("#/components/x-conditions/{name}")}));
+    }
+    any_of(references)
 }
 
 /// The ranges of the settings that have the same range in every algorithm, by key.
@@ -55,6 +85,7 @@ type SharedRanges = BTreeMap<&'static str, SettingRange>;
 
 /// An algorithm with all the settings that it takes. A blend has one variant for each algorithm that it can include.
 struct AlgorithmVariant {
+    name: String,
     /// The condition under which a request gets this variant.
     selection: Value,
     /// Whether a request without any settings gets it.
@@ -129,6 +160,7 @@ impl AlgorithmVariant {
         }
 
         AlgorithmVariant {
+            name: blend_with.map_or_else(|| name.to_owned(), |word| format!("{name}_with_{word}")),
             selection: any_of(selections),
             is_default: is_chosen(RawSettings::default()),
             needs_holdout: !is_chosen(named.with("holdout", SettingValue::Integer(0))),
@@ -193,7 +225,7 @@ impl AlgorithmVariant {
         })
     }
 
-    /// Returns the condition under which a study of this variant is valid, given that its settings suit a job.
+    /// Returns the condition under which a study of this variant is valid.
     fn study_condition(&self, shared_ranges: &SharedRanges) -> Value {
         let mut dimensions = Map::new();
         for setting in self.searchable_settings() {
@@ -201,7 +233,7 @@ impl AlgorithmVariant {
             dimensions.insert(setting.key.to_owned(), if is_shared { json!({}) } else { search_range(setting.range) });
         }
         let settings = all_of([
-            self.key_condition(shared_ranges),
+            self.job_condition(shared_ranges),
             holds_out(),
             lacks_or_equals("incremental", false),
             lacks_or_equals("warm_epochs", 0),

@@ -1235,7 +1235,10 @@ impl RouteSpec {
     /// Adds the query parameters that every list of items accepts.
     fn with_list_parameters(self) -> RouteSpec {
         self.with_request_options(OptionScope::AllLists)
-            .query::<Vec<String>>("exclude_ids", "Id of an item to exclude; can be repeated up to 10,000 times")
+            .query::<Vec<String>>(
+                "exclude_ids",
+                "Id of an item to exclude; can be repeated while the query is below 64 KiB",
+            )
             .query::<String>(
                 "scenario",
                 "Name of a scenario. Its filter also applies, and its other rules are defaults",

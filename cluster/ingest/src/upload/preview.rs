@@ -47,7 +47,8 @@ pub struct InspectedUpload {
 ///
 /// # Errors
 /// `Invalid` for a bad option, for a `head` that is empty or too long, for a file that is not plain text, and for a
-/// shop's feed that cannot be read in chunks. Whatever other options could solve is reported as the preview's problem instead.
+/// shop's feed that cannot be read in chunks. Whatever other options could solve is reported as the preview's problem
+/// instead.
 pub fn inspect_upload(
     file: UploadedFile,
     options: UploadOptions,

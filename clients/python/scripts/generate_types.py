@@ -7,6 +7,7 @@ import sys
 import tempfile
 import urllib.request
 from pathlib import Path
+from typing import Any
 
 from local_cluster import start_cluster
 
@@ -32,17 +33,45 @@ GENERATOR_FLAGS = [
     "--formatters=builtin",
 ]
 
+# The keywords that a `TypedDict` can express. For each limit or pattern, the generator would invent a numbered alias,
+# and some of those would take the names of real types.
+TYPE_KEYWORDS = {"$ref", "type", "enum", "const", "required", "description"}
+SUBSCHEMA_KEYWORDS = {"items", "additionalProperties", "allOf", "anyOf", "oneOf"}
+
+
+def without_constraints(schema: Any) -> Any:
+    """Reduces a schema, or each schema of a list, to its types and descriptions."""
+    if isinstance(schema, list):
+        return [without_constraints(each) for each in schema]
+    if not isinstance(schema, dict):
+        return schema
+    reduced = {}
+    for keyword, value in schema.items():
+        if keyword in TYPE_KEYWORDS:
+            reduced[keyword] = value
+        elif keyword in SUBSCHEMA_KEYWORDS:
+            reduced[keyword] = without_constraints(value)
+        elif keyword == "properties":
+            reduced[keyword] = {name: without_constraints(each) for name, each in value.items()}
+    return reduced
+
+
+def generator_input(document: bytes) -> bytes:
+    """Returns an OpenAPI document that has only the reduced schemas."""
+    schemas = json.loads(document)["components"]["schemas"]
+    reduced = {name: without_constraints(schema) for name, schema in schemas.items()}
+    return json.dumps({"openapi": "3.1.0", "components": {"schemas": reduced}}, sort_keys=True).encode()
+
 
 def schemas_digest(document: bytes) -> str:
     """Identifies the generator's input, so that a test can find stale types without installing the generator."""
-    schemas = json.loads(document)["components"]["schemas"]
-    return hashlib.sha256(json.dumps(schemas, sort_keys=True).encode()).hexdigest()
+    return hashlib.sha256(generator_input(document)).hexdigest()
 
 
 def render_types(document: bytes) -> str:
     """Returns the Python source for an OpenAPI document."""
     with tempfile.TemporaryDirectory() as directory:
-        Path(directory, "openapi.json").write_bytes(document)
+        Path(directory, "openapi.json").write_bytes(generator_input(document))
         files = ["--input=openapi.json", "--output=generated.py"]
         header = "--custom-file-header=" + HEADER.format(digest=schemas_digest(document))
         command = [sys.executable, "-m", "datamodel_code_generator", *files, header, *GENERATOR_FLAGS]

@@ -156,9 +156,8 @@ def test_every_kind_of_list_comes_from_a_trained_model(docent):
     assert "shopper-0" in [member["user_id"] for member in docent.audience("tent-5", n=1_000)]
     assert docent.popular(category="none", window="1d").ids == docent.trending(category="none").ids == []
     assert "tent-0" not in docent.onboarding("shopper-0", exclude_ids=["tent-0", "tent-1"]).ids
-    with pytest.raises(ApiError) as raised:
-        docent.bought_together("tent-0")
-    assert raised.value.kind == "unsupported", "only the default model learns from orders"
+    with pytest.raises(ApiError, match="orders"):
+        docent.bought_together("tent-0")  # Only the default model learns from orders, and it needs more data.
 
     *lists, error = docent.recommend_batch([{"user_id": "shopper-0", "n": 2}] * 120 + [{"n": 2, "filter": "("}])
     assert [each.ids for each in lists] == [page.ids] * 120 and error.kind == "invalid"

@@ -478,7 +478,7 @@ class Operations(ABC):
         deadline = Deadline(timeout)
         job = await self._wait_for_job(job_id, deadline)
         version = job.get("version") or 0
-        should_activate = job["settings"].get("activate", True)
+        should_activate = job["settings"].get("activate") is not False
         while True:
             models = {model["version"]: model for model in await self.list_models()}
             if version in models and _is_model_ready(models[version], should_activate):

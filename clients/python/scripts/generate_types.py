@@ -35,7 +35,7 @@ GENERATOR_FLAGS = [
 
 # The keywords that a `TypedDict` can express. For each limit or pattern, the generator would invent a numbered alias,
 # and some of those would take the names of real types.
-TYPE_KEYWORDS = {"$ref", "type", "enum", "const", "required", "description"}
+TYPE_KEYWORDS = {"type", "enum", "const", "required", "description"}
 SUBSCHEMA_KEYWORDS = {"items", "additionalProperties", "allOf", "anyOf", "oneOf"}
 
 
@@ -45,6 +45,9 @@ def without_constraints(schema: Any) -> Any:
         return [without_constraints(each) for each in schema]
     if not isinstance(schema, dict):
         return schema
+    if "$ref" in schema:
+        # Other keywords beside a reference only narrow the type that it names.
+        return {keyword: schema[keyword] for keyword in ("$ref", "description") if keyword in schema}
     reduced = {}
     for keyword, value in schema.items():
         if keyword in TYPE_KEYWORDS:

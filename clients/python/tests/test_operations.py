@@ -36,6 +36,10 @@ def test_the_generated_types_are_what_the_generator_writes(docent):
     assert is_current, "the types were edited or the generator has changed: run `make python-types`"
 
 
+def test_no_generated_type_has_lost_its_name_to_another():
+    assert [name for name in dir(types) if name[-1].isdigit()] == []
+
+
 def test_every_field_of_a_request_for_a_list_is_an_option_or_an_argument():
     arguments = {"list", "user_id", "item_ids", "events", "event_types", "category"}
     assert ListOptions.__annotations__.keys() | arguments == types.RecommendRequest.__annotations__.keys()

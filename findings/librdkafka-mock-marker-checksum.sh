@@ -2,7 +2,8 @@
 # librdkafka 2.16.0's mock cluster, through confluent-kafka 2.16.2 for Python.
 #
 # Behaviour: the mock writes the marker that ends a transaction with a checksum of 0. A consumer with check.crcs=true,
-# which is off by default in librdkafka, therefore gets an error after the first committed transaction of a valid producer.
+# which is off by default in librdkafka, therefore gets an error after the first committed transaction of a valid
+# producer.
 # Seen: the record at offset 0, and then "MessageSet at offset 1 (66 bytes) failed CRC32C check (original 0x0 != ...)".
 # What to do: set check.crcs=false in tests that use transactions.
 #

@@ -1,7 +1,7 @@
 //! Sends batches to the cluster, and releases their offsets for the next commit.
 //!
-//! Several batches are in flight, and may finish in any order. Their offsets are released strictly in the order in which
-//! they were read, because committing an offset also commits everything before it.
+//! Several batches are in flight, and may finish in any order. Their offsets are released strictly in the order in
+//! which they were read, because committing an offset also commits everything before it.
 
 use super::batch::Batch;
 use super::dead_letters::{DeadLetter, DeadLetterSink};
@@ -46,8 +46,8 @@ pub(super) struct BatchDelivery<'a, S> {
 }
 
 impl<S> BatchDelivery<'_, S> {
-    /// Delivers batches until the channel is closed and empty, and passes the offsets of each to `release`. Dropping the
-    /// future abandons the batches in flight without releasing anything.
+    /// Delivers batches until the channel is closed and empty, and passes the offsets of each to `release`. Dropping
+    /// the future abandons the batches in flight without releasing anything.
     ///
     /// # Errors
     /// The cluster refuses a request as a whole, for example because of the key. An outage is waited out.

@@ -1,4 +1,5 @@
-//! `--dry-run`: shows how the first records of the topics would be read. It needs no cluster, and does not join the group.
+//! `--dry-run`: shows how the first records of the topics would be read. It needs no cluster, and does not join the
+//! group.
 
 use super::batch::to_stream_message;
 use super::offsets::{OffsetClient, to_partition_offsets};

@@ -31,8 +31,8 @@ use tokio::time::Instant;
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// A batch that is not full is sent after this time, if fewer than the allowed number are in flight.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
-/// The partitions are paused if a full batch has waited this long. Pausing discards the records that were fetched ahead,
-/// so it is kept for outages.
+/// The partitions are paused if a full batch has waited this long. Pausing discards the records that were fetched
+/// ahead, so it is kept for outages.
 const PAUSE_DELAY: Duration = Duration::from_secs(2);
 /// The time that batches in flight get when their assignment ends. The whole group waits for that.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -80,7 +80,8 @@ impl GroupMember {
         Ok(GroupMember { consumer, topics, cluster, attributes, dead_letters, options, report, supervisor, runtime })
     }
 
-    /// Joins the group, and stores the records of one assignment after the other until the connector is to stop. Blocks.
+    /// Joins the group, and stores the records of one assignment after the other until the connector is to stop.
+    /// Blocks.
     ///
     /// # Errors
     /// The cluster or the brokers refuse the connector in a way that waiting does not change.
@@ -194,15 +195,16 @@ impl GroupMember {
                 self.wait_for_room(&batch_tx);
             }
             let Ok(permit) = batch_tx.try_reserve() else {
-                // A member that does not poll is thrown out of the group. With its partitions paused it can poll without
-                // getting more records.
+                // A member that does not poll is thrown out of the group. With its partitions paused it can poll
+                // without getting more records.
                 if batch.is_full() && !is_paused {
                     self.consumer.pause(partitions).map_err(kafka_failed)?;
                     is_paused = true;
                 }
                 continue;
             };
-            // The position also moves past the markers of transactions, so a batch without records may have new offsets.
+            // The position also moves past the markers of transactions, so a batch without records may have new
+            // offsets.
             let position = self.consumer.position().and_then(|position| to_partition_offsets(&position));
             let next_offsets = position.map_err(kafka_failed)?;
             if batch.record_count() > 0 || next_offsets != sent_offsets {
@@ -237,8 +239,8 @@ impl GroupMember {
         (has_delivery_failed || self.supervisor.is_cancelled()).then_some(AssignmentEnd::Stopped)
     }
 
-    /// Returns the next record, if one arrives soon. librdkafka recovers from most errors by itself, and the context has
-    /// reported them already.
+    /// Returns the next record, if one arrives soon. librdkafka recovers from most errors by itself, and the context
+    /// has reported them already.
     fn poll(&self) -> Result<Option<BorrowedMessage<'_>>> {
         let error = match self.consumer.poll(POLL_TIMEOUT).transpose() {
             Ok(record) => return Ok(record),

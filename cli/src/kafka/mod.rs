@@ -44,7 +44,7 @@ use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
 use docent_types::schema::AttributeSchema;
 use group_member::GroupMember;
 use monitor::LagMonitor;
-use offsets::{OffsetClient, PartitionOffsets};
+use offsets::OffsetClient;
 use report::{ConnectorReport, ProblemSource};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ where
     let log_settings = TelemetrySettings { format: log_format, ..TelemetrySettings::default() };
     let exporter = telemetry::start(&log_settings).map_err(CliError::failed)?;
     let report = Arc::new(ConnectorReport::new(reader.warnings()));
-    let offsets = Arc::new(OffsetClient::new(&config, report.clone(), cluster.timeout())?);
+    let offsets = OffsetClient::new(&config, report.clone(), cluster.timeout())?;
     if args.dry_run {
         return dry_run::run(&offsets, reader, flags.output);
     }
@@ -92,14 +92,19 @@ where
     }
     let mut signals = ShutdownSignals::listen()?;
     let startup = async {
-        let end_offsets = prepare_topics(args, offsets.clone()).await?;
+        let monitor = prepare_topics(args, offsets, report.clone(), supervisor.clone()).await?;
         let dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
         let attributes = wait_for_cluster(&cluster, &report).await?;
-        Ok::<_, CliError>((end_offsets, dead_letters, attributes))
+        Ok::<_, CliError>((monitor, dead_letters, attributes))
     };
-    let (end_offsets, dead_letters, attributes) = tokio::select! {
+    let (monitor, dead_letters, attributes) = tokio::select! {
         prepared = startup => prepared?,
         signal = signals.next() => return stopped_by_signal(args, signal),
+    };
+    // Joining would only make the group's other members rebalance.
+    let Some(monitor) = monitor else {
+        report.print_summary(flags.output);
+        return Ok(());
     };
 
     tracing::info!("reading {} as group {}; bad records go to {dead_letters}", config.topics.join(", "), config.group);
@@ -114,7 +119,6 @@ where
         report.clone(),
         supervisor.clone(),
     )?;
-    let monitor = LagMonitor::new(offsets, end_offsets, report.clone(), supervisor.clone());
     let mut consuming = spawn_blocking(move || member.run(reader));
     let mut monitoring = spawn_blocking(move || monitor.run());
 
@@ -136,8 +140,14 @@ where
     result
 }
 
-/// Checks that the topics exist, and applies `--start`. With `--until-end`, returns the offsets at which to stop.
-async fn prepare_topics(args: &KafkaArgs, offsets: Arc<OffsetClient>) -> Result<Option<PartitionOffsets>> {
+/// Checks that the topics exist, and applies `--start`. Returns the monitor of their lag, or `None` if `--until-end`
+/// has nothing to read.
+async fn prepare_topics(
+    args: &KafkaArgs,
+    offsets: OffsetClient,
+    report: Arc<ConnectorReport>,
+    supervisor: Supervisor,
+) -> Result<Option<LagMonitor>> {
     let dead_letter_topic = args.dead_letter_topic.clone();
     let starts_at_end = args.start == StartPosition::Latest;
     let stops_at_end = args.until_end;
@@ -146,7 +156,9 @@ async fn prepare_topics(args: &KafkaArgs, offsets: Arc<OffsetClient>) -> Result<
         if starts_at_end {
             offsets.skip_to_end_of_new_topics()?;
         }
-        stops_at_end.then(|| offsets.fetch_end_offsets()).transpose()
+        let target = stops_at_end.then(|| offsets.fetch_end_offsets()).transpose()?;
+        let mut monitor = LagMonitor::new(offsets, target, report, supervisor);
+        Ok::<_, CliError>(if monitor.is_finished() { None } else { Some(monitor) })
     });
     preparation.await.map_err(thread_failed)?
 }

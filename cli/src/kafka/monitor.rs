@@ -27,7 +27,7 @@ struct TopicBounds {
 }
 
 pub(super) struct LagMonitor {
-    offsets: Arc<OffsetClient>,
+    offsets: OffsetClient,
     /// The offsets at which `--until-end` stops.
     target: Option<PartitionOffsets>,
     report: Arc<ConnectorReport>,
@@ -38,12 +38,17 @@ pub(super) struct LagMonitor {
 
 impl LagMonitor {
     pub(super) fn new(
-        offsets: Arc<OffsetClient>,
+        offsets: OffsetClient,
         target: Option<PartitionOffsets>,
         report: Arc<ConnectorReport>,
         supervisor: Supervisor,
     ) -> LagMonitor {
         LagMonitor { offsets, target, report, supervisor, bounds: None }
+    }
+
+    /// Returns true if the group has committed the target offsets already. Blocks.
+    pub(super) fn is_finished(&mut self) -> bool {
+        self.target.is_some() && self.measure_lag().is_ok() && self.has_reached_target().unwrap_or(false)
     }
 
     /// Blocks until the group has committed the target offsets, or the connector is to stop.
@@ -97,8 +102,8 @@ impl LagMonitor {
 }
 
 impl TopicBounds {
-    /// Returns the offset from which the group reads a partition: the committed one, or the first if there is none or it
-    /// is out of range.
+    /// Returns the offset from which the group reads a partition: the committed one, or the first if there is none or
+    /// it is out of range.
     fn next_offset(&self, id: &PartitionId, committed: Option<i64>) -> i64 {
         let first = self.first.get(id).copied().unwrap_or(0);
         match committed {

@@ -48,14 +48,15 @@ pub struct StreamFormat {
 pub trait StreamReader: Send + Sync + 'static {
     type Record: ImportRecord + Sync;
 
-    /// Returns the validated records of a message, and a rejection in place of each one that is invalid. `now_ms` bounds
-    /// future timestamps.
+    /// Returns the validated records of a message, and a rejection in place of each one that is invalid. `now_ms`
+    /// bounds future timestamps.
     fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Self::Record, RejectReason>>;
 
     /// Returns a key such that records with equal keys must be stored in the order of their messages.
     fn ordering_key(record: &Self::Record) -> &str;
 
-    /// Makes the reader convert attributes to the types that the cluster's schema declares, and reject what does not fit.
+    /// Makes the reader convert attributes to the types that the cluster's schema declares, and reject what does not
+    /// fit.
     fn set_attribute_schema(&mut self, _attributes: AttributeSchema) {}
 
     /// Returns a shared handle to the warnings collected while reading.
@@ -122,9 +123,9 @@ impl StreamReader for EventStreamReader {
 
 /// Derives the id of the event at `index` of a message.
 ///
-/// The place in the stream tells two equal messages apart. The time and the content tell a message from the one that had
-/// its place before the topic was created anew. 64 bits suffice, because ids need only be unique per user. Changing what
-/// is hashed would make a replay add duplicates.
+/// The place in the stream tells two equal messages apart. The time and the content tell a message from the one that
+/// had its place before the topic was created anew. 64 bits suffice, because ids need only be unique per user. Changing
+/// what is hashed would make a replay add duplicates.
 fn derive_event_id(message: &StreamMessage<'_>, index: usize) -> String {
     let mut hasher = blake3::Hasher::new();
     hash_field(&mut hasher, message.topic.as_bytes());
@@ -178,7 +179,7 @@ impl EntityStreamReader<User> {
 impl<T: ImportEntity> EntityStreamReader<T> {
     fn read_update(&self, value: &[u8]) -> Result<EntityUpdate<T>, RejectReason> {
         let warnings = &self.mapper.warnings;
-        let mut update = (self.read_entity)(&self.mapper, self.format.parse(value)?)?;
+        let update = (self.read_entity)(&self.mapper, self.format.parse(value)?)?;
         if let Some(warning) = (self.validate)(&update.record)? {
             warnings.record(warning);
         }

@@ -1,4 +1,5 @@
-//! A proxy that gives one mock broker what it lacks: TLS, SASL, and the list of aborted transactions in fetch responses.
+//! A proxy that gives one mock broker what it lacks: TLS, SASL, and the list of aborted transactions in fetch
+//! responses.
 //!
 //! The layouts of the messages are those of <https://kafka.apache.org/protocol>, and SCRAM is that of RFC 5802.
 
@@ -232,8 +233,8 @@ fn add_sasl_versions(mut response: Vec<u8>) -> Vec<u8> {
     response
 }
 
-/// Lists the aborted transaction in a response for one partition, if its batch of records belongs to it. The mock broker
-/// sends one batch at a time.
+/// Lists the aborted transaction in a response for one partition, if its batch of records belongs to it. The mock
+/// broker sends one batch at a time.
 fn add_aborted_transaction(response: Vec<u8>, offsets: RangeInclusive<i64>) -> Vec<u8> {
     // The topic's name follows the correlation id, the throttle time and the number of topics.
     let topic_end = 14 + read_i16(&response, 12) as usize;

@@ -85,6 +85,12 @@ def test_an_event_counts_once_if_it_comes_in_a_file_and_in_a_frame(cluster, doce
     assert docent.send_events(polars.read_csv(path), context=["device"]).duplicate == 3
 
 
+def test_common_names_of_the_type_and_the_time_are_recognized(docent, user):
+    frame = polars.DataFrame({"user_id": user, "item_id": "a", "event_type": "purchase", "created_at": NOON})
+    assert "'created_at' was read as the timestamp" in repr(docent.send_events(frame))
+    assert [(event["type"], event["timestamp"]) for event in stored_events(docent, user)] == [("purchase", NOON_MS)]
+
+
 def test_a_corrected_rating_replaces_the_original_on_request(docent, user):
     frame = pandas.DataFrame({"user_id": [user], "item_id": ["a"], "rating": [2], "timestamp": [NOON]})
     docent.send_events(frame)

@@ -26,6 +26,11 @@ MAX_BATCH_SIZE = 10_000
 DEFAULT_TYPE = "view"
 _RATING = "rating"
 _CONTEXT_PREFIX = "context."
+# Common names of the columns whose defaults would store wrong events without any error.
+_COLUMN_SYNONYMS = {
+    "type": ("event_type", "event", "action"),
+    "timestamp": ("timestamp_ms", "event_time", "event_timestamp", "time", "ts", "datetime", "created_at", "date"),
+}
 # Responses give this field, and requests may repeat it without any effect.
 _READ_ONLY_FIELD = "import"
 
@@ -165,6 +170,7 @@ class EventBatcher:
         has_ratings = _RATING in frame.names and "value" not in frame.names and _RATING not in context_columns
         if has_ratings:
             frame.rename({"value": _RATING})
+        self._rename_synonyms(frame, context_columns)
         for name in context_columns:
             if name not in frame.names:
                 raise ValueError(f"the frame has no column {name!r} for the context; it has {frame.names}")
@@ -178,6 +184,14 @@ class EventBatcher:
             if untimed_count := len(columns.missing_offsets("timestamp")):
                 self.warnings["the row has no timestamp, so the event gets the current time"] += untimed_count
             yield self._complete_batch(columns, first_row, has_ratings)
+
+    def _rename_synonyms(self, frame: FrameReader, context_columns: Sequence[str]) -> None:
+        for field, synonyms in _COLUMN_SYNONYMS.items():
+            is_given = field in frame.names or (field == "type" and self.default_type is not None)
+            candidates = [name for name in synonyms if name in frame.names and name not in context_columns]
+            if candidates and not is_given:
+                frame.rename({field: candidates[0]})
+                self.warnings[f"the column {candidates[0]!r} was read as the {field}"] += frame.row_count
 
     def _check_column_names(self, frame: FrameReader, context_names: list[str]) -> None:
         if frame.row_count == 0:

@@ -137,7 +137,8 @@ mod tests {
         };
         let events = [full, plain];
         let objects = write_and_read(event_columns(), &events).into_iter();
-        let read: Vec<Event> = objects.map(|object| ObjectMapper::default().read_event(object).unwrap().0).collect();
+        let mapped = objects.flat_map(|object| ObjectMapper::default().read_events(object));
+        let read: Vec<Event> = mapped.map(|mapped| mapped.unwrap().event).collect();
         assert_eq!(read, events);
     }
 

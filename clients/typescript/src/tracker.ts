@@ -44,8 +44,8 @@ interface Observation {
 }
 
 /**
- * Sends an `impression` event once for each recommended item that the user has seen, and a `click` event for each click.
- * The client delivers them even if the click leaves the page.
+ * Sends an `impression` event once for each recommended item that the user has seen, and a `click` event for each
+ * click. The client delivers them even if the click leaves the page.
  *
  * @example
  * const tracker = new RecommendationTracker(client, { user_id: visitorId });

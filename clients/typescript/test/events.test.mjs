@@ -1,4 +1,4 @@
-// Tests the delivery of events against scripted servers: retries with the same ids, the queue, and the end of a process.
+// Tests the delivery of events against scripted servers: retries, the queue, and the end of a process.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";

@@ -233,6 +233,18 @@ describe("the state that a client keeps", () => {
     assert.deepEqual(tokens, [undefined, "s1", "own", "s3", undefined]);
   });
 
+  it("a batch is repeated if the client's session token is refused, but not the caller's", async (context) => {
+    const refused = { error: { kind: "invalid", message: "session", field: "queries[0].session" } };
+    const server = await startServer(context, ({ body }) => ({
+      results: body.queries.map((query) => (query.session ? refused : { answer: LIST })),
+    }));
+    const client = new DocentClient({ nodes: server.url });
+    await client.recommendBatch([{}]);
+    assert.deepEqual((await client.recommendBatch([{}])).results, [{ answer: LIST }]);
+    assert.deepEqual((await client.recommendBatch([{ session: "own" }])).results, [refused]);
+    assert.equal(server.requests.length, 4);
+  });
+
   it("only those queries of a batch are repeated that failed for a passing reason", async (context) => {
     const invalid = { error: { kind: "invalid", message: "n" } };
     const firstResults = [{ answer: LIST }, invalid, { error: { kind: "unavailable", message: "no leader" } }];

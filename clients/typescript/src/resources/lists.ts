@@ -50,19 +50,21 @@ export class ListCaller {
 
   async batch(requests: api.RecommendRequest[], options?: CallOptions): Promise<api.RecommendBatchResponse> {
     const budget = this.#routes.startCall(options);
-    const results = await this.#callWithRetries(requests.length, budget, async (failedIndexes, session) => {
-      const queries = failedIndexes.map((index) => withSession(requests[index]!, session));
+    const hasOwnSession = requests.map((request) => request.session !== undefined);
+    const results = await this.#callWithRetries(hasOwnSession, budget, async (indexes, session) => {
+      const queries = indexes.map((index) => withSession(requests[index]!, session));
       const parts = { body: { queries } };
       const response = await this.#routes.json("post", "/v1/recommend:batch", parts, budget, policyFor(queries));
-      return new Map(response.results.map((result, offset) => [failedIndexes[offset]!, result]));
+      return new Map(response.results.map((result, offset) => [indexes[offset]!, result]));
     });
     return { results };
   }
 
   async rows(page: api.RecommendRowsRequest, options?: CallOptions): Promise<api.RecommendBatchResponse> {
     const budget = this.#routes.startCall(options);
+    const hasOwnSession = page.rows.map((row) => row.session !== undefined || page.session !== undefined);
     // Each row depends on those above it, so a retry requests the whole page.
-    const results = await this.#callWithRetries(page.rows.length, budget, async (_, session) => {
+    const results = await this.#callWithRetries(hasOwnSession, budget, async (_, session) => {
       const parts = { body: withSession(page, session) };
       const response = await this.#routes.json("post", "/v1/recommend:rows", parts, budget, policyFor([page]));
       return new Map(response.results.entries());
@@ -70,14 +72,17 @@ export class ListCaller {
     return { results };
   }
 
-  /** Calls `request`, which returns results by their index, until none has a passing error or the time is up. */
+  /**
+   * Calls `request`, which returns results by their index, until none has a passing error or the time is up.
+   * `hasOwnSession` says for each list whether the caller has set its session token.
+   */
   async #callWithRetries(
-    listCount: number,
+    hasOwnSession: boolean[],
     budget: CallBudget,
     request: (indexes: number[], session: Session | undefined) => Promise<Map<number, api.RecommendResult>>,
   ): Promise<api.RecommendResult[]> {
     const results: api.RecommendResult[] = [];
-    let indexes = Array.from({ length: listCount }, (_, index) => index);
+    let indexes = [...hasOwnSession.keys()];
     for (;;) {
       const sent = this.#session;
       let newResults: Map<number, api.RecommendResult>;
@@ -102,7 +107,8 @@ export class ListCaller {
         if (error?.field && /^queries\[/.test(error.field)) {
           error.field = withIndex(error.field, index);
         }
-        if (error && (isTransientKind(error.kind) || this.#forgetIfRefused(error, sent))) {
+        const carried = hasOwnSession[index] ? undefined : sent;
+        if (error && (isTransientKind(error.kind) || this.#forgetIfRefused(error, carried))) {
           indexes.push(index);
           requestedDelayMs = Math.max(requestedDelayMs, error.retry_after_ms ?? 0);
         }
@@ -128,7 +134,7 @@ export class ListCaller {
    * Forgets the token if the error says that it is invalid, as after the cluster has changed to another format.
    * Returns whether it did.
    */
-  #forgetIfRefused(error: Pick<api.ErrorDetail, "kind"> & { field?: string | null | undefined }, sent?: Session) {
+  #forgetIfRefused(error: ApiError | api.ErrorDetail, sent: Session | undefined): boolean {
     const isRefused = sent !== undefined && error.kind === "invalid" && /(^|\.)session$/.test(error.field ?? "");
     if (isRefused) {
       this.#session = undefined;

@@ -77,8 +77,8 @@ export function checkPositive(name: string, value: number): number {
 }
 
 /**
- * Runs `action` with a signal that is aborted when `signal` is, or after `limitMs`. `AbortSignal.any` would do this, but
- * early releases of Node.js 18 lack it.
+ * Runs `action` with a signal that is aborted when `signal` is, or after `limitMs`. `AbortSignal.any` would do this,
+ * but early releases of Node.js 18 lack it.
  */
 export async function withTimeLimit<T>(
   limitMs: number,

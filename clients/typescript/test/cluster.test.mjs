@@ -14,7 +14,6 @@ import { GENERATED_FILE, renderTypes } from "../scripts/render-types.mjs";
 import { eventually, runNode, startServer, TIMEOUT_MS } from "./support.mjs";
 
 const DAY_MS = 86_400_000;
-const LONG_DEADLINES = { DOCENT_NODE__GATEWAY__DEADLINE_MS_DEFAULT: "30000" };
 
 const idsOf = (list) => list.items.map((item) => item.id);
 
@@ -45,7 +44,7 @@ describe("with a real node", () => {
 
   before(async () => {
     scratchDir = await mkdtemp(join(tmpdir(), "docent-client-"));
-    cluster = await LocalCluster.start({ nodeCount: 1, isSecure: true, environment: LONG_DEADLINES });
+    cluster = await LocalCluster.start({ nodeCount: 1, isSecure: true });
     client = connect({ apiKey: cluster.adminKey });
   });
   after(async () => {

@@ -37,7 +37,7 @@
 //! | `stale_data_dir` | detects a data directory that was rolled back |
 //! | `disk_monitor` | handles a full or corrupt disk |
 //! | [`digest`] | computes digests and compares replicas periodically |
-//! | `statistics` | reports this node's traffic and shard sizes for the overview |
+//! | `statistics` | reports this node's traffic and shard sizes for the overview, and its collector's counts |
 //! | `readiness` | decides whether this node is ready for requests |
 //! | [`popularity_counter`] | counts likes on user shards |
 //! | `popularity_refresher` | fetches those counts for item shards |

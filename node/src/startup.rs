@@ -25,7 +25,7 @@ use crate::settings::NodeSettings;
 use crate::shard_service::{ShardService, StalenessLimits};
 use crate::staging::ModelStager;
 use crate::stale_data_dir;
-use crate::statistics::StatisticsService;
+use crate::statistics::{CollectorService, StatisticsService};
 use crate::training::checkpoints::DiskCheckpoints;
 use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
@@ -497,6 +497,7 @@ impl NodeDependencies {
         vec![
             (ServiceId::Shard, Arc::new(shard_service)),
             (ServiceId::Statistics, Arc::new(statistics_service)),
+            (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
             (ServiceId::Parts, Arc::new(PartsHandler(shared.part_store.clone()))),
             (ServiceId::Train, Arc::new(TrainService::new(worker, self.background.clone()))),

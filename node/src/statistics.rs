@@ -4,7 +4,6 @@
 use crate::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
 use bytes::Bytes;
 use docent_gateway::Gateway;
-use docent_gateway::collector::report::UNUSED_INPUT_REQUEST;
 use docent_proto::internal::statistics::{NodeStatistics, ShardCounts};
 use docent_rpc::RpcHandler;
 use docent_runtime::{Clock, Deadline};
@@ -44,12 +43,17 @@ impl StatisticsService {
 }
 
 impl RpcHandler for StatisticsService {
-    fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
-        let response = if body == UNUSED_INPUT_REQUEST {
-            Ok(codec::encode(&self.gateway.unused_collector_input()))
-        } else {
-            self.collect().map(|statistics| codec::encode(&statistics))
-        };
+    fn call(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let response = self.collect().map(|statistics| codec::encode(&statistics));
         std::future::ready(response).boxed()
+    }
+}
+
+/// The handler of `ServiceId::Collector`.
+pub(crate) struct CollectorService(pub(crate) Gateway);
+
+impl RpcHandler for CollectorService {
+    fn call(&self, _body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        std::future::ready(Ok(codec::encode(&self.0.unused_collector_input()))).boxed()
     }
 }

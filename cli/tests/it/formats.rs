@@ -141,6 +141,7 @@ fn layouts_change_with_the_number() {
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
         layout::<docent_proto::internal::audience::AudienceScanPage>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
+        layout::<docent_proto::internal::collector::UnusedTotal>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

@@ -45,9 +45,11 @@ pub(crate) enum TrafficClass {
 impl TrafficClass {
     fn for_service(service: ServiceId) -> TrafficClass {
         match service {
-            ServiceId::Coordinator | ServiceId::Shard | ServiceId::MetadataWatch | ServiceId::Statistics => {
-                TrafficClass::Query
-            }
+            ServiceId::Coordinator
+            | ServiceId::Shard
+            | ServiceId::MetadataWatch
+            | ServiceId::Statistics
+            | ServiceId::Collector => TrafficClass::Query,
             ServiceId::Parts | ServiceId::Export => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,
         }

@@ -13,7 +13,7 @@
 //! | `refunds` | finds the items of a refund that names only its order |
 //! | `traits` | turns the traits of `identify` into attributes |
 //! | `identity` | merges visitors and stores attributes |
-//! | `unused`, [`report`] | count what was not used, in a request and in the cluster |
+//! | `unused`, `report` | count what was not used, in a request and in the cluster |
 //!
 //! `transport::collector` adapts keys, statuses and error bodies to the SDKs.
 
@@ -21,7 +21,7 @@ mod body;
 mod identity;
 mod mappings;
 mod refunds;
-pub mod report;
+pub(crate) mod report;
 #[cfg(test)]
 mod tests;
 mod track;

@@ -10,8 +10,10 @@
 //! | [`products`] | the parts of shard requests that concern products and variants |
 //! | [`query`] | opaque model queries |
 //! | [`statistics`] | a node's traffic and shard sizes |
+//! | [`collector`] | what a node's collector has not used |
 
 pub mod audience;
+pub mod collector;
 pub mod coordinator;
 pub mod fingerprints;
 pub mod parts;
@@ -38,13 +40,15 @@ pub enum ServiceId {
     Export = 6,
     /// Returns [`statistics::NodeStatistics`].
     Statistics = 7,
+    /// Returns a list of [`collector::UnusedTotal`].
+    Collector = 8,
 }
 
 impl ServiceId {
     /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;
-        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics]
+        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics, Collector]
             .into_iter()
             .find(|service| *service as u32 == number)
     }

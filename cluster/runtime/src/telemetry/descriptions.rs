@@ -33,6 +33,8 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_cluster_nodes_alive", Gauge, "Number of nodes that the leading coordinator considers alive."),
     ("docent_cluster_purge_pending_nodes", Gauge, "Number of nodes that have not finished the latest purge."),
     ("docent_cluster_splits", Gauge, "Shard splits that are queued or in progress."),
+    ("docent_collector_messages_total", Counter, "Messages of Segment's and RudderStack's SDKs in accepted requests."),
+    ("docent_collector_unused_total", Counter, "Messages, events and traits not used by the collector, by reason."),
     ("docent_connections", Gauge, "Open client connections. On the internal port, connections from non-members."),
     (
         "docent_connections_evicted_total",

@@ -10,18 +10,15 @@ use docent_api::collector::UnusedReason;
 use docent_api::data_quality::DataQualityWarning;
 use docent_ingest::messages::{format_count, pluralize};
 use docent_proto::internal::ServiceId;
+use docent_proto::internal::collector::UnusedTotal;
 use docent_runtime::Deadline;
 use docent_types::placement::NodeState;
 use docent_types::schema::Schema;
 use docent_types::{NodeId, Result, codec};
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The body of a call of `ServiceId::Statistics` that asks for a list of [`UnusedTotal`].
-pub const UNUSED_INPUT_REQUEST: &[u8] = b"collector";
 
 /// The time after its last occurrence at which a count is forgotten.
 const RETENTION_MS: i64 = 24 * 3_600 * 1_000;
@@ -31,15 +28,6 @@ const MAX_NAMES_PER_REASON: usize = 50;
 const MAX_SHOWN_NAMES: usize = 20;
 /// The time within which a node must respond, or its counts are left out.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How often one node has not used something, for one reason and name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnusedTotal {
-    /// The reason's name. Unlike its number, it keeps its meaning when reasons are added.
-    reason: String,
-    name: Option<String>,
-    count: u64,
-}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct RecentCount {
@@ -122,8 +110,7 @@ impl Gateway {
 
     async fn fetch_unused_input(&self, node: NodeId) -> Result<Vec<UnusedTotal>> {
         let deadline = Deadline::after(NODE_TIMEOUT);
-        let request = Bytes::from_static(UNUSED_INPUT_REQUEST);
-        let call = self.inner.router.peer_client.call(node, ServiceId::Statistics, request, deadline);
+        let call = self.inner.router.peer_client.call(node, ServiceId::Collector, Bytes::new(), deadline);
         codec::decode("a node's unused input", &deadline.run_with_timeout("the node", call).await?)
     }
 }

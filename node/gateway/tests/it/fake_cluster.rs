@@ -687,8 +687,8 @@ impl PeerClient for FakeCluster {
         body: Bytes,
         _deadline: Deadline,
     ) -> BoxFuture<'static, Result<Bytes>> {
-        if service == ServiceId::Statistics {
-            let error = Error::new(ErrorKind::Unavailable, "the fake nodes keep no statistics");
+        if service == ServiceId::Collector {
+            let error = Error::new(ErrorKind::Unavailable, "the fake nodes have no collectors");
             return futures::future::ready(Err(error)).boxed();
         }
         assert_eq!(service, ServiceId::Shard);

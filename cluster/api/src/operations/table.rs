@@ -1259,7 +1259,7 @@ impl RouteSpec {
     fn with_user_parameters(self) -> RouteSpec {
         self.with_request_options(OptionScope::UserLists)
             .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
-            .query::<Timestamp>("at", "Time for which the model ranks, up to 366 days ahead. Default: now")
+            .query::<Timestamp>("at", "Time for which the model ranks, no more than 366 days ahead. Default: now")
             .query::<bool>("explain", "Adds the reasons for each item. Default: false")
             .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
             .query::<String>("session", "`session` of an earlier response; this response is then at least as fresh")

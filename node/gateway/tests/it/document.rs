@@ -7,7 +7,7 @@ use docent_types::metadata::{JobProgress, JobState, ProgressSample, TrainingJob}
 use docent_types::placement::{MoveCause, ReplicaMove};
 use docent_types::schedule::{ScheduleState, TrainingSchedule};
 use docent_types::study::{SearchDimension, SearchRange, Study, StudyState, StudyTrial};
-use docent_types::training::TrainSettings;
+use docent_types::training::{RawSettings, TrainSettings};
 use docent_types::*;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -215,11 +215,15 @@ async fn the_document_has_the_deadline_limit_of_its_node() {
     assert_eq!(parameter["schema"]["maximum"].as_f64(), Some(5_000.0));
 }
 
+fn settings_of_a_job() -> TrainSettings {
+    fake_algorithms().parse_settings(RawSettings::default()).unwrap()
+}
+
 pub(crate) fn job() -> TrainingJob {
     TrainingJob {
         id: 7,
         state: JobState::Running,
-        settings: TrainSettings::default(),
+        settings: settings_of_a_job(),
         requested_algorithm: None,
         full_run_reason: Some("no version is live".to_owned()),
         epoch: 2,
@@ -242,10 +246,9 @@ async fn responses_about_training_and_moves_match_the_document() {
         metadata
             .progress_history
             .insert(7, vec![ProgressSample { waited_seconds: 0.5, workers: 3, ..ProgressSample::default() }]);
-        let settings = TrainSettings::default;
         let schedule = TrainingSchedule {
             name: "nightly".to_owned(),
-            settings: settings(),
+            settings: settings_of_a_job(),
             every_ms: Some(21_600_000),
             after_events: None,
         };
@@ -258,8 +261,13 @@ async fn responses_about_training_and_moves_match_the_document() {
                 values: SearchRange::Between { low: 1.0, high: 2.0, is_log: false },
             },
         ];
-        let study =
-            Study { name: "wide".to_owned(), settings: settings(), space, trials: 5, metric: "ndcg@20".to_owned() };
+        let study = Study {
+            name: "wide".to_owned(),
+            settings: settings_of_a_job(),
+            space,
+            trials: 5,
+            metric: "ndcg@20".to_owned(),
+        };
         let trials = vec![StudyTrial { job: 7, values: vec![32.0, 1.5], is_finished: false, score: Some(0.1) }];
         metadata.studies.insert("wide".to_owned(), StudyState { study, trials, best_job: None, created_ms: 1 });
         if let Some(shard) = metadata.shards.values_mut().next() {

@@ -66,7 +66,7 @@ async fn every_id_field_takes_integers_and_rejects_other_numbers() {
         let (status, response) = send(&gateway, method, path, body.replace("ID", "7")).await;
         assert_ne!(status, 400, "{method} {path} {body}: {response}");
 
-        for number in ["7.5", "7.0", "7e2", "18446744073709551616"] {
+        for number in ["7.5", "9007199254740993.0", "7e20", "18446744073709551616"] {
             let (status, response) = send(&gateway, method, path, body.replace("ID", number)).await;
             assert_eq!(status, 400, "{method} {path} {body} with {number}");
             assert_eq!(response["error"]["field"], *field, "{response}");

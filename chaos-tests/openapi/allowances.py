@@ -52,7 +52,11 @@ ALLOWANCES = [
     Allowance(COMPARISON, r"^product_attribute$", r"^the product attribute .* has the type"),
     Allowance(COMPARISON, r"^collector$", r"differ only in case or punctuation"),
     Allowance(COMPARISON, r"^data$", r"^data has \d+ bytes, but this chunk of the file must have"),
-    Allowance(PARAMETERS, r"^(at|explain|context|profile|session|exclude_own|include_seen)$", r"is for recommendations to a user$"),
+    Allowance(
+        PARAMETERS,
+        r"^(at|explain|context|profile|session|exclude_own|include_seen)$",
+        r"is for recommendations to a user$",
+    ),
     Allowance(PARAMETERS, r"^(item_id|user_id)$", r"does not match the path$"),
     Allowance(PARAMETERS, r"^from$", r"^the visitor and the user are already the same$"),
     Allowance(NUMBERS, "", r"floating point|all written out", needs_in_request=r"9007199254740992\.0"),

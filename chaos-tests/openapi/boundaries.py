@@ -10,6 +10,7 @@ expected result: a JSON Schema validator gives the document's verdict, and the n
 import copy
 import itertools
 import json
+import math
 import sys
 import urllib.parse
 
@@ -135,9 +136,17 @@ DEPENDENT_SETTINGS = [
     {"item_norm": "length"},
 ]
 
-PATH_VALUES = {"name": "home", "key_id": "f" * 16, "token_id": "f" * 32, "receipt_id": "f" * 32, "job": 99, "version": 99}
+PATH_VALUES = {
+    "name": "home",
+    "key_id": "f" * 16,
+    "token_id": "f" * 32,
+    "receipt_id": "f" * 32,
+    "job": 99,
+    "version": 99,
+}
 # Larger sizes take too long to send. The gateway's own tests cover some of them.
-MAX_TRIED_SIZE = 20_000
+MAX_TRIED_LENGTH = 20_000
+MAX_TRIED_ENTRIES = 1_000
 
 
 class AgreementChecker:
@@ -207,8 +216,10 @@ class AgreementChecker:
         named_schema = self.resolve(schema)
         if isinstance(value, list):
             children = {0: named_schema["items"]} if value else {}
-        elif isinstance(value, dict):
-            children = named_schema.get("properties") or dict.fromkeys(value, named_schema["additionalProperties"])
+        elif isinstance(value, dict) and "properties" in named_schema:
+            children = named_schema["properties"]
+        elif isinstance(value, dict) and "additionalProperties" in named_schema:
+            children = dict.fromkeys(value, named_schema["additionalProperties"])
         else:
             return
         for key, child_schema in children.items():
@@ -243,7 +254,9 @@ class AgreementChecker:
                 self.check_body(operation_id, body)
             for fields in COMBINATIONS.get(operation_id, []):
                 for values in itertools.product(*fields.values()):
-                    self.check_body(operation_id, {name: value for name, value in zip(fields, values) if value is not None})
+                    self.check_body(
+                        operation_id, {name: value for name, value in zip(fields, values) if value is not None}
+                    )
 
     def check_parameters(self):
         varied = set()
@@ -257,8 +270,8 @@ class AgreementChecker:
                 is_list = schema.get("type") == "array"
                 entry_schema = schema["items"] if is_list else schema
                 for text in {to_text(value) for value in self.list_candidates(name, entry_schema, None)}:
-                    # An empty segment makes another path.
-                    if text or parameter["in"] != "path":
+                    # An empty segment makes another path. Outside JSON, an integer is written without a decimal point.
+                    if (text or parameter["in"] != "path") and text != "1.0":
                         is_valid = any(self.is_valid(entry_schema, value) for value in readings_of(text))
                         self.compare(operation, is_valid, parameters={name: text})
 
@@ -309,18 +322,23 @@ def values_at_limits(schema, sample):
     for keyword, direction in [("minimum", -1), ("maximum", 1)]:
         if keyword in schema:
             values += [schema[keyword], schema[keyword] + direction * step]
-    entry = sample[0] if isinstance(sample, list) and sample else "x"
+    if schema.get("maxLength", math.inf) <= MAX_TRIED_LENGTH:
+        values += ["x" * length for length in sizes_at(schema["maxLength"])]
+    if schema.get("maxItems", math.inf) <= MAX_TRIED_ENTRIES:
+        entry = sample[0] if sample else "x"
+        values += [[entry] * count for count in sizes_at(schema["maxItems"])]
+
     map_value = next(iter(sample.values())) if isinstance(sample, dict) and sample else "x"
-    builders = [
-        (schema.get("maxLength"), lambda size: "x" * size),
-        (schema.get("maxItems"), lambda size: [entry] * size),
-        (schema.get("maxProperties"), lambda size: {f"key{index}": map_value for index in range(size)}),
-        (schema.get("propertyNames", {}).get("maxLength"), lambda size: {"x" * size: map_value}),
-    ]
-    for limit, build in builders:
-        if limit is not None and limit < (MAX_TRIED_SIZE if build is builders[0][1] else 2_000):
-            values += [build(limit), build(limit + 1)]
+    if "maxProperties" in schema:
+        for count in sizes_at(schema["maxProperties"]):
+            values.append({f"key{index}": map_value for index in range(count)})
+    if "maxLength" in schema.get("propertyNames", {}):
+        values += [{"x" * length: map_value} for length in sizes_at(schema["propertyNames"]["maxLength"])]
     return values
+
+
+def sizes_at(limit):
+    return [limit, limit + 1]
 
 
 def replace(body, location, value):

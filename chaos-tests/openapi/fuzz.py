@@ -89,7 +89,9 @@ def main():
         problems = find_gaps(report["statuses"], operation_ids) + find_damage(client)
 
     totals = count_statuses(report["statuses"])
-    print(f"{totals.total()} requests to {len(report['statuses'])} operations, by status: {dict(sorted(totals.items()))}")
+    print(
+        f"{totals.total()} requests to {len(report['statuses'])} operations, by status: {dict(sorted(totals.items()))}"
+    )
     for reason, count in sorted(report["allowed_failures"].items()):
         print(f"allowed {count} times: {reason}")
     for problem in problems:

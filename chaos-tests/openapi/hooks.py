@@ -11,12 +11,14 @@ import json
 import os
 import pathlib
 import random
+import re
 import time
 import urllib.parse
 import uuid
 
 import schemathesis
-from schemathesis.openapi.checks import RejectedPositiveData, UseAfterFree
+from schemathesis.core.failures import AcceptedNegativeData
+from schemathesis.openapi.checks import EnsureResourceAvailability, RejectedPositiveData, UseAfterFree
 
 import shop
 from allowances import find_allowance
@@ -201,18 +203,28 @@ def after_call(context, case, response):
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
     """Returns false for a failure that is allowed."""
-    reason = None
-    if isinstance(failure, UseAfterFree) and operation_id(case) in OPERATIONS_FOR_ANY_ID:
-        reason = "the operation succeeds for any id, and so after a deletion"
-    if isinstance(failure, RejectedPositiveData) and response.status_code in (414, 431):
-        reason = "OpenAPI cannot limit the length of a URL" if len(response.request.url) >= MAX_URL_BYTES else None
-    elif isinstance(failure, RejectedPositiveData):
-        text = urllib.parse.unquote(response.request.url) + json.dumps(case.body, ensure_ascii=False, default=str)
-        allowance = find_allowance(response.status_code, response.json()["error"], text)
-        reason = allowance and allowance.reason
+    reason = find_reason_to_allow(failure, case, response)
     if reason:
         allowed_failures[reason] += 1
     return not reason
+
+
+def find_reason_to_allow(failure, case, response):
+    url = response.request.url
+    is_url_too_long = len(url) >= MAX_URL_BYTES and response.status_code in (414, 431)
+    if isinstance(failure, (RejectedPositiveData, AcceptedNegativeData)) and is_url_too_long:
+        return "OpenAPI cannot limit the length of a URL, and such a request is rejected with a status of its own"
+    if isinstance(failure, UseAfterFree) and operation_id(case) in OPERATIONS_FOR_ANY_ID:
+        return "the operation succeeds for any id, and so after a deletion"
+    if isinstance(failure, EnsureResourceAvailability) and re.search(r"/-?\d+\.0([/:?]|$)", url):
+        return "Schemathesis has put the integer id 42.0 into a path, where it is a text other than 42"
+    if not isinstance(failure, RejectedPositiveData):
+        return None
+    if response.status_code == 400 and response.request.headers.get("If-Match") == "":
+        return "Schemathesis cannot generate a header with quotes, and takes an empty one for valid"
+    request_text = urllib.parse.unquote(url) + json.dumps(case.body, ensure_ascii=False, default=str)
+    allowance = find_allowance(response.status_code, response.json()["error"], request_text)
+    return allowance and allowance.reason
 
 
 @atexit.register

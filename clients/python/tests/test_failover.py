@@ -2,10 +2,11 @@
 
 import asyncio
 import pickle
+import threading
 import time
 
 import pytest
-from faulty_proxy import DEAD_NODE, fail_first_list, fail_first_two_events, lose_response, no_fault, refuse
+from faulty_proxy import DEAD_NODE, fail_first_list, fail_first_two_events, lose_response, no_fault, refuse, wait_for
 
 from docent_client import ApiError, AsyncClient, Client, NotFoundError, Recommendations, TlsError, UnavailableError
 
@@ -47,6 +48,26 @@ def test_calls_that_wait_for_a_hanging_node_move_on_when_the_first_times_out(sta
 
     asyncio.run(call_concurrently())
     assert 1 <= len(hanging.requests) < 5
+
+
+def test_calls_do_not_queue_up_for_a_slow_node_while_another_is_idle(start_proxy, monkeypatch):
+    monkeypatch.setattr("docent_client._connections.MAX_CONNECTIONS_PER_NODE", 1)
+    monkeypatch.setattr("random.randrange", lambda stop: 0)
+    recovery = threading.Event()
+    slow = start_proxy(wait_for(recovery))
+
+    async def call_beside_a_slow_call():
+        async with AsyncClient([slow.address, start_proxy().address], timeout=60) as docent:
+            slow_call = asyncio.create_task(docent.popular(deadline_ms=25_000))
+            await asyncio.sleep(0)
+            for _ in range(4):
+                await docent.popular(deadline_ms=25_000)
+            assert not slow_call.done()
+            recovery.set()
+            await slow_call
+
+    asyncio.run(call_beside_a_slow_call())
+    assert len(slow.requests) == 1
 
 
 def test_lists_go_to_all_nodes_in_turn(start_proxy):

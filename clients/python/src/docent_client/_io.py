@@ -158,9 +158,12 @@ class AsyncIo:
         return self._pools[loop]
 
     async def acquire_slot(self, address: NodeAddress, timeout_s: float) -> bool:
+        slots = self._current_pool().for_node(address).slots
+        if timeout_s == 0:
+            return not slots.locked() and await slots.acquire()
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._current_pool().for_node(address).slots.acquire()
+                return await slots.acquire()
         except TimeoutError:
             return False
 

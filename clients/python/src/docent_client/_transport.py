@@ -142,6 +142,13 @@ class Transport:
 
     async def _reserve_node(self, request: ApiRequest, deadline: Deadline) -> Node | None:
         """Chooses a node and acquires one of its slots. Returns `None` if the deadline passes first."""
+        if request.is_balanced:
+            # Otherwise calls would queue up for a slow node, such as one that catches up, while others are idle.
+            for _ in range(len(self._nodes)):
+                node = self._nodes.next_in_turn()
+                if await self.io.acquire_slot(node.address, timeout_s=0):
+                    return node
+
         while True:
             node = self._nodes.next_in_turn() if request.is_balanced else self._nodes.preferred()
             was_suspect = node.is_suspect

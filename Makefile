@@ -227,7 +227,7 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 	done
 
 .PHONY: test-s3
-test-s3: test-binary ## Imports, exports and backups against MinIO. S3_SERVER=PATH of minio; otherwise it needs micromamba
+test-s3: test-binary ## Imports, exports and backups against a real S3 server. S3_SERVER=PATH of minio or weed; otherwise it needs micromamba
 	.ci/with-s3 cargo test --locked --workspace --test cluster -- object_storage:: --include-ignored --test-threads 2
 
 .PHONY: console

@@ -33,7 +33,7 @@ use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 
 /// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (31, "2d76ad92b41af489");
+const KNOWN: (u8, &str) = (32, "f21fe02b051219d0");
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> String {

@@ -53,6 +53,86 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/a": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/alias`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_a"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/alias": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send an alias call
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_alias"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/b": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/batch`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_b"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/batch": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send a batch of calls
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_batch"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/caller": {
     parameters: {
       query?: never;
@@ -214,6 +294,86 @@ export interface paths {
     get: operations["explain"];
     put?: never;
     post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/g": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/group`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_g"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/group": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send a call that is counted but not stored
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_group"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/i": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/identify`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_i"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/identify": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send an identify call
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_identify"];
     delete?: never;
     options?: never;
     head?: never;
@@ -701,6 +861,46 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/p": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/page`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_p"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/page": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send a call that is counted but not stored
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_page"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/placement": {
     parameters: {
       query?: never;
@@ -727,6 +927,23 @@ export interface paths {
     };
     /** List the most popular items */
     get: operations["get_popular_items"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/projects/{write_key}/settings": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** Read the settings of Segment's browser SDK */
+    get: operations["get_browser_sdk_settings"];
     put?: never;
     post?: never;
     delete?: never;
@@ -860,6 +1077,26 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/s": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/screen`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_s"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/scenarios": {
     parameters: {
       query?: never;
@@ -958,6 +1195,26 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/screen": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send a call that is counted but not stored
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_screen"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/studies": {
     parameters: {
       query?: never;
@@ -994,6 +1251,46 @@ export interface paths {
      * @description Also cancels the study's running trial.
      */
     delete: operations["delete_study"];
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/t": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * The same as `/v1/track`
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_t"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/track": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send a track call
+     * @description The key may also be the user name of Basic authentication, or `writeKey` in the body. `Content-Type` is ignored. A message that cannot be used does not fail its request. An overload or an outage gives 429 with `Retry-After`; send the request again, with the same `messageId` for each message.
+     */
+    post: operations["collect_track"];
+    delete?: never;
     options?: never;
     head?: never;
     patch?: never;
@@ -1340,7 +1637,7 @@ export interface components {
       /** @description Instead of `version`: a training schedule, whose newest good version serves the arm. */
       schedule?: string | null;
       /**
-       * Format: int64
+       * Format: uint64
        * @description Model version that serves the arm. Default: whichever is live.
        */
       version?: number | null;
@@ -1419,10 +1716,206 @@ export interface components {
       /** @description Event type, whose meaning the schema defines. Default: a like that hides the item, as in `item_ids`. */
       type?: string | null;
       /**
+       * Format: double
+       * @description A number that qualifies the event, such as a rating, a price or the seconds watched.
+       */
+      value?: number | null;
+    };
+    /** @description `BasketEvent` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchBasketEvent: {
+      /** @description Id of the item. */
+      item_id: components["schemas"]["Id"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+      /** @description Event type, whose meaning the schema defines. Default: a like that hides the item, as in `item_ids`. */
+      type?: string | null;
+      /**
        * Format: float
        * @description A number that qualifies the event, such as a rating, a price or the seconds watched.
        */
       value?: number | null;
+    };
+    /** @description `Boost` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchBoost: {
+      /**
+       * Format: double
+       * @description 0.001 to 1,000. A factor above 1 promotes items and one below 1 demotes them.
+       */
+      factor: number;
+      /** @description Expression in the language of `filter`. */
+      filter: string;
+    };
+    /** @description `Cap` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchCap: {
+      /** @description An attribute, or `category`. Items without a value are not limited. */
+      by: string;
+      /**
+       * Format: int64
+       * @description Maximum number of items for each value, 1 to 1,000.
+       */
+      max: number;
+      /**
+       * Format: int64
+       * @description Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
+       */
+      within?: number | null;
+    };
+    /** @description `Event` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchEvent: {
+      /** @description Context of the event, such as the device: at most 64 keys of 1 to 64 bytes. Values are stored as text. */
+      context?: {
+        [key: string]: components["schemas"]["AttributeValue"];
+      };
+      event_id?: null | components["schemas"]["BatchId"];
+      /**
+       * Format: int64
+       * @description Number of the import that stored the event, counted from 1. Ignored in requests.
+       */
+      readonly import?: number | null;
+      /** @description Id of the item. */
+      item_id: components["schemas"]["BatchId"];
+      /**
+       * Format: int64
+       * @description Position of the item in that response, counted from 1 and across pages.
+       */
+      position?: number | null;
+      /** @description The `recommendation_id` of the response that recommended the item. */
+      recommendation_id?: string | null;
+      session_id?: null | components["schemas"]["BatchId"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+      /** @description Event type, 1 to 64 bytes. The schema defines its meaning. Default: `view`. */
+      type?: string | null;
+      /** @description Id of the user. A visitor's event may have only a `session_id`, and is then that of the user `session:ID`. */
+      user_id?: components["schemas"]["BatchId"];
+      /**
+       * Format: float
+       * @description A number that qualifies the event, such as a rating, a price or the seconds watched.
+       */
+      value?: number | null;
+    };
+    /** @description An id in a batch. If it is empty or too long, its entry gets an error as its result. */
+    BatchId: string | number;
+    /** @description `Pin` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchPin: {
+      /** @description Id of the item. */
+      item_id: components["schemas"]["Id"];
+      /**
+       * Format: int64
+       * @description Position from 1 to 1,000, counted across pages.
+       */
+      position: number;
+    };
+    /**
+     * @description `RecommendRequest` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds.
+     * @example {
+     *       "explain": true,
+     *       "filter": "price < 20 and in_stock",
+     *       "n": 5,
+     *       "user_id": "ann"
+     *     }
+     * @example {
+     *       "caps": [
+     *         {
+     *           "by": "category",
+     *           "max": 2
+     *         }
+     *       ],
+     *       "item_ids": [
+     *         "i7",
+     *         "i9"
+     *       ]
+     *     }
+     */
+    BatchRecommendRequest: {
+      at?: null | components["schemas"]["Timestamp"];
+      /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
+      backfill?: boolean | null;
+      /** @description Factors for the odds that some items are chosen; at most 6. */
+      boost?: components["schemas"]["BatchBoost"][] | null;
+      /** @description Ids of the only items to rank, at most 1,000. `n` then defaults to their number. */
+      candidates?: components["schemas"]["BatchId"][] | null;
+      /** @description Limits on items that share a value; at most 4. */
+      caps?: components["schemas"]["BatchCap"][] | null;
+      /** @description For `popular` and `trending`: the category of the items. */
+      category?: string | null;
+      /** @description Context of the request, with the same keys that events have. `place` is a latitude and a longitude. */
+      context?: {
+        [key: string]: components["schemas"]["AttributeValue"];
+      };
+      /** @description The `cursor` of the previous page. */
+      cursor?: string | null;
+      /**
+       * Format: int64
+       * @description Time limit in milliseconds. The OpenAPI document adds the maximum and the default, which are node settings.
+       */
+      deadline_ms?: number;
+      /**
+       * Format: double
+       * @description Prefers items that differ from those above them in the page. Default: 0. Must be a number from 0 to 1.
+       */
+      diversity?: number | null;
+      /** @description For `buy_again`: the event types that count instead of purchases, such as `play`. */
+      event_types?: string[] | null;
+      /** @description A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored. */
+      events?: components["schemas"]["BatchBasketEvent"][] | null;
+      /** @description Ids of items to leave out, at most 10,000. */
+      exclude_ids?: components["schemas"]["BatchId"][];
+      /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. Must be a name of 1 to 64 bytes. */
+      exclude_own?: string | null;
+      /** @description Adds the reasons for each item: the items of the user's history that contributed most to its score. */
+      explain?: boolean;
+      /**
+       * Format: double
+       * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
+       */
+      exploration?: number | null;
+      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
+      filter?: string | null;
+      /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
+      include_seen?: boolean | null;
+      /** @description A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first. */
+      item_ids?: components["schemas"]["BatchId"][] | null;
+      list?: null | components["schemas"]["ListKind"];
+      /**
+       * Format: int64
+       * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
+       */
+      n?: number | null;
+      /** @description Items in fixed positions; at most 50. */
+      pins?: components["schemas"]["BatchPin"][] | null;
+      /** @description Adds the milliseconds that each stage took. */
+      profile?: boolean;
+      /** @description Parts of each page for the best items that match a filter; at most 4. */
+      reserve?: components["schemas"]["BatchReserve"][] | null;
+      /** @description Name of a scenario. Its filter applies in addition to `filter`, and its other rules are defaults. */
+      scenario?: string | null;
+      /**
+       * Format: double
+       * @description Prefers items that differ from the history and are less popular. Default: 0. Must be a number from 0 to 1.
+       */
+      serendipity?: number | null;
+      /** @description The `session` of an earlier response. This response is then at least as fresh. */
+      session?: string | null;
+      session_id?: null | components["schemas"]["BatchId"];
+      /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+      shown?: boolean | null;
+      user_id?: null | components["schemas"]["BatchId"];
+      /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
+      window?: string | null;
+    };
+    /** @description `Reserve` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchReserve: {
+      /**
+       * Format: int64
+       * @description Number of positions on each page, 1 to 1,000.
+       */
+      count?: number | null;
+      /** @description Expression in the language of `filter`. */
+      filter: string;
+      /**
+       * Format: double
+       * @description Fraction of all positions, 0.001 to 1, counted across pages.
+       */
+      share?: number | null;
     };
     /**
      * @description Items that are never recommended to a user.
@@ -1446,6 +1939,32 @@ export interface components {
       factor: number;
       /** @description Expression in the language of `filter`. */
       filter: string;
+    };
+    /** @description Where the browser SDK sends its messages. */
+    BrowserSdkDestination: {
+      /** @description The host and port by which the request addressed the node or its proxy, followed by `/v1`. */
+      apiHost: string;
+      /** @description The write key from the path. It is not verified. */
+      apiKey: string;
+      /** @description `http` or `https`. */
+      protocol: string;
+    };
+    /** @description The destinations of the browser SDK. */
+    BrowserSdkIntegrations: {
+      "Segment.io": components["schemas"]["BrowserSdkDestination"];
+    };
+    /** @description The browser SDK's reports about itself. */
+    BrowserSdkMetrics: {
+      /**
+       * Format: int32
+       * @description Always 0, which turns the reports off.
+       */
+      sampleRate: number;
+    };
+    /** @description The settings with which Segment's browser SDK starts. */
+    BrowserSdkSettings: {
+      integrations: components["schemas"]["BrowserSdkIntegrations"];
+      metrics: components["schemas"]["BrowserSdkMetrics"];
     };
     /** @description The caller of a request, and what it may do. */
     Caller: {
@@ -1522,24 +2041,25 @@ export interface components {
        * @description `drain` moves all replicas and leaderships off a node. `resume` cancels a drain. `remove` removes a node that
        *     will not return. `move` moves one replica. `split` replaces a shard with two new ones. `cancel` cancels a
        *     shard's split or move.
+       * @enum {string}
        */
-      action: string;
+      action: "drain" | "resume" | "remove" | "move" | "split" | "cancel";
       /** @description Returns the resulting moves and splits without starting them. Default: false. */
       dry_run?: boolean;
       /**
-       * Format: int64
+       * Format: uint64
        * @description Id of the source node.
        */
       from?: number | null;
       /**
-       * Format: int64
+       * Format: uint64
        * @description Id of the node.
        */
       node?: number | null;
       /** @description Shard, such as `users/3`. `split` also takes `users` or `items`, for every shard of that kind. */
       shard?: string | null;
       /**
-       * Format: int64
+       * Format: uint64
        * @description Id of the target node.
        */
       to?: number | null;
@@ -1605,6 +2125,104 @@ export interface components {
        */
       replication: number;
       shards: components["schemas"]["Shard"][];
+    };
+    /**
+     * @description Messages in Segment's format. Other fields than `batch` and `writeKey` are ignored.
+     * @example {
+     *       "batch": [
+     *         {
+     *           "event": "Order Completed",
+     *           "messageId": "m-1042",
+     *           "properties": {
+     *             "order_id": "o-17",
+     *             "products": [
+     *               {
+     *                 "price": 9.5,
+     *                 "product_id": "i7",
+     *                 "quantity": 2
+     *               }
+     *             ]
+     *           },
+     *           "type": "track",
+     *           "userId": "ann"
+     *         }
+     *       ]
+     *     }
+     */
+    CollectorBatch: {
+      /** @description The messages, at most 10,000, or 100 with a publishable key or a user token. */
+      batch: (components["schemas"]["CollectorMessage"] | unknown)[];
+    };
+    /**
+     * @description The body of the collector's errors. RudderStack's SDK for Python repeats a refused batch for minutes unless `code`
+     *     and `message` are at the top.
+     */
+    CollectorErrorResponse: {
+      /** @description The same as `error.kind`. */
+      code: string;
+      error: components["schemas"]["ErrorDetail"];
+      /** @description The same as `error.message`. */
+      message: string;
+    };
+    /** @description How the collector turns one kind of tracked event into events. */
+    CollectorMapping: {
+      /**
+       * @description The path of the item's id within `properties`, with dots between its keys. A path that leads through a list,
+       *     such as `products.product_id`, makes one event of each element. By default the e-commerce properties are used.
+       */
+      item?: string | null;
+      /** @description The type of the stored events. Without one, the tracked event is ignored on purpose. */
+      type?: string | null;
+      /** @description The path of the event's value within `properties`. */
+      value?: string | null;
+    };
+    /**
+     * @description A call in Segment's format. The collector reads `type`, `messageId`, `userId`, `anonymousId`, `previousId`, `timestamp`, `originalTimestamp`, `event`, `properties`, `traits` and `context`. A message that it cannot use is counted, and is not an error.
+     * @example {
+     *       "event": "Order Completed",
+     *       "messageId": "m-1042",
+     *       "properties": {
+     *         "order_id": "o-17",
+     *         "products": [
+     *           {
+     *             "price": 9.5,
+     *             "product_id": "i7",
+     *             "quantity": 2
+     *           }
+     *         ]
+     *       },
+     *       "type": "track",
+     *       "userId": "ann"
+     *     }
+     */
+    CollectorMessage: Record<string, never>;
+    /**
+     * @description What the collector did with the messages of a request. Whatever it used is durable.
+     * @example {
+     *       "stored_events": 2,
+     *       "success": true,
+     *       "unused": [
+     *         {
+     *           "count": 1,
+     *           "first_message": 3,
+     *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+     *           "name": "Video Played",
+     *           "reason": "unmapped_event"
+     *         }
+     *       ]
+     *     }
+     */
+    CollectorResponse: {
+      /**
+       * Format: int64
+       * @description Number of events that this request or an earlier attempt has stored. It is `null` for a publishable key or a
+       *     user token.
+       */
+      stored_events?: number | null;
+      /** @description Always true, as in Segment's response. */
+      success: boolean;
+      /** @description What was not used. A publishable key or a user token learns no reason that depends on stored data. */
+      unused: components["schemas"]["UnusedInput"][];
     };
     /**
      * @description What becomes of a column: a `field`, an `attribute` of an item or a user, `context` of an event, or nothing.
@@ -1689,8 +2307,9 @@ export interface components {
       /**
        * @description `secret` (the default), `publishable` for web pages, or `signing` for user tokens. Only a secret key has roles,
        *     and only the others have origins, scenarios and attributes.
+       * @enum {string|null}
        */
-      kind?: string | null;
+      kind?: "secret" | "publishable" | "signing" | null;
       /** @description A label for listings and the audit log, of characters from `a-z`, `0-9`, `-` and `_`. Default: the roles. */
       name?: string | null;
       /** @description Up to 32 origins whose pages may use the key or its tokens, such as `https://shop.example`. Default: any. */
@@ -1701,7 +2320,7 @@ export interface components {
        */
       rate_limit?: number | null;
       /** @description One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`. */
-      roles?: string[];
+      roles?: ("ingest" | "query" | "catalog" | "train" | "operate" | "metrics" | "personal-data" | "admin")[];
       /** @description Up to 32 scenarios, of which each request for a list must name one. Default: any scenario, or none. */
       scenarios?: string[];
     };
@@ -1757,7 +2376,8 @@ export interface components {
       /**
        * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `timestamp_in_seconds`,
        *     `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`, `single_event_users`, `dominant_user`,
-       *     `dominant_item`, `items_without_metadata` and `items_without_title`. More may be added.
+       *     `dominant_item`, `items_without_metadata` and `items_without_title`, or `collector_` followed by the reason why
+       *     the collector did not use something. More may be added.
        */
       kind: string;
       /** @description What was found. */
@@ -1792,8 +2412,11 @@ export interface components {
        * @description Length of the window in days, 1 to 3,650.
        */
       days: number;
-      /** @description Statistic: `count`, `rate` or `recency`. */
-      measure: string;
+      /**
+       * @description Statistic: `count`, `rate` or `recency`.
+       * @enum {string}
+       */
+      measure: "count" | "rate" | "recency";
       /** @description Which likes to count: `item`, `user`, `user x category`, or `user x NAME` for a declared item attribute. */
       scope: string;
     };
@@ -1943,11 +2566,11 @@ export interface components {
        * Format: int64
        * @description Number of the import that stored the event, counted from 1. Ignored in requests.
        */
-      import?: number | null;
+      readonly import?: number | null;
       /** @description Id of the item. */
       item_id: components["schemas"]["Id"];
       /**
-       * Format: int32
+       * Format: int64
        * @description Position of the item in that response, counted from 1 and across pages.
        */
       position?: number | null;
@@ -1977,24 +2600,33 @@ export interface components {
     /** @description Meaning of the events of a type. */
     EventType: {
       /** @description Counts towards popularity. Default: true for positive types */
-      counts_as_popular?: boolean;
-      /** @description positive types: lower values are dislikes. Default: derived from the scale */
-      dislikes_below?: number;
+      counts_as_popular?: boolean | null;
+      /**
+       * Format: double
+       * @description positive types: lower values are dislikes. Default: derived from the scale
+       */
+      dislikes_below?: number | null;
       /** @description How long an event hides its item from the user: `never`, `always`, or a number of days, as in `90 days` or 90. Default: `never` */
-      hides?: string | number;
+      hides?: string | number | null;
       /** @description Days after which events of this type are deleted. Default: `default_keep_days` */
-      keep_days?: number;
-      /** @description positive types: lowest value that counts as a like. Default: derived from the scale */
-      likes_from?: number;
+      keep_days?: number | null;
+      /**
+       * Format: double
+       * @description positive types: lowest value that counts as a like. Default: derived from the scale
+       */
+      likes_from?: number | null;
       /**
        * @description Feedback that an event gives on its item. `positive`: the user likes it. `negative`: the user dislikes it, which overrides earlier feedback. `neutral` and `impression` (the item was only shown): no feedback.
        * @enum {string}
        */
       meaning: "positive" | "negative" | "neutral" | "impression";
       /** @description Minimum and maximum value. Default: unbounded */
-      scale?: number[];
-      /** @description Weight in training, above 0. Default: 1 */
-      weight?: number;
+      scale?: number[] | null;
+      /**
+       * Format: double
+       * @description Weight in training, above 0. Default: 1
+       */
+      weight?: number | null;
     };
     /** @description A warning about stored events of one type. */
     EventWarning: {
@@ -2153,7 +2785,7 @@ export interface components {
       item_id: components["schemas"]["Id"];
       request: components["schemas"]["RecommendRequest"];
       /**
-       * Format: int64
+       * Format: uint64
        * @description Model version, as for a preview. Naming one also needs the role `train` or `operate`. Default: the live one.
        */
       version?: number | null;
@@ -2411,7 +3043,7 @@ export interface components {
       /** @description Id of the item. */
       item_id: string;
       /**
-       * Format: int32
+       * Format: int64
        * @description Position from 1, counted across pages.
        */
       position: number;
@@ -2445,7 +3077,7 @@ export interface components {
      */
     IngestEventsRequest: {
       /** @description Events, at most 10,000. */
-      events: components["schemas"]["Event"][];
+      events: components["schemas"]["BatchEvent"][];
       /**
        * @description Whether an event replaces a stored event that has the same id and a different `value`, such as a corrected
        *     rating. Default: false, which reports it as a duplicate.
@@ -2511,10 +3143,10 @@ export interface components {
        * Format: int64
        * @description Number of stored events for the item, as last counted.
        */
-      events?: number | null;
+      readonly events?: number | null;
       expires_at?: null | components["schemas"]["Timestamp"];
       /** @description Whether the item is taken down, which hides it from all recommendations until it is restored. */
-      is_taken_down?: boolean | null;
+      readonly is_taken_down?: boolean | null;
       item_id?: null | components["schemas"]["Id"];
       published?: null | components["schemas"]["Timestamp"];
       /** @description Title, at most 2,048 bytes. */
@@ -3035,7 +3667,7 @@ export interface components {
     PreviewRequest: {
       request: components["schemas"]["RecommendRequest"];
       /**
-       * Format: int64
+       * Format: uint64
        * @description Model version: a staged one, the live one, or the one to which a rollback returns. Default: the live one.
        */
       version?: number | null;
@@ -3219,7 +3851,7 @@ export interface components {
      */
     RecommendBatchRequest: {
       /** @description At most 100 requests, which may ask for at most 10,000 items in total. */
-      queries: components["schemas"]["RecommendRequest"][];
+      queries: components["schemas"]["BatchRecommendRequest"][];
     };
     /** @description The results of a batch or of the rows of a page, all computed from one state of the cluster metadata. */
     RecommendBatchResponse: {
@@ -3250,7 +3882,7 @@ export interface components {
     RecommendRequest: {
       at?: null | components["schemas"]["Timestamp"];
       /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
-      backfill?: boolean;
+      backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["Boost"][] | null;
       /** @description Ids of the only items to rank, at most 1,000. `n` then defaults to their number. */
@@ -3274,7 +3906,7 @@ export interface components {
        * Format: double
        * @description Prefers items that differ from those above them in the page. Default: 0. Must be a number from 0 to 1.
        */
-      diversity?: number;
+      diversity?: number | null;
       /** @description For `buy_again`: the event types that count instead of purchases, such as `play`. */
       event_types?: string[] | null;
       /** @description A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored. */
@@ -3282,18 +3914,18 @@ export interface components {
       /** @description Ids of items to leave out, at most 10,000. */
       exclude_ids?: components["schemas"]["Id"][];
       /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. Must be a name of 1 to 64 bytes. */
-      exclude_own?: string;
+      exclude_own?: string | null;
       /** @description Adds the reasons for each item: the items of the user's history that contributed most to its score. */
       explain?: boolean;
       /**
        * Format: double
        * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
        */
-      exploration?: number;
+      exploration?: number | null;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
-      filter?: string;
+      filter?: string | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
-      include_seen?: boolean;
+      include_seen?: boolean | null;
       /** @description A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first. */
       item_ids?: components["schemas"]["Id"][] | null;
       list?: null | components["schemas"]["ListKind"];
@@ -3301,7 +3933,7 @@ export interface components {
        * Format: int32
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
-      n?: number;
+      n?: number | null;
       /** @description Items in fixed positions; at most 50. */
       pins?: components["schemas"]["Pin"][] | null;
       /** @description Adds the milliseconds that each stage took. */
@@ -3314,15 +3946,15 @@ export interface components {
        * Format: double
        * @description Prefers items that differ from the history and are less popular. Default: 0. Must be a number from 0 to 1.
        */
-      serendipity?: number;
+      serendipity?: number | null;
       /** @description The `session` of an earlier response. This response is then at least as fresh. */
       session?: string | null;
       session_id?: null | components["schemas"]["Id"];
       /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
-      shown?: boolean;
+      shown?: boolean | null;
       user_id?: null | components["schemas"]["Id"];
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
-      window?: string;
+      window?: string | null;
     };
     /**
      * @description A page of recommended items.
@@ -3430,7 +4062,7 @@ export interface components {
        */
       deadline_ms?: number;
       /** @description The rows from top to bottom. An earlier row has priority for an item. */
-      rows: components["schemas"]["RecommendRequest"][];
+      rows: components["schemas"]["BatchRecommendRequest"][];
       /** @description The `session` of an earlier response. The rows are then at least as fresh. */
       session?: string | null;
       session_id?: null | components["schemas"]["Id"];
@@ -3596,7 +4228,7 @@ export interface components {
      */
     Scenario: {
       /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
-      backfill?: boolean;
+      backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["Boost"][] | null;
       /** @description Limits on items that share a value; at most 4. */
@@ -3605,23 +4237,23 @@ export interface components {
        * Format: double
        * @description Prefers items that differ from those above them in the page. Default: 0. Must be a number from 0 to 1.
        */
-      diversity?: number;
+      diversity?: number | null;
       /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. Must be a name of 1 to 64 bytes. */
-      exclude_own?: string;
+      exclude_own?: string | null;
       /**
        * Format: double
        * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
        */
-      exploration?: number;
+      exploration?: number | null;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
-      filter?: string;
+      filter?: string | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
-      include_seen?: boolean;
+      include_seen?: boolean | null;
       /**
        * Format: int32
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
        */
-      n?: number;
+      n?: number | null;
       /** @description Items in fixed positions; at most 50. */
       pins?: components["schemas"]["Pin"][] | null;
       /** @description Parts of each page for the best items that match a filter; at most 4. */
@@ -3630,16 +4262,16 @@ export interface components {
        * Format: int64
        * @description Revision, which increases with each change. Ignored in requests.
        */
-      revision?: number | null;
+      readonly revision?: number | null;
       /**
        * Format: double
        * @description Prefers items that differ from the history and are less popular. Default: 0. Must be a number from 0 to 1.
        */
-      serendipity?: number;
+      serendipity?: number | null;
       /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
-      shown?: boolean;
+      shown?: boolean | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
-      window?: string;
+      window?: string | null;
     };
     /** @description The name and revision of a scenario. */
     ScenarioRef: {
@@ -3650,7 +4282,7 @@ export interface components {
     /** @description A schedule that starts training jobs by time or by event count. */
     Schedule: {
       /**
-       * Format: int64
+       * Format: uint64
        * @description Number of new events after which a job is queued.
        */
       after_events?: number | null;
@@ -3702,6 +4334,13 @@ export interface components {
        */
       anonymity_threshold?: number | null;
       /**
+       * @description How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
+       *     `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
+       */
+      collector?: {
+        [key: string]: components["schemas"]["CollectorMapping"];
+      };
+      /**
        * Format: int32
        * @description Days, 1 to 36,500, after which events are deleted if their type is undeclared or has no `keep_days`. By default
        *     they are kept.
@@ -3727,7 +4366,7 @@ export interface components {
       product_attribute?: string | null;
       recommendations?: null | components["schemas"]["RecommendationStoreSettings"];
       /**
-       * Format: int64
+       * Format: uint64
        * @description Revision, which increases with each change. A request that names a revision other than the current one is
        *     rejected with `conflict`. Omit it to replace any revision.
        */
@@ -3801,7 +4440,7 @@ export interface components {
      */
     SetScheduleRequest: {
       /**
-       * Format: int64
+       * Format: uint64
        * @description Number of new events after which a job is queued, at least 1.
        */
       after_events?: number | null;
@@ -3914,8 +4553,11 @@ export interface components {
      *     }
      */
     StartStudyRequest: {
-      /** @description Metric to maximize: `ndcg`, `recall`, `hr`, `mrr` or `map`, each `@10` or `@20`. Default: `ndcg@20`. */
-      metric?: string | null;
+      /**
+       * @description Metric to maximize: `ndcg`, `recall`, `hr`, `mrr` or `map`, each `@10` or `@20`. Default: `ndcg@20`.
+       * @enum {string|null}
+       */
+      metric?: "ndcg@20" | "ndcg@10" | "recall@20" | "recall@10" | "hr@20" | "hr@10" | "mrr@20" | "mrr@10" | "map@20" | "map@10" | null;
       /** @description The fixed settings, and the values of the searched settings in the first trial. */
       settings?: components["schemas"]["TrainSettings"];
       /** @description The search range of each searched setting, by name: 1 to 16 numeric settings. */
@@ -4035,7 +4677,7 @@ export interface components {
       writes: number;
     };
     /**
-     * @description Training settings. All are optional; a setting of a different algorithm is rejected.
+     * @description Training settings. All are optional, and `null` is the same as leaving one out. An unknown setting, or one of a different algorithm, is rejected.
      * @example {
      *       "dim": 64,
      *       "epochs": 10
@@ -4043,140 +4685,143 @@ export interface components {
      */
     TrainSettings: {
       /** @description Make the version live, unless it is worse than the live one [true or false; default: true] */
-      activate?: boolean;
-      /** @description Algorithm: hybrid (graph, transitions, orders, sequence, ials, content, trends and repeats under a learned ranker), blend (graph, another algorithm and popularity in one ranking), ials (matrix factorisation), graph (item-item graph filter), softmax (vectors trained by gradient descent), sequence (a recurrent network that predicts the next item), transitions (counts of item transitions, for next-item prediction) [default: the first of these that suits the other settings] */
-      algorithm?: string;
+      activate?: boolean | null;
+      /**
+       * @description Algorithm: hybrid (graph, transitions, orders, sequence, ials, content, trends and repeats under a learned ranker), blend (graph, another algorithm and popularity in one ranking), ials (matrix factorisation), graph (item-item graph filter), softmax (vectors trained by gradient descent), sequence (a recurrent network that predicts the next item), transitions (counts of item transitions, for next-item prediction) [default: the first of these that suits the other settings]
+       * @enum {string|null}
+       */
+      algorithm?: "hybrid" | "blend" | "ials" | "graph" | "softmax" | "sequence" | "transitions" | null;
       /** @description transitions: Weight of a step back, relative to a step forward: users often choose items in either order [a number from 0 to 1; default: 0.5] */
-      backward?: number;
+      backward?: number | null;
       /** @description softmax, sequence: Approximate number of positives per step, across all nodes [a whole number from 64 to 16777216; default: 65536]. With sequence: Approximate number of events per step, across all nodes [a whole number from 64 to 1048576; default: 4096] */
-      batch?: number;
+      batch?: number | null;
       /**
        * @description blend: Algorithm that is blended with graph; the settings of both apply [one of ials, softmax; default: ials]
-       * @enum {string}
+       * @enum {string|null}
        */
-      blend_with?: "ials" | "softmax";
+      blend_with?: "ials" | "softmax" | null;
       /** @description hybrid: Hold out up to 256 users entirely, to learn what suits new users, unless enough begin after the cut; always false without refit [true or false; default: true] */
-      cold_start_holdout?: boolean;
+      cold_start_holdout?: boolean | null;
       /** @description transitions: Weight of each further step after an item, relative to the one before [a number above 0 and at most 1; default: 0.8] */
-      decay?: number;
+      decay?: number | null;
       /** @description sequence: Initial Adam learning rate for the gates and the feed-forward layer; decays to 0 over the job [a number above 0 and at most 1; default: 0.01] */
-      dense_learning_rate?: number;
+      dense_learning_rate?: number | null;
       /** @description ials, softmax, sequence: Dimensions of the vectors [a whole number from 1 to 512; default: 64]. With sequence: Dimensions of the vectors [a multiple of 16 from 16 to 128; default: 64] */
-      dim?: number;
+      dim?: number | null;
       /** @description sequence: Fraction of the input values that training sets to zero [a number from 0 to 0.9; default: 0.2] */
-      dropout?: number;
+      dropout?: number | null;
       /** @description ials, softmax, sequence: Number of passes over the training data [a whole number from 1 to 1000; default: 10]. With sequence: Number of passes over the training data [a whole number from 1 to 1000; default: 20] */
-      epochs?: number;
+      epochs?: number | null;
       /** @description hybrid: Estimate the position bias instead, if at least 100 stored recommendations with a click are usable [true or false; default: true] */
-      estimate_position_bias?: boolean;
+      estimate_position_bias?: boolean | null;
       /** @description softmax: Number of folds that a history is split into; each is predicted from the others [a whole number from 2 to 64; default: 2] */
-      folds?: number;
+      folds?: number | null;
       /** @description ials: Exponent by which the regularization grows with a user's or item's frequency [a number from 0 to 1; default: 1] */
-      frequency_scaling?: number;
+      frequency_scaling?: number | null;
       /** @description hybrid, blend, ials: Hours after a full run for which versions may continue from it. Then the cluster queues another full run, so that erasures and opt-outs reach the live model [a number above 0 and at most 8784; default: 24] */
-      full_run_hours?: number;
+      full_run_hours?: number | null;
       /** @description sequence: Hidden units of the feed-forward layer [a multiple of 16 from 16 to 256; default: 64] */
-      hidden?: number;
+      hidden?: number | null;
       /** @description Maximum number of items per user; the newest are kept [a whole number from 1 to 1000000; default: 3000] */
-      history_max?: number;
+      history_max?: number | null;
       /** @description Share of the positives held out for the evaluation. A split by time holds out at most about 65,000 events [a number from 0 to 0.5; default: 0.1] */
-      holdout?: number;
+      holdout?: number | null;
       /** @description hybrid: Largest number of a user's next likes that the ranker learns to predict; the nearer ones count more [a whole number from 1 to 1000; default: 100] */
-      horizon?: number;
+      horizon?: number | null;
       /** @description graph: Power of a user's inverse frequency: users with few likes count for more. TF-IDF and BM25 use 2 [a number from 0 to 8; default: 0] */
-      idf_power?: number;
+      idf_power?: number | null;
       /** @description hybrid, blend: Update the live version with what has changed since it was trained, and keep its ranker. If that is not possible, the job is a full run and says why [true or false; default: false] */
-      incremental?: boolean;
+      incremental?: boolean | null;
       /** @description hybrid, blend: Epochs for which an incremental job continues from its parent's ials vectors, at most `epochs` [a whole number from 1 to 1000; default: 1] */
-      incremental_epochs?: number;
+      incremental_epochs?: number | null;
       /**
        * @description graph: What source_exponent and target_exponent apply to: an item's positives, the summed weights of its users (0.5 then gives a cosine), or its length as in BM25 [one of positives, weights, length; default: positives]
-       * @enum {string}
+       * @enum {string|null}
        */
-      item_norm?: "positives" | "weights" | "length";
+      item_norm?: "positives" | "weights" | "length" | null;
       /** @description Maximum number of items in the model; the most liked are kept [a whole number, at least 1; default: no bound] */
-      items_max?: number;
+      items_max?: number | null;
       /** @description softmax, sequence: Initial step size for vectors; decays to 0 over the job [a number above 0 and at most 10; default: 2] */
-      learning_rate?: number;
+      learning_rate?: number | null;
       /** @description graph: Weight of an item's length in its norm; k1 b / (k1 + 1) in BM25 [a number from 0 to 1; default: 0.75 where item_norm is length] */
-      length_share?: number;
+      length_share?: number | null;
       /**
        * @description softmax: Loss function: sampled softmax over all negatives (softmax), or pairwise ranking (bpr) [one of softmax, bpr; default: softmax]
-       * @enum {string}
+       * @enum {string|null}
        */
-      loss?: "softmax" | "bpr";
+      loss?: "softmax" | "bpr" | null;
       /** @description Minimum positives for an item to be in the model; other items are served like new items [a whole number from 1 to 1000000; default: 1] */
-      min_positives?: number;
+      min_positives?: number | null;
       /** @description softmax, sequence: Negatives sampled per step; a quarter of the batch works well [a whole number from 16 to 65536; default: 16384]. With sequence: Negatives sampled per step; a quarter of the batch works well [a whole number from 16 to 65536; default: 1024] */
-      negatives?: number;
+      negatives?: number | null;
       /** @description graph, transitions: Number of strongest neighbours kept per item; 0 keeps 8 million / items, but from 80 to 200 [a whole number from 0 to 10000; default: 0]. With transitions: Number of strongest neighbours kept per item; 0 keeps 5 million / items, but from 50 to 200 [a whole number from 0 to 10000; default: 0] */
-      neighbours?: number;
+      neighbours?: number | null;
       /** @description softmax, sequence: Adds a popularity prior of an item's likes to this power; it takes one of the 512 dimensions [a number from 0 to 2; default: 0]. With sequence: Adds a popularity prior of an item's likes to this power [a number from 0 to 2; default: 0.5] */
-      popularity_bias?: number;
+      popularity_bias?: number | null;
       /** @description ials, softmax: Weights an item's unobserved pairs by its number of likes to this power [a number from 0 to 1; default: 0.25]. With softmax: Samples negatives in proportion to their number of likes to this power [a number from 0 to 2; default: 1] */
-      popularity_exponent?: number;
+      popularity_exponent?: number | null;
       /** @description hybrid: Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10 [a number from 0 to 2; default: 0.5] */
-      position_bias?: number;
+      position_bias?: number | null;
       /** @description graph: Power to which each edge weight is raised; above 1 favors the strongest neighbours [a number above 0 and at most 4; default: 1.8] */
-      power?: number;
+      power?: number | null;
       /** @description transitions: Weight of each older item of a history, relative to the next newer one; the newest 20 count [a number above 0 and at most 1; default: 0.6] */
-      recency?: number;
+      recency?: number | null;
       /** @description Train again on everything after the evaluation [true or false; default: true] */
-      refit?: boolean;
+      refit?: boolean | null;
       /** @description hybrid, blend: Epochs for which the refit continues from the evaluated ials vectors, at most `epochs`. With 0, and with another vector model, it trains from scratch [a whole number from 0 to 1000; default: 3] */
-      refit_epochs?: number;
+      refit_epochs?: number | null;
       /** @description ials: Strength of the L2 regularization [a number above 0 and at most 1000; default: 0.003 to 0.06, higher when users and items have fewer positives] */
-      regularization?: number;
+      regularization?: number | null;
       /** @description hybrid: Approximate number of requests that are replayed on the held-out events to fit and evaluate the ranker [a whole number from 64 to 65536; default: 8192] */
-      replay_points?: number;
+      replay_points?: number | null;
       /**
        * @description ials: Precision of vectors between half passes and between nodes; f32 sends twice the bytes [one of bf16, f32; default: bf16]
-       * @enum {string}
+       * @enum {string|null}
        */
-      row_precision?: "bf16" | "f32";
+      row_precision?: "bf16" | "f32" | null;
       /** @description hybrid, blend: Number of items up to which a query searches the whole catalog. In a larger one it reads this many vectors and a quarter as many content postings, and the metric candidates.vector_recall says what that misses [a whole number from 64 to 1073741824; default: 32768] */
-      search_items_max?: number;
+      search_items_max?: number | null;
       /** @description Random seed: the same data, settings and seed give the same model [a whole number, at least 0; default: 42] */
-      seed?: number;
+      seed?: number | null;
       /** @description hybrid: Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off [a whole number from 0 to 10000000; default: 200] */
-      sequence_budget?: number;
+      sequence_budget?: number | null;
       /** @description sequence: Number of most recent events from which a user's vector is computed. Longer histories are trained on in windows of this length [a whole number from 1 to 500; default: 50] */
-      sequence_length?: number;
+      sequence_length?: number | null;
       /** @description hybrid: Minimum number of events with an order, below which no sequence model is trained [a whole number from 1 to 1073741824; default: 50000] */
-      sequence_min_events?: number;
+      sequence_min_events?: number | null;
       /** @description graph, transitions: Down-weights popular items in the history: weights are divided by their likes to this power [a number from 0 to 2; default: 0.6] */
-      source_exponent?: number;
+      source_exponent?: number | null;
       /** @description graph: Divides the outgoing weights of a history item by their sum to this power [a number from 0 to 2; default: 0.7] */
-      source_mass_exponent?: number;
+      source_mass_exponent?: number | null;
       /**
        * @description Positives to hold out: all after one time, each user's newest ones, or random ones. Data without times is split like newest [one of time, newest, random; default: time]
-       * @enum {string}
+       * @enum {string|null}
        */
-      split?: "time" | "newest" | "random";
+      split?: "time" | "newest" | "random" | null;
       /** @description softmax: Steps that nodes may drift apart; a step reads vectors that many steps old [a whole number from 0 to 16; default: 0] */
-      staleness?: number;
+      staleness?: number | null;
       /** @description graph, transitions: Down-weights popular recommended items: weights are divided by their likes to this power [a number from 0 to 2; default: 0] */
-      target_exponent?: number;
+      target_exponent?: number | null;
       /** @description graph: Divides the incoming weights of a recommended item by their sum to this power [a number from 0 to 2; default: 0.4] */
-      target_mass_exponent?: number;
+      target_mass_exponent?: number | null;
       /** @description softmax, sequence: Softmax temperature, by which scores are divided [a number from 0.02 to 1; default: 0.08]. With sequence: Softmax temperature, by which scores are divided [a number from 0.02 to 1; default: 0.1] */
-      temperature?: number;
+      temperature?: number | null;
       /** @description hybrid: Learn from the hour and weekday (UTC) of events; lists then change with the time of the request [true or false; default: false] */
-      time_context?: boolean;
+      time_context?: boolean | null;
       /** @description hybrid: Number of boosted trees in the ranker; they are used only if they beat its linear weights [a whole number from 0 to 500; default: 40] */
-      trees?: number;
+      trees?: number | null;
       /** @description softmax: Fraction of the negatives that are sampled uniformly [a number from 0.01 to 1; default: 0.5] */
-      uniform_share?: number;
+      uniform_share?: number | null;
       /** @description ials: Weight of an unobserved user-item pair in the loss (alpha0 in iALS) [a number above 0 and at most 1; default: 15 times the share of all pairs that are positives] */
-      unobserved_weight?: number;
+      unobserved_weight?: number | null;
       /** @description graph: Down-weights active users: each counts with their number of likes to the minus this power [a number from 0 to 2; default: 0.3] */
-      user_exponent?: number;
+      user_exponent?: number | null;
       /** @description ials: Epochs to train from the live version, if it has the same algorithm and dimensions. The evaluated model still trains from scratch, because the live version has seen the held-out data [a whole number from 0 to 1000; default: none] */
-      warm_epochs?: number;
+      warm_epochs?: number | null;
       /** @description hybrid, blend, ials: Version to continue from: staged, live or previously live [a whole number, at least 1; default: the live one] */
-      warm_from?: number;
+      warm_from?: number | null;
       /** @description transitions: Maximum distance, in likes, at which one item counts as following another [a whole number from 1 to 100; default: 10] */
-      window?: number;
+      window?: number | null;
     };
     /** @description One trial of a study. */
     Trial: {
@@ -4197,6 +4842,29 @@ export interface components {
         [key: string]: number;
       };
     };
+    /** @description The messages of a request, or parts of them, that were not used for one reason. */
+    UnusedInput: {
+      /**
+       * Format: int64
+       * @description Number of messages, events or traits.
+       */
+      count: number;
+      /**
+       * Format: int32
+       * @description Index of the first message that was affected, counted from 0.
+       */
+      first_message: number;
+      /** @description What happened, and what to do about it. */
+      message: string;
+      /** @description The name of the tracked event, the call, the field or the trait, if the reason concerns one. */
+      name?: string | null;
+      reason: components["schemas"]["UnusedReason"];
+    };
+    /**
+     * @description Why the collector did not use a message or a part of it. More reasons may be added.
+     * @enum {string}
+     */
+    UnusedReason: "malformed_message" | "over_limit" | "unsupported_call" | "unmapped_event" | "ignored_event" | "no_user" | "no_item" | "invalid_event" | "invalid_property" | "publishable_key" | "other_user" | "merge_needs_secret_key" | "personal_trait" | "nested_trait" | "invalid_trait" | "too_many_attributes" | "merge_conflict" | "previous_id_is_user" | "unknown_order" | "unknown_item" | "visitor_not_collected" | "not_collected" | "erased" | "expired";
     /**
      * @description Body of `POST /v1/imports:upload`.
      * @example {
@@ -4263,7 +4931,7 @@ export interface components {
       /** @default null */
       timestamp_unit?: null | components["schemas"]["UploadTimestampUnit"];
       /**
-       * Format: float
+       * Format: double
        * @description Value of events that means "not rated", such as 0 on a scale of 1 to 10.
        * @default null
        */
@@ -4331,7 +4999,7 @@ export interface components {
       /** @description Name of the file, 1 to 256 bytes. The list of imports shows it. */
       name: string;
       /**
-       * Format: int64
+       * Format: uint64
        * @description Size of the whole file.
        */
       size_bytes: number;
@@ -4369,17 +5037,17 @@ export interface components {
        * Format: int64
        * @description Number of stored events.
        */
-      events?: number | null;
+      readonly events?: number | null;
       /**
        * Format: int64
        * @description For a user who came back after an erasure, the time of that erasure in milliseconds since 1970.
        */
-      last_erased_ms?: number | null;
+      readonly last_erased_ms?: number | null;
       /** @description Ids of the visitors that were merged into this account. */
-      merged?: string[];
+      readonly merged?: string[];
       /** @description If this id is an alias, the id of the account that it was merged into. */
-      merged_into?: string | null;
-      user_id?: null | components["schemas"]["Id"];
+      readonly merged_into?: string | null;
+      readonly user_id?: null | components["schemas"]["Id"];
     };
     /**
      * @description Body of `PATCH /v1/users/{id}`. Omitted fields stay unchanged.
@@ -4443,8 +5111,20 @@ export type AttributedEvent = components['schemas']['AttributedEvent'];
 export type AudienceMember = components['schemas']['AudienceMember'];
 export type AudienceResponse = components['schemas']['AudienceResponse'];
 export type BasketEvent = components['schemas']['BasketEvent'];
+export type BatchBasketEvent = components['schemas']['BatchBasketEvent'];
+export type BatchBoost = components['schemas']['BatchBoost'];
+export type BatchCap = components['schemas']['BatchCap'];
+export type BatchEvent = components['schemas']['BatchEvent'];
+export type BatchId = components['schemas']['BatchId'];
+export type BatchPin = components['schemas']['BatchPin'];
+export type BatchRecommendRequest = components['schemas']['BatchRecommendRequest'];
+export type BatchReserve = components['schemas']['BatchReserve'];
 export type BlockList = components['schemas']['BlockList'];
 export type Boost = components['schemas']['Boost'];
+export type BrowserSdkDestination = components['schemas']['BrowserSdkDestination'];
+export type BrowserSdkIntegrations = components['schemas']['BrowserSdkIntegrations'];
+export type BrowserSdkMetrics = components['schemas']['BrowserSdkMetrics'];
+export type BrowserSdkSettings = components['schemas']['BrowserSdkSettings'];
 export type Caller = components['schemas']['Caller'];
 export type CallerKey = components['schemas']['CallerKey'];
 export type Cap = components['schemas']['Cap'];
@@ -4454,6 +5134,11 @@ export type ChangePlacementRequest = components['schemas']['ChangePlacementReque
 export type ChangePlacementResponse = components['schemas']['ChangePlacementResponse'];
 export type ChildShard = components['schemas']['ChildShard'];
 export type Cluster = components['schemas']['Cluster'];
+export type CollectorBatch = components['schemas']['CollectorBatch'];
+export type CollectorErrorResponse = components['schemas']['CollectorErrorResponse'];
+export type CollectorMapping = components['schemas']['CollectorMapping'];
+export type CollectorMessage = components['schemas']['CollectorMessage'];
+export type CollectorResponse = components['schemas']['CollectorResponse'];
 export type ColumnUsage = components['schemas']['ColumnUsage'];
 export type ConfidenceInterval = components['schemas']['ConfidenceInterval'];
 export type Consent = components['schemas']['Consent'];
@@ -4596,6 +5281,8 @@ export type Traffic = components['schemas']['Traffic'];
 export type TrafficFigures = components['schemas']['TrafficFigures'];
 export type TrainSettings = components['schemas']['TrainSettings'];
 export type Trial = components['schemas']['Trial'];
+export type UnusedInput = components['schemas']['UnusedInput'];
+export type UnusedReason = components['schemas']['UnusedReason'];
 export type UploadChunkRequest = components['schemas']['UploadChunkRequest'];
 export type UploadFormat = components['schemas']['UploadFormat'];
 export type UploadOptions = components['schemas']['UploadOptions'];
@@ -4665,6 +5352,242 @@ export interface operations {
         };
         content: {
           "text/plain": string;
+        };
+      };
+    };
+  };
+  collect_a: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_alias: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_b: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "batch": [
+         *         {
+         *           "event": "Order Completed",
+         *           "messageId": "m-1042",
+         *           "properties": {
+         *             "order_id": "o-17",
+         *             "products": [
+         *               {
+         *                 "price": 9.5,
+         *                 "product_id": "i7",
+         *                 "quantity": 2
+         *               }
+         *             ]
+         *           },
+         *           "type": "track",
+         *           "userId": "ann"
+         *         }
+         *       ]
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorBatch"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_batch: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "batch": [
+         *         {
+         *           "event": "Order Completed",
+         *           "messageId": "m-1042",
+         *           "properties": {
+         *             "order_id": "o-17",
+         *             "products": [
+         *               {
+         *                 "price": 9.5,
+         *                 "product_id": "i7",
+         *                 "quantity": 2
+         *               }
+         *             ]
+         *           },
+         *           "type": "track",
+         *           "userId": "ann"
+         *         }
+         *       ]
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorBatch"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
         };
       };
     };
@@ -4968,7 +5891,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -4982,8 +5905,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
-        /** @description Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now */
-        at?: string;
+        /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
+        at?: string | number;
         /** @description Adds the reasons for each item. Default: false */
         explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
@@ -5009,6 +5932,234 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Explanation"];
+        };
+      };
+    };
+  };
+  collect_g: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_group: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_i: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_identify: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
         };
       };
     };
@@ -5454,7 +6605,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -5468,8 +6619,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
-        /** @description Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now */
-        at?: string;
+        /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
+        at?: string | number;
         /** @description Adds the reasons for each item. Default: false */
         explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
@@ -5558,7 +6709,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -5572,8 +6723,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
-        /** @description Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now */
-        at?: string;
+        /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
+        at?: string | number;
         /** @description Adds the reasons for each item. Default: false */
         explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
@@ -6071,7 +7222,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -6179,6 +7330,120 @@ export interface operations {
       };
     };
   };
+  collect_p: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_page: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
   change_placement: {
     parameters: {
       query?: never;
@@ -6227,7 +7492,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -6297,6 +7562,29 @@ export interface operations {
            *     }
            */
           "application/json": components["schemas"]["RecommendResponse"];
+        };
+      };
+    };
+  };
+  get_browser_sdk_settings: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description A publishable key or a user token */
+        write_key: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The settings */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["BrowserSdkSettings"];
         };
       };
     };
@@ -6586,6 +7874,63 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["RecommendBatchResponse"];
+        };
+      };
+    };
+  };
+  collect_s: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
         };
       };
     };
@@ -6893,6 +8238,63 @@ export interface operations {
       };
     };
   };
+  collect_screen: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
   get_studies: {
     parameters: {
       query?: never;
@@ -6978,6 +8380,120 @@ export interface operations {
       };
     };
   };
+  collect_t: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
+  collect_track: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "event": "Order Completed",
+         *       "messageId": "m-1042",
+         *       "properties": {
+         *         "order_id": "o-17",
+         *         "products": [
+         *           {
+         *             "price": 9.5,
+         *             "product_id": "i7",
+         *             "quantity": 2
+         *           }
+         *         ]
+         *       },
+         *       "type": "track",
+         *       "userId": "ann"
+         *     }
+         */
+        "application/json": components["schemas"]["CollectorMessage"];
+      };
+    };
+    responses: {
+      /** @description Whatever was used is durable */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "stored_events": 2,
+           *       "success": true,
+           *       "unused": [
+           *         {
+           *           "count": 1,
+           *           "first_message": 3,
+           *           "message": "track calls have a name that is not mapped to an event type; map it in the schema",
+           *           "name": "Video Played",
+           *           "reason": "unmapped_event"
+           *         }
+           *       ]
+           *     }
+           */
+          "application/json": components["schemas"]["CollectorResponse"];
+        };
+      };
+    };
+  };
   get_trending_items: {
     parameters: {
       query?: {
@@ -6995,7 +8511,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -7408,7 +8924,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -7422,8 +8938,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
-        /** @description Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now */
-        at?: string;
+        /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
+        at?: string | number;
         /** @description Adds the reasons for each item. Default: false */
         explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
@@ -7741,7 +9257,7 @@ export interface operations {
         backfill?: boolean;
         /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
-        /** @description Id of an item to exclude; can be repeated up to 10,000 times */
+        /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
         scenario?: string;
@@ -7755,8 +9271,8 @@ export interface operations {
         include_seen?: boolean;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
-        /** @description Time for which the model ranks: RFC 3339, or milliseconds since 1970. Default: now */
-        at?: string;
+        /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
+        at?: string | number;
         /** @description Adds the reasons for each item. Default: false */
         explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */

@@ -91,7 +91,7 @@ impl<T: ImportRecord> Batch<T> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.records.len() >= self.max_size
+        self.record_count() >= self.max_size as u64
             || self.record_bytes >= MAX_BATCH_BYTES
             || self.requests.first().is_some_and(|request| request.is_full(self.max_size))
     }

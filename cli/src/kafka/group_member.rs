@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 /// The longest wait for a record.
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
-/// A batch that is not full is sent after this time, if fewer than the allowed number are in flight.
+/// A batch that is not full is sent after this time, if no further record is waiting and there is room for it.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// The partitions are paused if a full batch has waited this long. Pausing discards the records that were fetched
 /// ahead, so it is kept for outages.
@@ -93,7 +93,7 @@ impl GroupMember {
         self.consumer.subscribe(&topics).map_err(kafka_failed)?;
         while !self.supervisor.is_cancelled() {
             // Without an assignment there are no records.
-            self.poll()?;
+            self.poll(POLL_TIMEOUT)?;
             let Some(step) = self.consumer.context().take_rebalance() else { continue };
             if let RebalanceStep::Assign(partitions) = step {
                 self.consumer.assign(&partitions).map_err(kafka_failed)?;
@@ -178,7 +178,12 @@ impl GroupMember {
         let mut sent_offsets = PartitionOffsets::new();
         let mut is_paused = false;
         let end = loop {
-            if let Some(record) = self.poll()? {
+            // A backlog goes into full batches, which cost the cluster much less for each event. So a batch that is due
+            // still takes the records that have been fetched already, but waits for no more.
+            let is_due = Instant::now() >= batch_due;
+            let record = self.poll(if is_due && !is_paused { Duration::ZERO } else { POLL_TIMEOUT })?;
+            let is_ready = is_due && record.is_none();
+            if let Some(record) = record {
                 if batch.record_count() == 0 {
                     reader.set_attribute_schema(self.attributes.borrow().clone());
                 }
@@ -187,7 +192,7 @@ impl GroupMember {
             if let Some(end) = self.assignment_end(batch_tx.is_closed()) {
                 break end;
             }
-            if !batch.is_full() && Instant::now() < batch_due {
+            if !batch.is_full() && !is_ready {
                 continue;
             }
 
@@ -201,6 +206,7 @@ impl GroupMember {
                     self.consumer.pause(partitions).map_err(kafka_failed)?;
                     is_paused = true;
                 }
+                batch_due = Instant::now() + BATCH_INTERVAL;
                 continue;
             };
             // The position also moves past the markers of transactions, so a batch without records may have new
@@ -239,10 +245,10 @@ impl GroupMember {
         (has_delivery_failed || self.supervisor.is_cancelled()).then_some(AssignmentEnd::Stopped)
     }
 
-    /// Returns the next record, if one arrives soon. librdkafka recovers from most errors by itself, and the context
+    /// Returns the next record, if one arrives in time. librdkafka recovers from most errors by itself, and the context
     /// has reported them already.
-    fn poll(&self) -> Result<Option<BorrowedMessage<'_>>> {
-        let error = match self.consumer.poll(POLL_TIMEOUT).transpose() {
+    fn poll(&self, timeout: Duration) -> Result<Option<BorrowedMessage<'_>>> {
+        let error = match self.consumer.poll(timeout).transpose() {
             Ok(record) => return Ok(record),
             Err(error) => error,
         };

@@ -3,13 +3,14 @@
 use crate::error::{CliError, Result};
 use crate::output;
 use crate::output_file::{OutputFile, OutputName};
+use clap::ValueEnum;
 use docent_ingest::parquet::writer::{Column, ParquetWriter};
 use docent_storage::Location;
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
 /// The formats of events and of stored recommendations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum TableFormat {
     /// One JSON object per line
     Jsonl,
@@ -20,7 +21,7 @@ pub(super) enum TableFormat {
 }
 
 /// The formats of records with lists or maps, which CSV cannot hold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum NestedFormat {
     /// One JSON object per line
     Jsonl,
@@ -48,7 +49,7 @@ impl From<NestedFormat> for TableFormat {
 }
 
 /// The formats of the recommendations for all users.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum ListFormat {
     /// One line for each user: user<TAB>item item ...
     Text,
@@ -60,19 +61,30 @@ pub(super) enum ListFormat {
 ///
 /// # Errors
 /// Parquet would be written to a terminal.
-pub(super) fn choose_format<F: clap::ValueEnum + PartialEq>(
+pub(super) fn choose_format<F: ValueEnum + PartialEq>(
     flag: Option<F>,
     out: Option<&Location>,
     default: F,
 ) -> Result<F> {
     let name = out.map(Location::name).unwrap_or_default();
-    let from_extension = name.rsplit_once('.').and_then(|(_, extension)| F::from_str(extension, true).ok());
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    if flag.is_none() && is_unavailable_format::<F>(extension) {
+        output::print_note(format!(
+            "this export cannot be {extension}, so {name} gets the default format; see --format"
+        ));
+    }
+    let from_extension = F::from_str(extension, true).ok();
     let format = flag.or(from_extension).unwrap_or(default);
     let is_parquet = F::from_str("parquet", false).is_ok_and(|parquet| parquet == format);
     if is_parquet && out.is_none() && io::stdout().is_terminal() {
         return Err(CliError::usage("Parquet is not written to a terminal").with_hint("name a file with --out"));
     }
     Ok(format)
+}
+
+/// Returns true if `extension` names a format of other exports that is not among the formats `F`.
+fn is_unavailable_format<F: ValueEnum>(extension: &str) -> bool {
+    TableFormat::from_str(extension, true).is_ok() && F::from_str(extension, true).is_err()
 }
 
 /// The number of records that were written. It is displayed as a number of lines or of rows.
@@ -150,5 +162,12 @@ mod tests {
         assert_eq!(choose(None, "day.1.PARQUET").unwrap(), TableFormat::Parquet);
         assert_eq!(choose(None, "parquet").unwrap(), TableFormat::Jsonl);
         assert_eq!(choose(Some(TableFormat::Csv), "events.parquet").unwrap(), TableFormat::Csv);
+    }
+
+    #[test]
+    fn only_the_extension_of_a_format_that_the_export_lacks_is_reported() {
+        assert!(is_unavailable_format::<NestedFormat>("csv"));
+        assert!(!is_unavailable_format::<NestedFormat>("jsonl"));
+        assert!(!is_unavailable_format::<NestedFormat>("txt"));
     }
 }

@@ -44,8 +44,10 @@ pub(super) async fn model_query(
         }
         Err(error) if error.kind == ErrorKind::Unsupported => {
             // The original message reads like an outage, because it lists every replica that was tried.
-            let message =
-                format!("model version {version} has not learned from orders; train with plain `docent train`");
+            let message = format!(
+                "model version {version} has not learned from orders; import purchases with their times, and run \
+                 `docent train` without --algorithm"
+            );
             Err(Error::new(ErrorKind::Conflict, message))
         }
         Err(error) => {

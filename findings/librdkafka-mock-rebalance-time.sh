@@ -7,8 +7,7 @@
 # and looks as if it hung.
 # Seen: the first consumer has its partitions after 3 s whatever the timeout. Its successor waits 5 s with a timeout of
 # 6 s, and 13 s with one of 14 s.
-# What to do: set session.timeout.ms to 3500 in tests, or use a new group for each run. Stay above the 3 s that a new
-# group takes to form: with 2000, two consumers got no partitions in two minutes.
+# What to do: set session.timeout.ms to 3500 in tests, or use a new group for each run.
 #
 # Needs python3 with pip, and PyPI. Exit status 1 when this is no longer so.
 set -euo pipefail

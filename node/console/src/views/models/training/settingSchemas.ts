@@ -19,9 +19,27 @@ export interface AlgorithmDescription {
   summary: string;
 }
 
+/** A setting as the document has it. It also allows `null`, which the form expresses by an empty text. */
+interface NullableSettingSchema {
+  type: SettingSchema["type"] | [SettingSchema["type"], "null"];
+  description: string;
+  enum?: (string | null)[];
+}
+
 export function readSettingSchemas(openApiDocument: unknown): SettingSchemas {
-  const document = openApiDocument as { components: { schemas: { TrainSettings: { properties: SettingSchemas } } } };
-  return document.components.schemas.TrainSettings.properties;
+  const document = openApiDocument as {
+    components: { schemas: { TrainSettings: { properties: Record<string, NullableSettingSchema> } } };
+  };
+  const settings = Object.entries(document.components.schemas.TrainSettings.properties);
+  return Object.fromEntries(settings.map(([name, schema]) => [name, withoutNull(schema)]));
+}
+
+function withoutNull({ type, description, enum: choices }: NullableSettingSchema): SettingSchema {
+  const schema: SettingSchema = { type: Array.isArray(type) ? type[0] : type, description };
+  if (choices) {
+    schema.enum = choices.filter((choice) => choice !== null);
+  }
+  return schema;
 }
 
 /** Returns the algorithms, which the description of the setting `algorithm` lists as `name (summary)`. */

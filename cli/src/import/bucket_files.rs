@@ -13,7 +13,7 @@ pub fn input_path(location: &Location) -> InputPath {
     match location {
         Location::Local(path) => InputPath::local(path),
         Location::Bucket(object) => {
-            let files = BucketFileSystem { root: object.bucket_root(), known: Mutex::default() };
+            let files = BucketFileSystem { root: object.bucket_root(), path_cache: Mutex::default() };
             InputPath::new(Arc::new(files), location.to_path_buf())
         }
     }
@@ -23,12 +23,13 @@ pub fn input_path(location: &Location) -> InputPath {
 #[derive(Debug)]
 struct BucketFileSystem {
     root: Location,
-    known: Mutex<KnownPaths>,
+    path_cache: Mutex<BucketPathCache>,
 }
 
-/// What earlier requests have revealed. Without it, each file of a table would cost a dozen requests.
+/// The files and folders that earlier requests have found. Without this cache, each file of a table would cost a dozen
+/// requests.
 #[derive(Debug, Default)]
-struct KnownPaths {
+struct BucketPathCache {
     files: HashMap<PathBuf, StoredFile>,
     folders: HashMap<PathBuf, FolderStatus>,
 }
@@ -50,13 +51,13 @@ impl BucketFileSystem {
     }
 
     fn find_file(&self, path: &Path) -> io::Result<Option<StoredFile>> {
-        if let Some(file) = self.known.lock().files.get(path) {
+        if let Some(file) = self.path_cache.lock().files.get(path) {
             return Ok(Some(file.clone()));
         }
         let Some(location) = self.location(path) else { return Ok(None) };
         let file = location.find_file()?;
         if let Some(file) = &file {
-            self.known.lock().files.insert(path.to_owned(), file.clone());
+            self.path_cache.lock().files.insert(path.to_owned(), file.clone());
         }
         Ok(file)
     }
@@ -65,15 +66,15 @@ impl BucketFileSystem {
         self.find_file(path)?.ok_or_else(|| not_found(path))
     }
 
-    fn known_folder_status(&self, path: &Path) -> Option<FolderStatus> {
-        let known = self.known.lock();
+    fn cached_folder_status(&self, path: &Path) -> Option<FolderStatus> {
+        let cache = self.path_cache.lock();
         let is_parent_listed =
-            path.parent().and_then(|parent| known.folders.get(parent)) == Some(&FolderStatus::Listed);
-        known.folders.get(path).copied().or(is_parent_listed.then_some(FolderStatus::Missing))
+            path.parent().and_then(|parent| cache.folders.get(parent)) == Some(&FolderStatus::Listed);
+        cache.folders.get(path).copied().or(is_parent_listed.then_some(FolderStatus::Missing))
     }
 
     fn folder_status(&self, path: &Path) -> io::Result<FolderStatus> {
-        if let Some(status) = self.known_folder_status(path) {
+        if let Some(status) = self.cached_folder_status(path) {
             return Ok(status);
         }
         let Some(location) = self.location(path) else { return Ok(FolderStatus::Missing) };
@@ -83,7 +84,7 @@ impl BucketFileSystem {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => FolderStatus::Denied,
             Err(error) => return Err(error),
         };
-        self.known.lock().folders.insert(path.to_owned(), status);
+        self.path_cache.lock().folders.insert(path.to_owned(), status);
         Ok(status)
     }
 }
@@ -96,7 +97,7 @@ fn not_found(path: &Path) -> io::Error {
 
 impl FileSystem for BucketFileSystem {
     fn kind(&self, path: &Path) -> io::Result<PathKind> {
-        if matches!(self.known_folder_status(path), Some(FolderStatus::Exists | FolderStatus::Listed)) {
+        if matches!(self.cached_folder_status(path), Some(FolderStatus::Exists | FolderStatus::Listed)) {
             return Ok(PathKind::Folder);
         }
         let file = self.find_file(path)?;
@@ -119,25 +120,25 @@ impl FileSystem for BucketFileSystem {
     /// Ignores `_max_entries`, because a location refuses to list a huge folder by itself.
     fn list(&self, folder: &Path, _max_entries: usize) -> io::Result<Vec<PathBuf>> {
         let entries = self.location(folder).ok_or_else(|| not_found(folder))?.list()?;
-        let mut known = self.known.lock();
+        let mut cache = self.path_cache.lock();
         let mut paths = Vec::new();
         for entry in entries {
             let path = entry.location().to_path_buf();
             match entry {
                 FolderEntry::File(file) => {
-                    known.files.insert(path.clone(), file);
+                    cache.files.insert(path.clone(), file);
                 }
-                FolderEntry::Folder(_) if known.files.get(&path).is_some_and(|file| file.size_bytes > 0) => {
+                FolderEntry::Folder(_) if cache.files.get(&path).is_some_and(|file| file.size_bytes > 0) => {
                     let message = format!("{} is both an object and a folder; rename one of them", path.display());
                     return Err(io::Error::other(message));
                 }
                 FolderEntry::Folder(_) => {
-                    known.folders.insert(path.clone(), FolderStatus::Exists);
+                    cache.folders.insert(path.clone(), FolderStatus::Exists);
                 }
             }
             paths.push(path);
         }
-        known.folders.insert(folder.to_owned(), FolderStatus::Listed);
+        cache.folders.insert(folder.to_owned(), FolderStatus::Listed);
         // A folder and the empty object that marks it are neighbours in the sorted listing.
         paths.dedup();
         Ok(paths)

@@ -1,7 +1,7 @@
 //! Extractors for request bodies. A body is strict JSON of at most 8 MiB, and errors name the field, line and column.
 
 use super::error::HttpError;
-use super::json_types::SchemaTyped;
+use super::json_types::JsonSchemaAdapter;
 use crate::transport::connection_handler::{RequestResources, extract_rejection};
 use crate::transport::decoded_size;
 use crate::transport::gzip::RequestDecompressor;
@@ -135,7 +135,7 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
         ));
     }
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let value = serde_path_to_error::deserialize(SchemaTyped(&mut deserializer))
+    let value = serde_path_to_error::deserialize(JsonSchemaAdapter(&mut deserializer))
         .map_err(|error| to_field_error(truncate_middle(error.to_string())))?;
     deserializer.end().map_err(|error| Error::invalid("body", error.to_string()))?;
     Ok(value)

@@ -5,8 +5,8 @@
 //! - serde does not read an integer from `10.0`, although that is the same JSON number as `10`, and languages without
 //!   an integer type write it.
 //!
-//! serde has no attributes for either, so [`SchemaTyped`] wraps the deserializer, and everything through which a nested
-//! value is reached.
+//! serde has no attributes for either, so [`JsonSchemaAdapter`] wraps the deserializer, and everything through which a
+//! nested value is reached.
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;
@@ -16,13 +16,13 @@ const MIN_INEXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Behaves like the wrapped deserializer, visitor, seed or collection, except that it reads a struct only from an
 /// object, and presents whole numbers as integers.
-pub(super) struct SchemaTyped<T>(pub(super) T);
+pub(super) struct JsonSchemaAdapter<T>(pub(super) T);
 
 /// Implements methods of `Deserializer` that only wrap the visitor.
 macro_rules! wrap_visitor {
     ($($method:ident)+) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.0.$method(SchemaTyped(visitor))
+            self.0.$method(JsonSchemaAdapter(visitor))
         }
     )+};
 }
@@ -36,7 +36,7 @@ macro_rules! forward_methods {
     )+};
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for SchemaTyped<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for JsonSchemaAdapter<D> {
     type Error = D::Error;
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -45,7 +45,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for SchemaTyped<D> {
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_map(SchemaTyped(visitor))
+        self.0.deserialize_map(JsonSchemaAdapter(visitor))
     }
 
     wrap_visitor! {
@@ -67,7 +67,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for SchemaTyped<D> {
 }
 
 /// Has only the methods that serde_json calls.
-impl<'de, V: Visitor<'de>> Visitor<'de> for SchemaTyped<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for JsonSchemaAdapter<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -109,27 +109,27 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for SchemaTyped<V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
-        self.0.visit_some(SchemaTyped(deserializer))
+        self.0.visit_some(JsonSchemaAdapter(deserializer))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(SchemaTyped(entries))
+        self.0.visit_seq(JsonSchemaAdapter(entries))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
-        self.0.visit_map(SchemaTyped(entries))
+        self.0.visit_map(JsonSchemaAdapter(entries))
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for SchemaTyped<A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for JsonSchemaAdapter<A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_element_seed(SchemaTyped(seed))
+        self.0.next_element_seed(JsonSchemaAdapter(seed))
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for SchemaTyped<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for JsonSchemaAdapter<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
@@ -137,14 +137,14 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for SchemaTyped<A> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_value_seed(SchemaTyped(seed))
+        self.0.next_value_seed(JsonSchemaAdapter(seed))
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for SchemaTyped<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for JsonSchemaAdapter<S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
-        self.0.deserialize(SchemaTyped(deserializer))
+        self.0.deserialize(JsonSchemaAdapter(deserializer))
     }
 }

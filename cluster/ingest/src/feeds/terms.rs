@@ -22,16 +22,16 @@ struct Amount {
 
 /// What a variant costs.
 #[derive(Clone, Debug)]
-pub(super) struct Pricing {
+pub(super) struct VariantPrice {
     /// What a buyer pays now.
     current: Amount,
     /// The price without the reduction, if there is one.
     regular: Option<Amount>,
 }
 
-impl Pricing {
+impl VariantPrice {
     /// Returns the cheaper of two prices, either of which may be missing.
-    pub(super) fn lower(first: Option<Pricing>, second: Option<Pricing>) -> Option<Pricing> {
+    pub(super) fn lower(first: Option<VariantPrice>, second: Option<VariantPrice>) -> Option<VariantPrice> {
         first.into_iter().chain(second).min_by(|a, b| a.current.value.total_cmp(&b.current.value))
     }
 }
@@ -86,7 +86,7 @@ impl Stock {
 
 impl RowReader<'_> {
     /// Returns a row's price, or `None` if it has none that can be read.
-    pub(super) fn read_pricing(self, cells: &[String]) -> Option<Pricing> {
+    pub(super) fn read_price(self, cells: &[String]) -> Option<VariantPrice> {
         let price = self.read_amount(cells, FeedField::Price)?;
         let sale_price = self.read_amount(cells, FeedField::SalePrice);
         // Some generators of feeds write 0 where there is no sale.
@@ -95,10 +95,10 @@ impl RowReader<'_> {
             && self.is_sale_running(cells)
         {
             let currency = sale_price.currency.or(price.currency);
-            return Some(Pricing { current: Amount { currency, ..sale_price }, regular: Some(price) });
+            return Some(VariantPrice { current: Amount { currency, ..sale_price }, regular: Some(price) });
         }
         let regular = self.read_amount(cells, FeedField::CompareAtPrice).filter(|regular| regular.value > price.value);
-        Some(Pricing { current: price, regular })
+        Some(VariantPrice { current: price, regular })
     }
 
     fn read_amount(self, cells: &[String], field: FeedField) -> Option<Amount> {
@@ -162,12 +162,12 @@ impl RowReader<'_> {
     }
 
     /// Sets or removes the attributes of the price, unless the file has no column for it.
-    pub(super) fn set_pricing(self, offer: &mut Offer, pricing: Option<&Pricing>) {
+    pub(super) fn set_price(self, offer: &mut Offer, price: Option<&VariantPrice>) {
         if !self.columns.has(FeedField::Price) {
             return;
         }
-        let current = pricing.map(|pricing| &pricing.current);
-        let regular = pricing.and_then(|pricing| pricing.regular.as_ref());
+        let current = price.map(|price| &price.current);
+        let regular = price.and_then(|price| price.regular.as_ref());
         self.set_attribute(offer, "price", current.map_or("", |amount| &amount.text));
         self.set_attribute(offer, "regular_price", regular.map_or("", |amount| &amount.text));
         match current {

@@ -5,7 +5,7 @@
 use super::formats::FeedField;
 use super::header::{FeedColumns, cell_text};
 use super::offer::{Offer, RowReader};
-use super::terms::{Pricing, Stock};
+use super::terms::{Stock, VariantPrice};
 use super::{Cells, FeedContext, TableRows};
 use crate::entities::EntityRow;
 use crate::error::{IngestError, Result};
@@ -51,7 +51,7 @@ fn to_entity_row(reader: RowReader<'_>, line: u64, id: &str, offer: Result<Offer
 /// Adds what a variant's row says about the variant alone.
 fn set_variant_terms(reader: RowReader<'_>, offer: &mut Offer, cells: &[String]) {
     reader.set_codes(offer, Some(cells));
-    reader.set_pricing(offer, reader.read_pricing(cells).as_ref());
+    reader.set_price(offer, reader.read_price(cells).as_ref());
     reader.set_stock(offer, reader.read_stock(cells));
 }
 
@@ -163,12 +163,12 @@ fn summarize_variants(
     product_cells: &[String],
     variants: &[&[String]],
 ) -> Offer {
-    let pricing = variants.iter().map(|cells| reader.read_pricing(cells)).fold(None, Pricing::lower);
+    let price = variants.iter().map(|cells| reader.read_price(cells)).fold(None, VariantPrice::lower);
     let stock = variants.iter().map(|cells| reader.read_stock(cells)).fold(Stock::default(), Stock::combine);
     let only_variant = if let [only] = variants { Some(*only) } else { None };
     reader.set_options(&mut offer, product_cells, variants);
     reader.set_codes(&mut offer, only_variant);
-    reader.set_pricing(&mut offer, pricing.as_ref());
+    reader.set_price(&mut offer, price.as_ref());
     reader.set_stock(&mut offer, stock);
     offer
 }
@@ -225,7 +225,7 @@ struct ParentContent {
 pub(super) struct ParentIndex {
     parents: HashMap<String, Arc<ParentContent>>,
     /// The lowest price of each parent's variations. A parent has no price of its own.
-    lowest_prices: HashMap<String, Option<Pricing>>,
+    lowest_prices: HashMap<String, Option<VariantPrice>>,
     bytes: usize,
 }
 
@@ -239,7 +239,7 @@ impl ParentIndex {
             let Ok(cells) = record else { continue };
             match ParentRole::of_row(columns, &cells) {
                 ParentRole::Parent => index.add_parent(reader, &cells),
-                ParentRole::Variation(parent) => index.add_price(parent, reader.read_pricing(&cells)),
+                ParentRole::Variation(parent) => index.add_price(parent, reader.read_price(&cells)),
                 ParentRole::Standalone => {}
             }
             if index.bytes > MAX_PARENT_BYTES {
@@ -263,12 +263,12 @@ impl ParentIndex {
         }
     }
 
-    fn add_price(&mut self, parent: &str, pricing: Option<Pricing>) {
+    fn add_price(&mut self, parent: &str, price: Option<VariantPrice>) {
         if !self.lowest_prices.contains_key(parent) {
             self.bytes += PARENT_ENTRY_BYTES + parent.len();
         }
         let lowest = self.lowest_prices.entry(parent.to_owned()).or_default();
-        *lowest = Pricing::lower(lowest.take(), pricing);
+        *lowest = VariantPrice::lower(lowest.take(), price);
     }
 
     /// Reads a product or a variation. Returns `None` if it is left out.
@@ -302,8 +302,8 @@ impl ParentIndex {
                 set_variant_terms(reader, &mut offer, cells);
                 let references = parent_references(reader.columns, cells);
                 let prices = references.iter().filter_map(|reference| self.lowest_prices.get(reference).cloned());
-                if let Some(lowest) = prices.fold(None, Pricing::lower) {
-                    reader.set_pricing(&mut offer, Some(&lowest));
+                if let Some(lowest) = prices.fold(None, VariantPrice::lower) {
+                    reader.set_price(&mut offer, Some(&lowest));
                 }
                 reader.set_product(&mut offer, references.first().map_or("", String::as_str));
             }

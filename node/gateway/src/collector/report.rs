@@ -29,14 +29,15 @@ const MAX_SHOWN_NAMES: usize = 20;
 /// The time within which a node must respond, or its counts are left out.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often one kind of data was not used, and when that last happened.
 #[derive(Clone, Copy, Debug, Default)]
-struct RecentCount {
+struct UnusedDataCount {
     count: u64,
     last_seen_ms: i64,
 }
 
 /// The counts of one reason by name. `None` has those without a name, and those whose name was displaced.
-type CountsByName = BTreeMap<Option<String>, RecentCount>;
+type CountsByName = BTreeMap<Option<String>, UnusedDataCount>;
 
 /// What one node has not used since it started, as far as it has occurred again within the last day.
 #[derive(Debug, Default)]

@@ -54,7 +54,7 @@ pub struct UploadOptions {
     pub delimiter: Option<String>,
     /// Character encoding, such as `latin1`. Default: UTF-8, or UTF-16 if the file has its byte order mark.
     pub encoding: Option<String>,
-    pub quotes: Option<UploadQuotes>,
+    pub quotes: Option<UploadQuoteStyle>,
     /// Whether the first line of a CSV file names the columns. Default: true.
     pub has_header: Option<bool>,
     /// The column of each field: its name, its number counted from 1, or a JSON key with dots for nested keys.
@@ -92,7 +92,7 @@ pub enum UploadFormat {
 /// are ordinary characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum UploadQuotes {
+pub enum UploadQuoteStyle {
     Doubled,
     Backslash,
     None,

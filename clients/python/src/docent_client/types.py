@@ -1453,7 +1453,7 @@ UploadProgress = TypedDict(
 )
 
 
-UploadQuotes: TypeAlias = Literal["doubled", "backslash", "none"]
+UploadQuoteStyle: TypeAlias = Literal["doubled", "backslash", "none"]
 """
 How a quote is written inside a quoted field: `doubled` (the default) or after a `backslash`. With `none`, quotes
 are ordinary characters.
@@ -2285,7 +2285,7 @@ class UploadOptions(TypedDict):
     kind: NotRequired[ImportKind | None]
     map: NotRequired[dict[str, str]]
     """The column of each field: its name, its number counted from 1, or a JSON key with dots for nested keys."""
-    quotes: NotRequired[UploadQuotes | None]
+    quotes: NotRequired[UploadQuoteStyle | None]
     time_format: NotRequired[str | None]
     """Format of ambiguous timestamps in `strptime` syntax, such as `%d/%m/%Y %H:%M`."""
     timestamp_unit: NotRequired[UploadTimestampUnit | None]

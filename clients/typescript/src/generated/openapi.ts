@@ -4922,7 +4922,7 @@ export interface components {
         [key: string]: string;
       };
       /** @default null */
-      quotes?: null | components["schemas"]["UploadQuotes"];
+      quotes?: null | components["schemas"]["UploadQuoteStyle"];
       /**
        * @description Format of ambiguous timestamps in `strptime` syntax, such as `%d/%m/%Y %H:%M`.
        * @default null
@@ -4960,7 +4960,7 @@ export interface components {
      *     are ordinary characters.
      * @enum {string}
      */
-    UploadQuotes: "doubled" | "backslash" | "none";
+    UploadQuoteStyle: "doubled" | "backslash" | "none";
     /**
      * @description Body of `POST /v1/imports:preview` and `POST /v1/imports:start`.
      * @example {
@@ -5287,7 +5287,7 @@ export type UploadChunkRequest = components['schemas']['UploadChunkRequest'];
 export type UploadFormat = components['schemas']['UploadFormat'];
 export type UploadOptions = components['schemas']['UploadOptions'];
 export type UploadProgress = components['schemas']['UploadProgress'];
-export type UploadQuotes = components['schemas']['UploadQuotes'];
+export type UploadQuoteStyle = components['schemas']['UploadQuoteStyle'];
 export type UploadRequest = components['schemas']['UploadRequest'];
 export type UploadTimestampUnit = components['schemas']['UploadTimestampUnit'];
 export type UploadedFile = components['schemas']['UploadedFile'];

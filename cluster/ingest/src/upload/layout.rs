@@ -17,7 +17,7 @@ use crate::{IngestError, folders, ga4, nested};
 use bytes::Bytes;
 use docent_api::uploads::{
     ColumnUsage, ImportKind, MAX_FILE_NAME_BYTES, PreviewColumn, PreviewField, UploadFormat, UploadOptions,
-    UploadQuotes, UploadTimestampUnit, UploadedFile,
+    UploadQuoteStyle, UploadTimestampUnit, UploadedFile,
 };
 use docent_types::schema::RATING;
 use docent_types::{Error, Result, codec, event};
@@ -135,9 +135,9 @@ impl UploadLayout {
 
     fn quote_style(&self) -> QuoteStyle {
         match self.options.quotes {
-            None | Some(UploadQuotes::Doubled) => QuoteStyle::Doubled,
-            Some(UploadQuotes::Backslash) => QuoteStyle::Backslash,
-            Some(UploadQuotes::None) => QuoteStyle::None,
+            None | Some(UploadQuoteStyle::Doubled) => QuoteStyle::Doubled,
+            Some(UploadQuoteStyle::Backslash) => QuoteStyle::Backslash,
+            Some(UploadQuoteStyle::None) => QuoteStyle::None,
         }
     }
 

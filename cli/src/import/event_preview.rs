@@ -4,7 +4,9 @@ use crate::error::Result;
 use crate::{output, schema};
 use docent_client::ClusterClient;
 use docent_ingest::preview::PreviewedSource;
-use docent_ingest::rating_scale::{PREVIEW_EVENTS, ScaleAction, ScaleDeclaration, check_rating_scale, values_by_type};
+use docent_ingest::rating_scale::{
+    PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration, check_rating_scale, values_by_type,
+};
 use docent_ingest::row::ImportSource;
 use docent_proto::v1::Event;
 use docent_types::schema::{EventType, Schema};
@@ -29,9 +31,9 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     for (event_type, values) in values_by_type(source.preview_records()) {
         let note = match fetch_schema(cluster).await {
             Ok(schema) => match check_rating_scale(&schema, &event_type, &values) {
-                ScaleAction::Accept => None,
-                ScaleAction::Warn(text) => Some(text),
-                ScaleAction::Declare(declared) => {
+                RatingScaleAction::Accept => None,
+                RatingScaleAction::Warn(text) => Some(text),
+                RatingScaleAction::Declare(declared) => {
                     Some(declare_scale(cluster, schema, &event_type, declared, is_dry_run).await)
                 }
             },

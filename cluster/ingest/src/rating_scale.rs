@@ -25,7 +25,7 @@ pub fn values_by_type<'a>(events: impl Iterator<Item = &'a Event>) -> BTreeMap<S
 
 /// The action to take on the values seen for an event type.
 #[derive(Debug, PartialEq)]
-pub enum ScaleAction {
+pub enum RatingScaleAction {
     Accept,
     /// Import the events, and show this note.
     Warn(String),
@@ -34,36 +34,36 @@ pub enum ScaleAction {
 }
 
 /// Compares sampled values with the rating scale that the schema declares for their event type.
-pub fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> ScaleAction {
+pub fn check_rating_scale(schema: &Schema, event_type: &str, values: &[f32]) -> RatingScaleAction {
     // The values of other types are not ratings, but amounts such as seconds or prices.
     let Some(declared) = schema.types.get(event_type).filter(|declared| declared.is_conditional()) else {
-        return ScaleAction::Accept;
+        return RatingScaleAction::Accept;
     };
     let value_count = pluralize(values.len() as u64, "value");
     if let Some(scale) = declared.scale {
         return check_declared_scale(scale, event_type, values);
     }
     match RatingScale::infer_from_values(values.iter().copied()) {
-        None => ScaleAction::Warn(format!(
+        None => RatingScaleAction::Warn(format!(
             "the first {value_count} of {event_type} are not enough to infer a scale; the schema declares: {declared}"
         )),
         Some(scale) if (EventType { keep_days: None, ..declared.clone() }) != defaults::rating() => {
-            ScaleAction::Warn(format!(
+            RatingScaleAction::Warn(format!(
                 "{event_type} appears to range from {scale}, and no scale is declared; the schema declares: {declared}"
             ))
         }
         Some(scale) => {
             let rated = EventType::for_rating_scale(scale, declared.hides);
-            ScaleAction::Declare(Box::new(EventType { keep_days: declared.keep_days, ..rated }))
+            RatingScaleAction::Declare(Box::new(EventType { keep_days: declared.keep_days, ..rated }))
         }
     }
 }
 
 /// Warns if values are outside the declared scale, or seem to come from a smaller one.
-fn check_declared_scale(scale: RatingScale, event_type: &str, values: &[f32]) -> ScaleAction {
+fn check_declared_scale(scale: RatingScale, event_type: &str, values: &[f32]) -> RatingScaleAction {
     let outside = values.iter().filter(|value| !scale.contains(**value)).count();
     if outside > 0 {
-        return ScaleAction::Warn(format!(
+        return RatingScaleAction::Warn(format!(
             "{event_type} has values outside its scale, which is {scale}: {outside} of the first {}; declare another \
              one with `docent schema apply`",
             format_count(values.len() as u64)
@@ -73,11 +73,11 @@ fn check_declared_scale(scale: RatingScale, event_type: &str, values: &[f32]) ->
     let suggests_smaller_scale = values.len() >= MIN_VALUES_FOR_SCALE_WARNING
         && RatingScale::infer_from_values(values.iter().copied()).is_some_and(|inferred| inferred.max < scale.max);
     if !suggests_smaller_scale {
-        return ScaleAction::Accept;
+        return RatingScaleAction::Accept;
     }
     let value_count = pluralize(values.len() as u64, "value");
     let highest = values.iter().copied().fold(scale.min, f32::max);
-    ScaleAction::Warn(format!(
+    RatingScaleAction::Warn(format!(
         "the first {value_count} of {event_type} go up to {highest} only, and its scale is {scale}; if they use a \
          different scale, give them a type of their own with --type, and declare it"
     ))
@@ -128,23 +128,23 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_warns(action: ScaleAction, fragment: &str) {
-        assert!(matches!(&action, ScaleAction::Warn(text) if text.contains(fragment)), "{action:?}");
+    fn assert_warns(action: RatingScaleAction, fragment: &str) {
+        assert!(matches!(&action, RatingScaleAction::Warn(text) if text.contains(fragment)), "{action:?}");
     }
 
     #[test]
     fn an_undeclared_scale_is_inferred_if_the_values_suffice() {
         let schema = Schema::default();
-        let one_to_ten = ScaleAction::Declare(Box::new(rating_type(1.0, 10.0)));
+        let one_to_ten = RatingScaleAction::Declare(Box::new(rating_type(1.0, 10.0)));
         assert_eq!(check_rating_scale(&schema, RATING, &[7.0, 2.0]), one_to_ten);
-        let zero_to_one = ScaleAction::Declare(Box::new(rating_type(0.0, 1.0)));
+        let zero_to_one = RatingScaleAction::Declare(Box::new(rating_type(0.0, 1.0)));
         assert_eq!(check_rating_scale(&schema, RATING, &[0.0, 1.0, 1.0]), zero_to_one);
         assert_warns(check_rating_scale(&schema, RATING, &[1.0]), "not enough to infer");
     }
 
     #[test]
     fn the_values_of_a_purchase_are_not_taken_for_ratings() {
-        assert_eq!(check_rating_scale(&Schema::default(), "purchase", &[7.0, 2.0]), ScaleAction::Accept);
+        assert_eq!(check_rating_scale(&Schema::default(), "purchase", &[7.0, 2.0]), RatingScaleAction::Accept);
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn values_outside_the_declared_scale_cause_a_warning() {
         let schema = schema_with_scale(1.0, 5.0);
-        assert_eq!(check_rating_scale(&schema, RATING, &[4.0, 2.0]), ScaleAction::Accept);
+        assert_eq!(check_rating_scale(&schema, RATING, &[4.0, 2.0]), RatingScaleAction::Accept);
         assert_warns(check_rating_scale(&schema, RATING, &[9.0, 2.0]), "1 of the first 2;");
     }
 
@@ -167,6 +167,6 @@ mod tests {
         let values = [3.0, 5.0, 4.0, 1.0, 2.0, 5.0, 5.0, 4.0, 3.0, 5.0];
         assert_warns(check_rating_scale(&schema, RATING, &values), "go up to 5 only");
         // Fewer values may all be low by chance.
-        assert_eq!(check_rating_scale(&schema, RATING, &values[..9]), ScaleAction::Accept);
+        assert_eq!(check_rating_scale(&schema, RATING, &values[..9]), RatingScaleAction::Accept);
     }
 }

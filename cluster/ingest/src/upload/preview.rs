@@ -14,7 +14,7 @@ use crate::file::InputFile;
 use crate::messages::{format_count, pluralize};
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
-use crate::rating_scale::{self, PREVIEW_EVENTS, ScaleAction, ScaleDeclaration};
+use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
 use crate::row::{ImportEntity, ImportSource, SourceRow};
 use bytes::Bytes;
 use docent_api::uploads::{
@@ -218,9 +218,9 @@ impl PreviewBuilder<'_> {
         let events = self.summarize(&source, rows);
         for (event_type, values) in rating_scale::values_by_type(events.iter()) {
             match rating_scale::check_rating_scale(self.schema, &event_type, &values) {
-                ScaleAction::Accept => {}
-                ScaleAction::Warn(note) => self.preview.notes.push(note),
-                ScaleAction::Declare(inferred) => {
+                RatingScaleAction::Accept => {}
+                RatingScaleAction::Warn(note) => self.preview.notes.push(note),
+                RatingScaleAction::Declare(inferred) => {
                     self.preview.notes.push(ScaleDeclaration::Planned.describe(&event_type, &inferred));
                     self.inferred_types.insert(event_type, *inferred);
                 }

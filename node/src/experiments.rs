@@ -33,14 +33,14 @@ const SWEEP_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_USERS_PER_PROPOSAL: usize = 1_000;
 
 /// The latest count of one experiment. The lock is held while the next one is computed.
-type CountSlot = Arc<tokio::sync::Mutex<Option<CachedCount>>>;
+type CountSlot = Arc<tokio::sync::Mutex<Option<CachedExperimentCounts>>>;
 
 /// A shard's latest count of each experiment.
 #[derive(Debug, Default)]
 pub(crate) struct ExperimentCountCache(parking_lot::Mutex<BTreeMap<ExperimentId, CountSlot>>);
 
 #[derive(Debug)]
-struct CachedCount {
+struct CachedExperimentCounts {
     counts: ExperimentCounts,
     /// The state of the shard and of the schema that was counted.
     log_index: u64,
@@ -107,7 +107,7 @@ impl ExperimentCounter<'_> {
 
             let cost = clock.monotonic().saturating_sub(started_at) * COUNT_COST_FACTOR;
             let paid_until = cached.as_ref().map_or(started_at, |cached| cached.paid_until.max(started_at)) + cost;
-            *cached = Some(CachedCount {
+            *cached = Some(CachedExperimentCounts {
                 counts: counts.clone(),
                 log_index,
                 schema_revision: schema.revision,

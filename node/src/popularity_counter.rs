@@ -15,7 +15,7 @@ use chunks::EncodedCounts;
 use count::CountRules;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
-use docent_proto::internal::statistics::ShardCounts;
+use docent_proto::internal::statistics::ShardStatistics;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;
@@ -314,12 +314,12 @@ impl ShardPopularity {
     }
 
     /// Returns the numbers of users and events at the latest count, or `None` before the first. `now` is monotonic.
-    pub(crate) fn shard_counts(&self, now: Duration) -> Result<Option<ShardCounts>> {
+    pub(crate) fn shard_statistics(&self, now: Duration) -> Result<Option<ShardStatistics>> {
         let latest = self.latest.lock();
         if latest.input.is_none() {
             return Ok(None);
         }
-        Ok(Some(ShardCounts {
+        Ok(Some(ShardStatistics {
             users: latest.user_count,
             events: latest.counts.event_count()?,
             items: 0,

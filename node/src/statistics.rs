@@ -4,7 +4,7 @@
 use crate::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
 use bytes::Bytes;
 use docent_gateway::Gateway;
-use docent_proto::internal::statistics::{NodeStatistics, ShardCounts};
+use docent_proto::internal::statistics::{NodeStatistics, ShardStatistics};
 use docent_rpc::RpcHandler;
 use docent_runtime::{Clock, Deadline};
 use docent_types::{Result, codec};
@@ -24,7 +24,7 @@ impl StatisticsService {
         let mut shards = Vec::new();
         for replica in self.replicas.owning_slots() {
             if replica.group.status().is_leader()
-                && let Some(counts) = self.shard_counts(&replica)?
+                && let Some(counts) = self.shard_statistics(&replica)?
             {
                 shards.push((replica.shard_id, counts));
             }
@@ -32,11 +32,11 @@ impl StatisticsService {
         Ok(NodeStatistics { traffic: self.gateway.traffic_history(), shards })
     }
 
-    fn shard_counts(&self, replica: &LocalReplica) -> Result<Option<ShardCounts>> {
+    fn shard_statistics(&self, replica: &LocalReplica) -> Result<Option<ShardStatistics>> {
         match &replica.state {
-            ReplicaState::Users(users) => users.popularity.shard_counts(self.clock.monotonic()),
+            ReplicaState::Users(users) => users.popularity.shard_statistics(self.clock.monotonic()),
             ReplicaState::Items(items) => {
-                Ok(Some(ShardCounts { items: items.serving.visible_count(), ..ShardCounts::default() }))
+                Ok(Some(ShardStatistics { items: items.serving.visible_count(), ..ShardStatistics::default() }))
             }
         }
     }

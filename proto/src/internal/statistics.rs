@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 pub struct NodeStatistics {
     pub traffic: TrafficHistory,
     /// The shards that the node leads. A user shard is left out until it has been counted there.
-    pub shards: Vec<(ShardId, ShardCounts)>,
+    pub shards: Vec<(ShardId, ShardStatistics)>,
 }
 
 /// The size of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardCounts {
+pub struct ShardStatistics {
     /// The number of users who have events.
     pub users: u64,
     /// The number of stored events.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_api::overview::{DataCounts, Overview, Traffic};
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::statistics::{NodeStatistics, ShardCounts};
+use docent_proto::internal::statistics::{NodeStatistics, ShardStatistics};
 use docent_runtime::Deadline;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::ClusterMetadata;
@@ -27,7 +27,7 @@ const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct ClusterStatistics {
     traffic: TrafficHistory,
-    shards: BTreeMap<ShardId, ShardCounts>,
+    shards: BTreeMap<ShardId, ShardStatistics>,
     unreachable_nodes: Vec<NodeId>,
 }
 

@@ -6,7 +6,9 @@ use docent_types::schema::collector::{CollectorMapping, normalize_event_name};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// Each event type with the tracked events that have it. Those that start with a verb are from version 1.
+/// The default mapping: each Docent event type, with the names of the Segment events that are stored as that type.
+/// Version 2 of Segment's specification puts the verb last ("Product Viewed"). The names with the verb first ("Viewed
+/// Product") are from version 1.
 const ECOMMERCE_EVENTS: &[(&str, &[&str])] = &[
     ("impression", &["Product List Viewed", "Product List Filtered", "Viewed Product Category"]),
     ("click", &["Product Clicked", "Clicked Product"]),

@@ -92,7 +92,9 @@ impl ClientContext for KafkaContext {
 }
 
 impl ConsumerContext for KafkaContext {
-    /// Only records the step, so that the consumer can finish its batches before it hands the partitions back.
+    /// Called during `poll` when the consumer group assigns or revokes partitions. The change is not applied here, but
+    /// stored for [`KafkaContext::take_rebalance`], so that the connector can first store the records that it has read
+    /// and commit their offsets. A consumer that is closing gives up its partitions at once.
     fn rebalance(&self, consumer: &KafkaConsumer, step: RDKafkaRespErr, partitions: &mut TopicPartitionList) {
         if self.is_closing.load(Ordering::Relaxed) {
             if let Err(error) = consumer.unassign() {

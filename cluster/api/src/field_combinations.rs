@@ -65,7 +65,9 @@ fn count_or_share() -> Value {
     any_of([all_of([has("count"), lacks(&["share"])]), all_of([has("share"), lacks(&["count"])])])
 }
 
-/// Mirrors [`crate::cluster::ChangePlacementRequest::into_change`].
+/// Returns a JSON Schema that says which of `node`, `shard`, `from` and `to` each placement action requires and
+/// forbids. The server enforces the same rules in [`crate::cluster::ChangePlacementRequest::into_change`], so change
+/// both together.
 fn fields_of_each_placement_action() -> Value {
     let has_one_shard = has_matching("shard", json!({"type": "string", "pattern": patterns::shard()}));
     any_of([

@@ -82,7 +82,8 @@ fn fields_of_each_placement_action() -> Value {
     ])
 }
 
-/// Mirrors `docent_types::api_key::ApiKey::validate`.
+/// Returns a JSON Schema that requires roles for a secret key, and allows origins, scenarios and attributes only for
+/// the other kinds. The server enforces the same rules in `docent_types::api_key::ApiKey::validate`.
 fn fields_of_each_kind_of_key() -> Value {
     let is_empty = |field| if_present(field, json!({"maxItems": 0}));
     any_of([

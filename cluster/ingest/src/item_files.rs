@@ -27,12 +27,16 @@ pub enum ItemFormat {
 /// A file of items whose format is known. It can be opened several times.
 #[derive(Clone, Debug)]
 pub enum ItemFile {
-    /// JSON Lines or Parquet.
+    /// A JSON Lines or Parquet file, whose rows are read as JSON objects with one item each.
     Objects(InputFile),
+    /// A CSV file with one item on each line.
     Table(InputFile),
+    /// A CSV file in the format of a shop system or a product feed.
     FeedTable(InputFile, &'static FeedFormat),
+    /// A product feed in XML.
     FeedXml(InputFile, &'static FeedFormat),
-    /// All tables with one line per property, because one item's properties may span several files.
+    /// The CSV files in which each line sets one property of one item. They are read together as one source, because
+    /// the properties of an item may be spread over several files.
     Properties(Vec<(InputFile, ColumnMapping)>),
 }
 

@@ -2,8 +2,8 @@
 
 use crate::commands::{
     audience, backup, completions, connect, data_dir, data_key, data_quality, demo, evaluate, experiments, export,
-    features, generate, import, imports, items, jobs, keys, member, models, placement, profile, purge, recommend,
-    recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    features, generate, import, imports, items, jobs, keys, manpages, member, models, placement, profile, purge,
+    recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -164,6 +164,8 @@ enum CliCommand {
     Profile(profile::ProfileCommand),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
+    /// Write a manual page for every command
+    Manpages(manpages::ManpagesArgs),
 }
 
 /// Parses the process's command line, runs the command and returns the exit code.
@@ -259,6 +261,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Generate(args) => generate::run(&args),
         CliCommand::Profile(command) => profile::run(flags, &command),
         CliCommand::Completions(args) => completions::run(&args),
+        CliCommand::Manpages(args) => manpages::run(&args),
     }
 }
 

@@ -30,7 +30,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Operate a cluster", &["status", "keys", "nodes", "shards", "verify", "purge", "data-dir", "backup", "recover"]),
-    ("Set up your shell", &["profile", "completions"]),
+    ("Set up your shell", &["profile", "completions", "manpages"]),
 ];
 
 /// Replaces the flat list of subcommands on the help page of `root` with the grouped one.

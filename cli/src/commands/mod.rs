@@ -21,6 +21,7 @@ pub mod imports;
 pub mod items;
 pub mod jobs;
 pub mod keys;
+pub mod manpages;
 pub mod member;
 pub mod models;
 pub mod placement;

@@ -89,6 +89,18 @@ fn completion_scripts_name_commands_and_flags() {
 }
 
 #[test]
+fn nested_commands_have_manual_pages_with_their_own_flags_before_the_global_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = docent(dir.path(), &["manpages", "--out", "man/man1"]);
+    assert!(output.status.success(), "{}", stderr(&output));
+    let read_page = |name: &str| std::fs::read_to_string(dir.path().join("man/man1").join(name)).unwrap();
+    assert!(read_page("docent.1").contains(r"docent\-token(1)"));
+    let page = read_page("docent-token-create.1");
+    let (own_part, global_part) = page.split_once("GLOBAL OPTIONS").unwrap();
+    assert!(own_part.contains(r"\-\-secret\-file") && global_part.contains(r"\-\-ca\-file"), "{page}");
+}
+
+#[test]
 fn a_file_that_is_empty_or_missing_is_named() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("empty.csv"), "").unwrap();

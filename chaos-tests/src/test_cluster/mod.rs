@@ -162,7 +162,7 @@ pub fn docent_binary() -> Result<PathBuf> {
     let found = current_exe.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
     found.with_context(|| {
         format!(
-            "no docent binary beside {}: run `cargo build -p docent` with the same profile first",
+            "no docent binary beside {}: install both in one directory, or build both with the same profile",
             current_exe.display()
         )
     })

@@ -6,10 +6,12 @@ mod check;
 mod list;
 mod output;
 mod run;
+mod shell_files;
 mod sim;
 mod suite;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str = "Exit codes: 0 passed; 1 a checker failed or was inconclusive, or the run was vacuous; \
@@ -50,6 +52,17 @@ enum ChaosCommand {
     Replay(run::ReplayArgs),
     /// Run many simulation seeds, then every local scenario once
     Suite(suite::SuiteArgs),
+    /// Print a shell completion script
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a manual page for every command
+    Manpages {
+        /// Directory for the pages; it is created if necessary
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+    },
 }
 
 /// The verdict of a command that ran to completion.
@@ -95,6 +108,8 @@ fn main() -> ExitCode {
         ChaosCommand::Check(check) => check::check(&check, args.output),
         ChaosCommand::Replay(replay) => run::replay(&replay, args.output),
         ChaosCommand::Suite(suite) => suite::suite(&suite, args.output),
+        ChaosCommand::Completions { shell } => shell_files::print_completions(shell),
+        ChaosCommand::Manpages { out } => shell_files::write_manpages(&out),
     };
     match result {
         Ok(CommandVerdict::Passed) => ExitCode::SUCCESS,

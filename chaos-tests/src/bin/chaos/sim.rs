@@ -15,7 +15,11 @@ pub(crate) fn sim_binary() -> Result<PathBuf> {
     if path.is_file() {
         return Ok(path);
     }
-    bail!("there is no {}: run `cargo build --release -p docent-sim` first", path.display())
+    bail!(
+        "there is no {}. The simulator is not part of the packages: run `make programs` in a checkout, and use \
+         target/release/docent-chaos",
+        path.display()
+    )
 }
 
 /// The summary that a batch prints as its last line.

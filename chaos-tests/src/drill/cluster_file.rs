@@ -5,12 +5,12 @@
 //! ca_file = "ca.pem"
 //! key_file = "admin.key"
 //!
-//! [commands]                                           # for every member without one of its own; {name} and {host} are put in
-//! kill = "ssh {host} systemctl kill -s KILL docent-{name}"
-//! pause = "ssh {host} systemctl kill -s STOP docent-{name}"
-//! resume = "ssh {host} systemctl kill -s CONT docent-{name}"
-//! stop = "ssh {host} systemctl stop docent-{name}"
-//! start = "ssh {host} systemctl start docent-{name}"
+//! [commands]                                           # for every member without one of its own
+//! kill = "ssh {host} 'systemctl kill -s KILL docent-{role} && systemctl stop docent-{role}'"
+//! pause = "ssh {host} systemctl kill -s STOP docent-{role}"
+//! resume = "ssh {host} systemctl kill -s CONT docent-{role}"
+//! stop = "ssh {host} systemctl stop docent-{role}"
+//! start = "ssh {host} systemctl start docent-{role}"
 //!
 //! [[members]]
 //! name = "node-1"
@@ -52,7 +52,8 @@ pub struct ClusterFile {
     pub members: Vec<MemberEntry>,
 }
 
-/// The shell commands that control a process. The placeholders `{name}`, `{host}` and `{pid}` are substituted.
+/// The shell commands that control a process. The placeholders `{name}`, `{role}` (`node` or `coordinator`), `{host}`
+/// and `{pid}` are substituted.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProcessCommands {
@@ -157,7 +158,12 @@ impl ClusterFile {
     pub fn command(&self, member: &MemberEntry, pick: fn(&ProcessCommands) -> &Option<String>) -> Option<String> {
         let text = pick(&member.commands).as_ref().or(pick(&self.commands).as_ref())?;
         let pid = member.pid().map_or_else(|_| String::new(), |pid| pid.to_string());
-        Some(text.replace("{name}", &member.name.to_string()).replace("{host}", &member.host).replace("{pid}", &pid))
+        let command = text
+            .replace("{name}", &member.name.to_string())
+            .replace("{role}", member.name.role.name())
+            .replace("{host}", &member.host)
+            .replace("{pid}", &pid);
+        Some(command)
     }
 }
 
@@ -191,11 +197,11 @@ mod tests {
 
     #[test]
     fn a_members_own_commands_override_the_defaults() {
-        let text = "[commands]\nkill = \"ssh {host} kill {name}\"\nstart = \"run {name}\"\n\
+        let text = "[commands]\nkill = \"ssh {host} kill {name} {role}\"\nstart = \"run {name}\"\n\
                     [[members]]\nname = \"node-1\"\nhost = \"h1\"\nquery = \"h1:7501\"\ncommands = { start = \"mine\" }\n";
         let cluster = ClusterFile::parse(text).unwrap();
         let command_for = |pick| cluster.command(&cluster.members[0], pick);
-        assert_eq!(command_for(|commands| &commands.kill).as_deref(), Some("ssh h1 kill node-1"));
+        assert_eq!(command_for(|commands| &commands.kill).as_deref(), Some("ssh h1 kill node-1 node"));
         assert_eq!(
             (command_for(|commands| &commands.start).as_deref(), command_for(|commands| &commands.pause)),
             (Some("mine"), None)

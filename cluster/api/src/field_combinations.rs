@@ -29,7 +29,8 @@ pub(crate) fn add_to(schemas: &mut Value) {
     }
 }
 
-/// Mirrors `docent_types::list_kind::SubjectFields`.
+/// Returns a JSON Schema that says which fields each kind of list requires and forbids. The server enforces the same
+/// rules in `docent_types::list_kind::SubjectFields`.
 fn fields_of_each_list() -> Value {
     let has_user = any_of([has("user_id"), has("session_id")]);
     let user_or_basket = any_of([

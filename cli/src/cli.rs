@@ -1,9 +1,11 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
+use crate::build_info;
 use crate::commands::{
     audience, backup, completions, connect, data_dir, data_key, data_quality, demo, evaluate, experiments, export,
     features, generate, import, imports, items, jobs, keys, manpages, member, models, placement, profile, purge,
-    recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, users, verify,
+    recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade, users,
+    verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -15,20 +17,11 @@ use docent_api::errors::ErrorResponse;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The text of `--version`. It marks demo builds and builds with planted bugs, so that neither is used in production.
-const VERSION: &str = if docent_types::sabotage::IS_BUILT_IN {
-    concat!(env!("CARGO_PKG_VERSION"), " SABOTAGE (breaks its promises on purpose; used to test the checkers)")
-} else if cfg!(unoptimised) {
-    concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build: not for production or measuring; use `make build`)")
-} else {
-    env!("CARGO_PKG_VERSION")
-};
-
 /// A recommender you run like a database: one binary, several machines, no other servers.
 #[derive(Debug, Parser)]
 #[command(
     name = "docent",
-    version = VERSION,
+    version = build_info::version_text(),
     after_help = "Exit codes: 0 success, 1 failed, 2 wrong usage, 3 cluster unreachable or not ready, \
                   4 too many rejected lines."
 )]
@@ -71,6 +64,9 @@ enum CliCommand {
     Shards(placement::ShardsCommand),
     /// Inspect shards that permanently lost quorum, and recover them from a surviving replica
     Recover(recover::RecoverArgs),
+    /// Show the members' versions, or finalize an upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Compare the replicas of every shard by digest
     Verify(verify::VerifyArgs),
     /// Remove erased and deleted personal data from the files of all nodes
@@ -198,7 +194,7 @@ fn run_in_runtime(cli: Cli) -> Result<()> {
         CliCommand::Up(_) | CliCommand::Demo(_) | CliCommand::Coordinator(_) | CliCommand::Node(_)
     );
     if cfg!(unoptimised) && is_server {
-        output::print_note(format!("docent {VERSION}"));
+        output::print_note(format!("docent {}", build_info::version_text()));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}")))?;
@@ -223,6 +219,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,
         CliCommand::Shards(command) => placement::run_shards(flags, &command).await,
         CliCommand::Recover(args) => recover::run(flags, &args).await,
+        CliCommand::Upgrade(command) => upgrade::run(flags, &command).await,
         CliCommand::Verify(args) => verify::run(flags, &args).await,
         CliCommand::Purge(args) => purge::run(flags, &args).await,
         CliCommand::DataDir(command) => data_dir::run(flags, &command),

@@ -29,7 +29,10 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "scenario",
         ],
     ),
-    ("Operate a cluster", &["status", "keys", "nodes", "shards", "verify", "purge", "data-dir", "backup", "recover"]),
+    (
+        "Operate a cluster",
+        &["status", "keys", "nodes", "shards", "upgrade", "verify", "purge", "data-dir", "backup", "recover"],
+    ),
     ("Set up your shell", &["profile", "completions", "manpages"]),
 ];
 

@@ -24,9 +24,11 @@
 //! | [`backup`] | creating, verifying and restoring backups |
 //! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
 //! | [`generate`] | the deterministic data generator |
+//! | `build_info` | the version, commit and format of this binary |
 //! | [`local`] | the local cluster of `docent up` and `docent demo` |
 
 pub mod backup;
+mod build_info;
 pub mod cli;
 pub mod commands;
 pub mod erasures;

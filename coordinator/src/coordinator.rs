@@ -84,7 +84,7 @@ impl Coordinator {
         let port = LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors));
         let issuer = Arc::new(CertificateIssuer::load(&settings, &platform)?);
         let coordinator = Coordinator::open(settings, &issuer, &platform, &supervisor).await?;
-        coordinator.serve(port, issuer, platform.clock, metrics)?;
+        coordinator.serve(port, issuer, platform, metrics)?;
         let maintain_membership =
             coordinator.coordinator_peers.clone().maintain_membership(coordinator.group.clone(), supervisor.clone());
         supervisor.spawn("coordinator admission", OnExit::FatalIfFailed, maintain_membership);
@@ -141,6 +141,7 @@ impl Coordinator {
 
         let identity = Arc::new(ProcessIdentity::new(platform.clock.clone()));
         let metadata = storage.state_machine.watch().borrow().clone();
+        identity.raise_cluster_format(metadata.format());
         issuer.renew_own(identity.tls(), &metadata.admission)?;
         identity.set_cluster(cluster)?;
         identity.set_node(settings.node_id())?;
@@ -214,9 +215,10 @@ impl Coordinator {
         &self,
         port: LimitedListener,
         issuer: Arc<CertificateIssuer>,
-        clock: Arc<dyn Clock>,
+        platform: Platform,
         metrics: Option<MetricsExporter>,
     ) -> Result<()> {
+        let Platform { clock, build, .. } = platform;
         let proposer = CommandProposer::new(self.group.clone());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
@@ -240,6 +242,8 @@ impl Coordinator {
         let identity = self.coordinator_peers.client.identity().clone();
         let certificates = issuer.clone().maintain(identity.tls().clone(), self.state_machine.clone());
         self.supervisor.spawn_cancellable("certificates", OnExit::Fatal, certificates);
+        let format_check = crate::upgrades::enforce_cluster_format(identity.clone(), self.watch_metadata());
+        self.supervisor.spawn_cancellable("cluster format", OnExit::Fatal, format_check);
         let metrics_endpoint = metrics.map(|metrics| self.metrics_endpoint(metrics, clock.clone()));
         RpcServer::new(self.supervisor.clone(), identity, handlers, Some(self.multi_raft.clone())).serve(
             port,
@@ -260,11 +264,13 @@ impl Coordinator {
             interval,
             rotation,
             issuer,
+            build: build.clone(),
         };
         let supervisor = &self.supervisor;
         supervisor.spawn("coordinator plan", OnExit::Fatal, reconciler.run(supervisor.clone()));
         let heartbeats = send_heartbeats(
             local_id,
+            build,
             proposer,
             self.coordinator_peers.client.clone(),
             heartbeat_interval,
@@ -375,6 +381,7 @@ fn open_storage(
     let dir = CoordinatorDataDir::open(platform.disk.as_ref(), &settings.data_dir, cluster, settings.id)?;
     let replica_id = dir.load_or_create_replica_id(platform.disk.as_ref(), settings.id)?;
     let state_machine = MetadataStateMachine::open(platform.disk.clone(), dir.metadata_file())?;
+    state_machine.read(|state| state.metadata().check_format_is_supported())?;
     let options = docent_journal::JournalOptions {
         segment_bytes_max: settings.journal.segment_bytes_max,
         cache_bytes_max: settings.journal.cache_bytes_max,

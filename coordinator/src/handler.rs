@@ -164,6 +164,7 @@ impl CoordinatorHandler {
             CoordinatorRequest::CheckReplicaLogs { node, logs } => self.check_replica_logs(node, &logs),
             CoordinatorRequest::Handshake(request) => self.handshake(request, deadline).await,
             CoordinatorRequest::ListProblems => self.problems(),
+            CoordinatorRequest::FinalizeUpgrade => self.finalize_upgrade(deadline).await,
             CoordinatorRequest::StartPurge => {
                 self.propose_update(CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms() }, deadline).await
             }
@@ -302,6 +303,13 @@ impl CoordinatorHandler {
             peer_record: coordinator_join::confirmed_peer_record(group, request.replica, deadline.remaining() / 2)
                 .await,
         }))
+    }
+
+    async fn finalize_upgrade(&self, deadline: Deadline) -> Result<CoordinatorResponse> {
+        self.propose(CoordinatorCommand::FinalizeUpgrade, deadline).await?;
+        let format = self.leader_view.with_state(|state| state.metadata().format());
+        tracing::info!(format, "an operator finalized the upgrade");
+        Ok(CoordinatorResponse::ClusterFormat(format))
     }
 
     fn problems(&self) -> Result<CoordinatorResponse> {
@@ -535,6 +543,11 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
     let metadata = state.metadata();
     let mut commands = Vec::new();
 
+    if let Some(build) = &heartbeat.build {
+        build.validate()?;
+        commands.extend(crate::upgrades::build_change(metadata, node, build));
+    }
+
     // A heartbeat lists everything that the node has staged, so whatever it omits has been unloaded.
     for model in metadata.models.values() {
         let shards: Vec<ShardId> = model
@@ -650,6 +663,7 @@ fn request_name(request: &CoordinatorRequest) -> &'static str {
         CoordinatorRequest::Handshake(_) => "handshake",
         CoordinatorRequest::ListProblems => "problems",
         CoordinatorRequest::StartPurge => "start_purge",
+        CoordinatorRequest::FinalizeUpgrade => "finalize_upgrade",
         CoordinatorRequest::ReportPurge { .. } => "report_purge",
         CoordinatorRequest::ReportBackups(_) => "report_backups",
         CoordinatorRequest::SetSchema(_) => "set_schema",

@@ -21,6 +21,7 @@
 //! | `coordinator_join` | bootstrapping the group and admitting empty coordinators |
 //! | `certificates` | issuing certificates to nodes, and renewing the coordinator's own |
 //! | `secret_rotation` | deciding the next step of a rotation of the cluster secret (pure) |
+//! | `upgrades` | recording the members' binaries, and enforcing the cluster's format |
 //! | [`settings`] | a coordinator's settings |
 //! | `data_dir`, `state_file` | the data directory and its checksummed files |
 //! | [`coordinator`] | startup, shutdown and recovery |
@@ -48,6 +49,7 @@ pub mod settings;
 mod splits;
 mod state_file;
 pub mod state_machine;
+mod upgrades;
 
 pub use coordinator::Coordinator;
 pub use settings::CoordinatorSettings;

@@ -138,7 +138,7 @@ fn plan_study_step(metadata: &ClusterMetadata, state: &StudyState, now_ms: i64) 
 }
 
 /// Reassigns the running job if its driver is down, or fails its attempt if it has stalled. If no job is running,
-/// starts the oldest one that is due, unless shards are waiting to be split.
+/// starts the oldest one that is due, unless shards are waiting to be split or the nodes are being upgraded.
 fn plan_job_assignment(
     policy: &PlannerPolicy,
     metadata: &ClusterMetadata,
@@ -151,7 +151,9 @@ fn plan_job_assignment(
     };
     if let Some(job) = metadata.jobs.values().find(|job| job.state == JobState::Running) {
         let driver = job.driver.filter(|&driver| metadata.is_node_alive(driver));
-        let Some(driver) = driver else { return assign(job) };
+        let Some(driver) = driver else {
+            return if metadata.has_nodes_of_different_formats() { None } else { assign(job) };
+        };
         let stalled_for = liveness.time_without_progress(job, now);
         return (stalled_for > policy.job_stall_timeout).then(|| CoordinatorCommand::FailJobAttempt {
             attempt: JobAttempt { job: job.id, epoch: job.epoch, driver },
@@ -159,7 +161,7 @@ fn plan_job_assignment(
             is_retryable: true,
         });
     }
-    if !metadata.shard_splits.is_empty() {
+    if !metadata.shard_splits.is_empty() || metadata.has_nodes_of_different_formats() {
         return None;
     }
     let is_due =

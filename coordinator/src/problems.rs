@@ -46,6 +46,7 @@ pub(crate) fn detect(
             .filter(|(_, limits)| !limits.is_empty())
             .map(|(node, limits)| limit_reached_problem(node, limits)),
     );
+    problems.extend(crate::upgrades::problem(metadata));
     problems.extend(undeclared_types_problem(metadata, liveness));
     for keyspace in [Keyspace::Users, Keyspace::Items] {
         problems.extend(split_advice(policy, metadata, liveness, keyspace));

@@ -14,6 +14,7 @@ use docent_rpc::{GrpcPeerClient, PeerClient};
 use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
+use docent_types::upgrade::BuildInfo;
 use docent_types::{NodeId, Result, codec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub(crate) struct ClusterReconciler {
     pub(crate) interval: Duration,
     pub(crate) issuer: Arc<CertificateIssuer>,
     pub(crate) rotation: SecretRotation,
+    /// The binary that this coordinator runs.
+    pub(crate) build: BuildInfo,
 }
 
 impl ClusterReconciler {
@@ -80,12 +83,10 @@ impl ClusterReconciler {
         self.compensate_for_pause(now);
         let due = self.leader_view.with_state_and_liveness(|state, liveness| {
             liveness.observe_metadata(state.metadata(), now);
-            let mut due = planner::next_commands(
-                &self.policy,
-                state,
-                liveness,
-                PlanTime { monotonic: now, wall_ms: self.clock.now_ms() },
-            );
+            // A new cluster gets its format before it is bootstrapped, and so before any node can join.
+            let mut due = crate::upgrades::leader_commands(state.metadata(), self.policy.local_id, &self.build);
+            let time = PlanTime { monotonic: now, wall_ms: self.clock.now_ms() };
+            due.extend(planner::next_commands(&self.policy, state, liveness, time));
             due.extend(self.rotation.next_command(state.metadata(), liveness));
             due
         });
@@ -135,6 +136,7 @@ impl ClusterReconciler {
 /// Sends a heartbeat to the leader every `interval` until shutdown.
 pub(crate) async fn send_heartbeats(
     local_id: NodeId,
+    build: BuildInfo,
     proposer: CommandProposer,
     peers: GrpcPeerClient,
     interval: Duration,
@@ -150,7 +152,7 @@ pub(crate) async fn send_heartbeats(
         let status = proposer.group().status();
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
         let certificate = peers.identity().tls().certificate_status();
-        let heartbeat = Heartbeat { node: local_id, certificate, ..Heartbeat::default() };
+        let heartbeat = Heartbeat { node: local_id, build: Some(build.clone()), certificate, ..Heartbeat::default() };
         let body = codec::encode(&CoordinatorRequest::Heartbeat(heartbeat));
         let deadline = Deadline::after(interval);
         let result = tokio::select! {

@@ -270,12 +270,12 @@ mod tests {
         let machine = machine(&disk());
         let newer = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION + 1, 0])) };
         assert!(matches!(machine.apply(vec![newer], applied_at(1)), Err(StateMachineError::Unsupported { .. })));
-        let unknown = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 120])) };
+        let unknown = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::BASE_FORMAT, 120])) };
         assert!(
             matches!(machine.apply(vec![unknown], applied_at(1)), Err(StateMachineError::Unsupported { .. })),
             "an unknown command should be reported as unsupported"
         );
-        let garbage = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::FORMAT_VERSION, 0xff])) };
+        let garbage = Entry { index: 1, term: 1, payload: Some(Bytes::from_static(&[codec::BASE_FORMAT, 0xff])) };
         assert!(matches!(machine.apply(vec![garbage], applied_at(1)), Err(StateMachineError::Corrupt { .. })));
     }
 

@@ -20,6 +20,7 @@ use docent_types::health::HealthProblem;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::PlacementChange;
 use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::upgrade::BuildInfo;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -343,6 +344,9 @@ fn read_token(path: &std::path::Path) -> Result<String> {
 
 /// Watches the cluster metadata for the life of the process. Each update is applied to the address book, stored if a
 /// restart would need it, and published through `publisher`.
+///
+/// # Errors
+/// `Unsupported` if the cluster has a newer format than this binary.
 pub async fn watch_cluster_metadata(
     coordinators: RemoteCoordinators,
     meta_store: LocalMetaStore,
@@ -356,7 +360,9 @@ pub async fn watch_cluster_metadata(
             }
         };
         match result {
-            Err(error) if matches!(error.kind, ErrorKind::Unsupported | ErrorKind::Conflict) => {
+            // The upgrade has been finalized without this node. It must not serve data that it may not understand.
+            Err(error) if error.kind == ErrorKind::Unsupported => return Err(error),
+            Err(error) if error.kind == ErrorKind::Conflict => {
                 tracing::warn!(%error, "ignoring unusable cluster metadata");
             }
             Err(error) => tracing::debug!(%error, "the metadata watch ended; trying another coordinator"),
@@ -418,6 +424,7 @@ fn apply_metadata_update(
                        This node keeps its data. See docs/operations.md, Replace a coordinator";
         return Err(Error::new(ErrorKind::Conflict, message));
     }
+    received.check_format_is_supported()?;
 
     coordinators.peers.identity().apply_metadata(&received);
     if !has_same_placement(&received, &current) {
@@ -437,6 +444,7 @@ fn is_from_another_cluster(received: &ClusterMetadata, current: &ClusterMetadata
 /// not cause a write to disk.
 fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
     a.cluster == b.cluster
+        && a.format() == b.format()
         && a.nodes == b.nodes
         && a.admission == b.admission
         && a.coordinators == b.coordinators
@@ -465,6 +473,7 @@ pub struct StagedModels {
 /// Reports this node's liveness, replicas and staged models to the coordinators.
 pub(crate) struct HeartbeatSender {
     pub(crate) node: NodeId,
+    pub(crate) build: BuildInfo,
     pub(crate) interval: Duration,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
@@ -506,6 +515,7 @@ impl HeartbeatSender {
         let ready_shards = staged_models.ready_shards.into_iter();
         Heartbeat {
             node: self.node,
+            build: Some(self.build.clone()),
             certificate: self.coordinators.peers.identity().tls().certificate_status(),
             staged_versions: ready_shards.map(|(version, shards)| (version, shards.into_iter().collect())).collect(),
             failed_versions: staged_models.failed_versions.into_iter().collect(),

@@ -188,6 +188,9 @@ impl Node {
         let reserve =
             DiskReserve::open(platform.disk.clone(), dir, settings.disk_reserve_bytes).map_err(internal_error)?;
         let meta_store = disk_monitor::open_meta_store(dir, &platform)?;
+        // A binary that is too old for the cluster must stop before it opens the journal or the store.
+        let stored_metadata = read_stored_metadata(&meta_store)?;
+        stored_metadata.check_format_is_supported()?;
         let process = Arc::new(docent_rpc::ProcessIdentity::new(platform.clock.clone()));
         let mut identity = NodeIdentity::open(&meta_store, process.clone())?;
         let certificates = NodeCertificates::open(&settings, &platform, &meta_store, process.tls().clone())?;
@@ -225,7 +228,7 @@ impl Node {
             recent_alerts,
             has_reached_coordinators: joined.has_reached_coordinators,
         };
-        let cluster_metadata = dependencies.watch_cluster_metadata().await?;
+        let cluster_metadata = dependencies.watch_cluster_metadata(stored_metadata).await?;
         dependencies.record_data_key(&cluster_metadata.borrow())?;
         dependencies.build_node(joined.node_id, storage, cluster_metadata, internal_listener, query_listener, metrics)
     }
@@ -269,11 +272,15 @@ impl Node {
     }
 }
 
+/// Returns the cluster metadata that this node last stored, which is empty if the node is new.
+fn read_stored_metadata(meta_store: &LocalMetaStore) -> Result<ClusterMetadata> {
+    let stored: Option<ClusterMetadata> = meta_store.get(CLUSTER_METADATA_KEY).map_err(internal_error)?;
+    Ok(stored.unwrap_or_default())
+}
+
 impl NodeDependencies {
     /// Starts watching the cluster metadata from the stored copy, and waits until it describes a bootstrapped cluster.
-    async fn watch_cluster_metadata(&self) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
-        let stored: Option<ClusterMetadata> = self.meta_store.get(CLUSTER_METADATA_KEY).map_err(internal_error)?;
-        let stored = stored.unwrap_or_default();
+    async fn watch_cluster_metadata(&self, stored: ClusterMetadata) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
         self.peers.identity().apply_metadata(&stored);
         let (sender, mut receiver) = watch::channel(Arc::new(stored));
         let watch_task = membership::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
@@ -575,6 +582,7 @@ impl NodeDependencies {
     ) {
         let sender = HeartbeatSender {
             node: shared.node_id,
+            build: self.platform.build.clone(),
             interval: Duration::from_millis(self.settings.heartbeat_interval_ms),
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),

@@ -27,7 +27,7 @@ const NOW_MS: i64 = 1_000_000;
 pub(crate) fn run(input: &[u8]) {
     let Some((name, bytes)) = choose_parser(input) else { return };
     let text = String::from_utf8_lossy(bytes);
-    let record = [&[codec::FORMAT_VERSION], bytes].concat();
+    let record = [&[codec::BASE_FORMAT], bytes].concat();
     match name {
         "cursor" => check_cursor(&text),
         "cursor-record" => check_cursor(&URL_SAFE_NO_PAD.encode(record)),

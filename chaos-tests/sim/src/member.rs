@@ -149,6 +149,7 @@ impl MemberHandle {
         let slowdown_factor =
             *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
         Platform {
+            build: docent_types::upgrade::BuildInfo::with_commit("simulated"),
             clock: Arc::new(SimClock { offset_ms: self.clock_offset_ms.clone(), last: Mutex::default() }),
             disk: Arc::new(self.disk.process_handle()),
             net: Arc::new(SimNet::new(self.ip, links.clone())),

@@ -214,6 +214,8 @@ const MATRIX: &str = "
     GET /v1/overview                               | operate
     POST /v1/placement                             | operate
     GetCluster                                     | operate
+    POST /v1/upgrade:finalize                      | operate
+    FinalizeUpgrade                                | operate
     ChangePlacement                                | operate
     VerifyShards                                   | operate
     InspectReplicas                                | operate

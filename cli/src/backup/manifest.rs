@@ -292,7 +292,7 @@ pub fn read(location: &Location) -> Result<StoredBackup> {
     let files = if has_upload_folder { upload } else { location.clone() };
 
     check_hash(&files, &path, &bytes)?;
-    if header.format != BACKUP_FORMAT_VERSION {
+    if !docent_types::codec::is_readable_format(header.format) {
         return Err(CliError::usage(unsupported_format_error(&path.to_string(), header.format).message));
     }
     let manifest: BackupManifest =

@@ -1,9 +1,10 @@
 //! `docent coordinator` and `docent node`: run one member of a cluster until a signal or a fatal error stops it.
 
+use crate::build_info;
 use crate::error::{CliError, ExitStatusCode, Result};
 use docent_coordinator::Coordinator;
 use docent_node::Node;
-use docent_runtime::{OnExit, Platform, Supervisor, telemetry};
+use docent_runtime::{OnExit, Supervisor, telemetry};
 use docent_types::sabotage::{self, Bug};
 use docent_types::{Error, ErrorKind};
 use serde::de::DeserializeOwned;
@@ -37,7 +38,7 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());
-    let start = Coordinator::start(settings, Platform::real(), supervisor.clone(), Some(metrics));
+    let start = Coordinator::start(settings, build_info::member_platform(), supervisor.clone(), Some(metrics));
     run_until_shutdown("coordinator", start, supervisor, |coordinator| {
         coordinator.shutdown(COORDINATOR_SHUTDOWN_TIMEOUT)
     })
@@ -63,7 +64,13 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());
-    let start = Node::start(settings, Platform::real(), supervisor.clone(), Some(metrics), docent_console::files());
+    let start = Node::start(
+        settings,
+        build_info::member_platform(),
+        supervisor.clone(),
+        Some(metrics),
+        docent_console::files(),
+    );
     run_until_shutdown("node", start, supervisor, Node::shutdown).await
 }
 

@@ -41,6 +41,7 @@ pub mod train;
 pub mod training_flags;
 pub mod tune;
 pub mod up;
+pub mod upgrade;
 mod user_export;
 pub mod users;
 pub mod verify;

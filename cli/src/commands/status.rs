@@ -100,7 +100,7 @@ pub fn print_members(state: &v1::Cluster) {
         row.extend([replica_count.to_string(), leader_count.to_string()]);
         rows.push(row);
     }
-    let header = ["member", "query", "internal", "zone", "state", "replicas", "leaders"];
+    let header = ["member", "query", "internal", "zone", "version", "state", "replicas", "leaders"];
     output::print_table(&header, &["replicas", "leaders"], rows);
 }
 
@@ -119,6 +119,7 @@ fn member_row(role: &str, member: &v1::Member) -> Vec<String> {
         member.query_addr.clone(),
         member.internal_addr.clone(),
         member.zone.clone(),
+        super::upgrade::describe_build(member),
         state,
     ]
 }

@@ -2,7 +2,9 @@
 
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::Result;
-use docent_api::cluster::{ChildShard, Cluster, HealthProblem, Member, Replica, ReplicaMove, Shard, ShardSplit};
+use docent_api::cluster::{
+    ChildShard, Cluster, HealthProblem, Member, MemberBuild, Replica, ReplicaMove, Shard, ShardSplit,
+};
 use docent_proto::v1;
 use docent_types::health::HealthProblemKind;
 
@@ -60,7 +62,12 @@ fn member(member: &v1::Member) -> Result<Member> {
         is_alive: member.is_alive,
         seconds_since_last_seen: member.seconds_since_last_seen,
         state,
+        build: member.build.as_ref().map(member_build),
     })
+}
+
+fn member_build(build: &v1::MemberBuild) -> MemberBuild {
+    MemberBuild { version: build.version.clone(), commit: build.commit.clone(), format: build.format }
 }
 
 fn shard(shard: &v1::Shard) -> Result<Shard> {

@@ -1,4 +1,7 @@
-//! Guards the format version (decision 0012) with a digest of every layout that is stored or sent between members.
+//! Checks that the released layouts of stored records and internal messages only grow (decision 0088).
+//!
+//! `released_layouts.txt` describes the last release, with one line for each struct and each variant of an enum. All of
+//! its lines must still hold. Names are not encoded, so after a rename, change the name in that file too.
 
 use docent_coordinator::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, CoordinatorState};
 use docent_families::channels::graph::GraphQuery;
@@ -30,13 +33,15 @@ use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
 use docent_types::{ErrorKind, Keyspace};
 use serde::Deserialize;
-use serde_reflection::{Tracer, TracerConfig};
+use serde_reflection::{ContainerFormat, Format, Named, Tracer, TracerConfig, VariantFormat};
+use std::collections::BTreeSet;
 
-/// The number, and the digest of its layouts.
-const KNOWN: (u8, &str) = (32, "f21fe02b051219d0");
+const RELEASED_LAYOUTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/released_layouts.txt");
+/// The variable that makes the test record the current layouts as the released ones.
+const RECORD_VARIABLE: &str = "DOCENT_RECORD_RELEASE";
 
 /// Describes the layout of a type and of all the types that it contains.
-fn layout<T: Deserialize<'static>>() -> String {
+fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     // The shortest text that every id accepts.
     let config = TracerConfig::default()
         .is_human_readable(false)
@@ -104,11 +109,63 @@ fn layout<T: Deserialize<'static>>() -> String {
     inner!(docent_steering::filter::UserComparison);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
-    format!("{root:?} {:?}\n", tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}")))
+    let registry = tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}"));
+
+    let mut lines = BTreeSet::from([format!("value {}", describe_type(&root))]);
+    for (name, container) in &registry {
+        lines.extend(describe_container(name, container));
+    }
+    lines
 }
 
-#[test]
-fn layouts_change_with_the_number() {
+/// Returns one line for a struct, or one for each variant of an enum.
+fn describe_container(name: &str, container: &ContainerFormat) -> Vec<String> {
+    let contents = match container {
+        ContainerFormat::UnitStruct => String::new(),
+        ContainerFormat::NewTypeStruct(inner) => format!("({})", describe_type(inner)),
+        ContainerFormat::TupleStruct(elements) => describe_tuple(elements),
+        ContainerFormat::Struct(fields) => describe_fields(fields),
+        ContainerFormat::Enum(variants) => {
+            return variants.iter().map(|(index, variant)| describe_variant(name, *index, variant)).collect();
+        }
+    };
+    vec![format!("struct {name}{contents}")]
+}
+
+fn describe_variant(enum_name: &str, index: u32, variant: &Named<VariantFormat>) -> String {
+    let contents = match &variant.value {
+        VariantFormat::Unit => String::new(),
+        VariantFormat::NewType(inner) => format!("({})", describe_type(inner)),
+        VariantFormat::Tuple(elements) => describe_tuple(elements),
+        VariantFormat::Struct(fields) => describe_fields(fields),
+        VariantFormat::Variable(_) => panic!("{enum_name}::{} was not traced", variant.name),
+    };
+    format!("enum {enum_name} {index:02} {}{contents}", variant.name)
+}
+
+fn describe_fields(fields: &[Named<Format>]) -> String {
+    let fields = fields.iter().map(|field| format!("{}: {}", field.name, describe_type(&field.value)));
+    format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
+}
+
+fn describe_tuple(elements: &[Format]) -> String {
+    format!("({})", elements.iter().map(describe_type).collect::<Vec<_>>().join(", "))
+}
+
+fn describe_type(format: &Format) -> String {
+    match format {
+        Format::TypeName(name) => name.clone(),
+        Format::Option(inner) => format!("Option<{}>", describe_type(inner)),
+        Format::Seq(element) => format!("[{}]", describe_type(element)),
+        Format::Map { key, value } => format!("Map<{}, {}>", describe_type(key), describe_type(value)),
+        Format::Tuple(elements) => describe_tuple(elements),
+        Format::TupleArray { content, size } => format!("[{}; {size}]", describe_type(content)),
+        primitive => format!("{primitive:?}").to_lowercase(),
+    }
+}
+
+/// Describes every layout that is stored or sent between members.
+fn current_layouts() -> BTreeSet<String> {
     let layouts = [
         // The coordinators' commands, outcomes and snapshots. The snapshots include the cluster metadata.
         layout::<CoordinatorCommand>(),
@@ -149,11 +206,31 @@ fn layouts_change_with_the_number() {
         layout::<shard::ExportShardRequest>(),
         layout::<shard::ExportPage>(),
     ];
-    let digest = blake3::hash(layouts.concat().as_bytes()).to_hex();
-    assert_eq!(
-        (FORMAT_VERSION, &digest[..16]),
-        KNOWN,
-        "a stored or sent layout changed: increase FORMAT_VERSION in cluster/types/src/codec.rs, and put the version \
-         and the new digest here"
+    layouts.into_iter().flatten().collect()
+}
+
+#[test]
+fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
+    let current = current_layouts();
+    if std::env::var_os(RECORD_VARIABLE).is_some() {
+        let lines: String = current.iter().map(|line| format!("{line}\n")).collect();
+        std::fs::write(RELEASED_LAYOUTS, format!("format {FORMAT_VERSION}\n{lines}")).unwrap();
+    }
+    let text = std::fs::read_to_string(RELEASED_LAYOUTS).unwrap();
+    let mut lines = text.lines();
+    let released_format: u8 = lines.next().unwrap().strip_prefix("format ").unwrap().parse().unwrap();
+    let released: BTreeSet<String> = lines.map(str::to_owned).collect();
+
+    let changed: Vec<&String> = released.difference(&current).collect();
+    let added: Vec<&String> = current.difference(&released).collect();
+    assert!(
+        changed.is_empty(),
+        "the last release could not read these layouts any more: {changed:#?}\nThe new ones are {added:#?}\n\
+         See docs/decisions/0088-rolling-upgrades.md for the ways to add to a layout."
+    );
+    assert!(
+        added.is_empty() || FORMAT_VERSION > released_format,
+        "these layouts are new since the last release: {added:#?}\nRaise FORMAT_VERSION in cluster/types/src/codec.rs, \
+         and write them only if `ClusterMetadata::format` allows it."
     );
 }

@@ -6,6 +6,7 @@ use docent_types::health::{self, HealthProblemKind};
 use docent_types::metadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlannedMove};
 use docent_types::split::{SplitProgressStep, SplitStatus};
+use docent_types::upgrade::BuildInfo;
 use docent_types::{NodeId, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -25,7 +26,7 @@ pub struct Cluster {
     pub replication: u8,
     /// Log index of the cluster metadata that the node has seen. It never decreases.
     pub metadata_index: u64,
-    /// Format version of stored records and of messages between members.
+    /// Format in which the cluster writes records and messages. Finalizing an upgrade raises it.
     pub format: u32,
     pub coordinators: Vec<Member>,
     pub nodes: Vec<Member>,
@@ -89,6 +90,33 @@ pub struct Member {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<external_schemas::NodeState>)]
     pub state: Option<NodeState>,
+    /// The binary that the member last reported. Absent for a moment after a node has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<MemberBuild>,
+}
+
+/// The binary that a member runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemberBuild {
+    /// The release, such as `0.1.0`.
+    pub version: String,
+    /// Abbreviated hash of the Git commit, or `unknown`.
+    pub commit: String,
+    /// Newest format that the binary reads and writes.
+    pub format: u32,
+}
+
+impl From<&BuildInfo> for MemberBuild {
+    fn from(build: &BuildInfo) -> MemberBuild {
+        MemberBuild { version: build.version.clone(), commit: build.commit.clone(), format: build.format.into() }
+    }
+}
+
+/// The result of finalizing an upgrade.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FinalizeUpgradeResponse {
+    /// Format in which the cluster writes from now on.
+    pub format: u32,
 }
 
 impl From<&metadata::ClusterMember> for Member {
@@ -101,6 +129,7 @@ impl From<&metadata::ClusterMember> for Member {
             is_alive: member.is_alive,
             seconds_since_last_seen: None,
             state: (!member.query_addr.is_empty()).then_some(member.state),
+            build: None,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The format version that this process sends with every message.
+/// The newest format that this process supports, which it states in every message.
 pub(crate) const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
 
 /// This process's cluster and node id, each set once (a new node learns them when it joins), its certificates, and
@@ -20,6 +20,8 @@ pub struct ProcessIdentity {
     cluster: OnceLock<ClusterId>,
     node: OnceLock<NodeId>,
     addresses: RwLock<BTreeMap<NodeId, String>>,
+    /// The cluster's format, as far as this process knows. Callers that do not support it are rejected.
+    cluster_format: AtomicU32,
     /// The format version of the last rejected caller, so that a warning is logged only when it changes.
     last_rejected_format: AtomicU32,
 }
@@ -32,6 +34,7 @@ impl ProcessIdentity {
             cluster: OnceLock::new(),
             node: OnceLock::new(),
             addresses: RwLock::default(),
+            cluster_format: AtomicU32::new(codec::BASE_FORMAT.into()),
             last_rejected_format: AtomicU32::default(),
         }
     }
@@ -75,9 +78,16 @@ impl ProcessIdentity {
         self.addresses.write().insert(node, addr.to_owned());
     }
 
-    /// Sets the addresses of all nodes and coordinators in the cluster metadata, and cuts off the removed nodes.
+    /// Records the cluster's format, and rejects callers with an older binary from now on.
+    pub fn raise_cluster_format(&self, format: u8) {
+        self.cluster_format.fetch_max(format.into(), Ordering::Relaxed);
+    }
+
+    /// Sets the addresses of all nodes and coordinators in the cluster metadata, and cuts off the removed nodes and the
+    /// binaries that are too old.
     pub fn apply_metadata(&self, metadata: &ClusterMetadata) {
         self.tls.apply_admission(&metadata.admission);
+        self.raise_cluster_format(metadata.format());
         for member in metadata.nodes.values().chain(metadata.coordinators.values()) {
             self.set_address(member.id, &member.internal_addr);
         }
@@ -88,13 +98,14 @@ impl ProcessIdentity {
         self.addresses.read().get(&node).cloned()
     }
 
-    /// Checks that a caller has this process's format version and cluster id. If `allow_joining` is true, a caller
-    /// without a cluster id is accepted too.
+    /// Checks that a caller supports the cluster's format and has this process's cluster id. If `allow_joining` is
+    /// true, a caller without a cluster id is accepted too.
     pub(crate) fn check_caller(&self, cluster_id: &[u8], format: u32, allow_joining: bool) -> Result<()> {
-        if format != FORMAT_VERSION {
+        let cluster_format = self.cluster_format.load(Ordering::Relaxed);
+        if format < cluster_format {
             let message = format!(
-                "rejected a call from a member with format {format}, because this process has format {FORMAT_VERSION}: \
-                 all members must use the same format; to migrate, export and import the data (docs/operations.md)"
+                "rejected a call from a member whose binary has format {format}, because the cluster has been \
+                 finalized at format {cluster_format}: run a newer docent on that member (docs/upgrades.md)"
             );
             if self.last_rejected_format.swap(format, Ordering::Relaxed) != format {
                 tracing::warn!("{message}");
@@ -134,16 +145,25 @@ mod tests {
     use docent_runtime::SystemClock;
 
     #[test]
-    fn a_caller_with_another_format_is_rejected_and_both_formats_are_named() {
+    fn a_caller_is_rejected_only_once_the_cluster_has_a_newer_format_than_its_binary() {
         let identity = ProcessIdentity::new(Arc::new(SystemClock::default()));
         identity.set_cluster(ClusterId(7)).unwrap();
+        let cluster_id = 7u128.to_be_bytes();
+        let old_format = u32::from(codec::BASE_FORMAT);
+        let new_format = old_format + 1;
+        assert!(identity.check_caller(&cluster_id, old_format - 1, false).is_err());
+        assert!(identity.check_caller(&cluster_id, old_format, false).is_ok());
+        assert!(identity.check_caller(&cluster_id, new_format, false).is_ok());
+
+        identity.raise_cluster_format(codec::BASE_FORMAT + 1);
+        identity.raise_cluster_format(codec::BASE_FORMAT);
+
+        assert!(identity.check_caller(&cluster_id, new_format, false).is_ok());
         for allow_joining in [false, true] {
-            let error = identity.check_caller(&7u128.to_be_bytes(), FORMAT_VERSION - 1, allow_joining).unwrap_err();
-            let numbers = [FORMAT_VERSION - 1, FORMAT_VERSION].map(|format| format!("format {format}"));
-            assert!(
-                error.kind == ErrorKind::Unsupported && numbers.iter().all(|n| error.message.contains(n)),
-                "{error}"
-            );
+            let error = identity.check_caller(&cluster_id, old_format, allow_joining).unwrap_err();
+            assert_eq!(error.kind, ErrorKind::Unsupported);
+            assert!(error.message.contains(&format!("has format {old_format}")), "{error}");
+            assert!(error.message.contains(&format!("at format {new_format}")), "{error}");
         }
     }
 

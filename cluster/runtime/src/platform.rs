@@ -6,6 +6,7 @@ use crate::descriptors;
 use crate::disk::{Disk, RealDisk};
 use crate::net::{NetworkProvider, TcpNetwork};
 use crate::threads::BlockingExecutor;
+use docent_types::upgrade::BuildInfo;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub struct Platform {
     /// Returns the simulated duration of the next journal sync, during which its writes stay unsynced. It is used only
     /// with [`BlockingExecutor::Inline`].
     pub sync_latency: Arc<dyn Fn() -> Duration + Send + Sync>,
+    /// The running binary, which the member reports to the coordinators.
+    pub build: BuildInfo,
 }
 
 /// The storage engines for a member's state and metadata.
@@ -52,6 +55,7 @@ impl Platform {
             engine: StorageEngineKind::Embedded,
             max_descriptors: descriptors::raise_limit(),
             sync_latency: Arc::new(|| Duration::ZERO),
+            build: BuildInfo::with_commit("unknown"),
         }
     }
 }

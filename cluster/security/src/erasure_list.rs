@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use docent_runtime::disk::{Disk, DiskFile, DiskLock};
 use docent_types::backup::ClusterLineage;
-use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
+use docent_types::codec::{BASE_FORMAT, unsupported_format_error};
 use docent_types::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
@@ -66,7 +66,7 @@ impl ErasureListHeader {
     /// `Internal` if the system provides no random numbers.
     pub fn new(key: &BackupKey, summary: ErasureListSummary) -> Result<ErasureListHeader> {
         let tag = STANDARD.encode(key.seal(summary_context(&summary), &[])?);
-        Ok(ErasureListHeader { format: FORMAT_VERSION.into(), summary, tag })
+        Ok(ErasureListHeader { format: BASE_FORMAT.into(), summary, tag })
     }
 
     /// Checks the tag.
@@ -98,7 +98,7 @@ impl ErasureListHeader {
             return Err(damage_error("its header is too large"));
         }
         let version: Version = serde_json::from_slice(json).map_err(malformed)?;
-        if version.format != u32::from(FORMAT_VERSION) {
+        if version.format != u32::from(BASE_FORMAT) {
             return Err(unsupported_format_error("the erasure list", version.format));
         }
         serde_json::from_slice(json).map_err(malformed)

@@ -1,21 +1,32 @@
 //! The binary encoding of Docent's stored records and internal messages: a format version byte followed by postcard.
 //!
-//! postcard is not self-describing, so a version stands for one exact set of types. Any change to a stored or sent
-//! layout must increase [`FORMAT_VERSION`]. Decoding rejects other versions and unknown variants, does work bounded by
-//! the input's length, and never panics. `docs/decisions/0012-format-version.md` explains how data moves between
-//! formats.
+//! postcard is not self-describing, so a released layout never changes. A later format only adds to it, for example
+//! variants at the end of an enum, and nothing new is written until the cluster has been [finalized](crate::upgrade) at
+//! that format. Decoding rejects unknown versions and variants, does work bounded by the input's length, and never
+//! panics. `docs/decisions/0088-rolling-upgrades.md` has the rules for changing a layout.
 
 use crate::error::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The only format that this binary reads and writes. Formats 1 to 10 were abandoned before the first release.
-pub const FORMAT_VERSION: u8 = 32;
+/// The newest format that this binary reads and writes.
+pub const FORMAT_VERSION: u8 = 33;
 
-/// Encodes `value`, starting with the format version.
+/// The format of the first release, and the oldest that this binary reads.
+///
+/// A value starts with this number unless its type has been given another layout since. Members of different releases
+/// therefore encode the same value as the same bytes, which the digests of replicas rely on.
+pub const BASE_FORMAT: u8 = 33;
+
+/// Returns true if this binary reads data of the given format.
+pub fn is_readable_format(format: u32) -> bool {
+    (u32::from(BASE_FORMAT)..=u32::from(FORMAT_VERSION)).contains(&format)
+}
+
+/// Encodes `value`, starting with [`BASE_FORMAT`].
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let bytes = postcard::serialize_with_flavor(value, EncodeBuffer(vec![FORMAT_VERSION]));
+    let bytes = postcard::serialize_with_flavor(value, EncodeBuffer(vec![BASE_FORMAT]));
     Bytes::from(bytes.expect("encoding into a Vec cannot fail"))
 }
 
@@ -38,11 +49,17 @@ pub fn encoded_tail<Head: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Resu
 
 /// Returns the error for data in a format that this binary does not read. `subject` names the data.
 pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
-    let age = if found > FORMAT_VERSION.into() { "a newer" } else { "an older" };
-    let message = format!(
-        "{subject} has format {found}, but this binary reads only format {FORMAT_VERSION}: use {age} docent, \
-         or migrate the data by export and import (docs/operations.md)"
-    );
+    let message = if found > FORMAT_VERSION.into() {
+        format!(
+            "{subject} has format {found}, but this binary reads formats up to {FORMAT_VERSION}: use a newer docent \
+             (docs/upgrades.md)"
+        )
+    } else {
+        format!(
+            "{subject} has format {found}, but this binary reads formats from {BASE_FORMAT} on: use an older docent, \
+             or migrate the data by export and import (docs/upgrades.md)"
+        )
+    };
     Error::new(ErrorKind::Unsupported, message)
 }
 
@@ -75,7 +92,7 @@ impl postcard::ser_flavors::Flavor for EncodeBuffer {
 pub fn decode<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T> {
     match bytes.split_first() {
         None => Err(Error::new(ErrorKind::Corrupt, format!("{subject} is empty"))),
-        Some((&found, _)) if found != FORMAT_VERSION => Err(unsupported_format_error(subject, found.into())),
+        Some((&found, _)) if found != BASE_FORMAT => Err(unsupported_format_error(subject, found.into())),
         Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
             Ok((value, [])) => Ok(value),
             Ok((_, rest)) => {
@@ -108,20 +125,20 @@ mod tests {
 
     #[test]
     fn another_format_is_rejected_with_both_versions_and_a_remedy() {
-        for (found, way_out) in
-            [(FORMAT_VERSION + 1, "use a newer docent"), (FORMAT_VERSION - 1, "use an older docent")]
-        {
-            let error = decode::<u32>("user record", &[found, 0]).unwrap_err();
-            let numbers = format!("user record has format {found}, but this binary reads only format {FORMAT_VERSION}");
-            assert_eq!(error.kind, ErrorKind::Unsupported);
-            assert!(error.message.contains(&numbers) && error.message.contains(way_out), "{error}");
-            assert!(error.message.contains("export and import"), "{error}");
-        }
+        let newer = decode::<u32>("user record", &[FORMAT_VERSION + 1, 0]).unwrap_err();
+        assert_eq!(newer.kind, ErrorKind::Unsupported);
+        assert!(newer.message.contains(&format!("user record has format {}", FORMAT_VERSION + 1)), "{newer}");
+        assert!(newer.message.contains(&format!("up to {FORMAT_VERSION}: use a newer docent")), "{newer}");
+
+        let older = decode::<u32>("user record", &[BASE_FORMAT - 1, 0]).unwrap_err();
+        assert_eq!(older.kind, ErrorKind::Unsupported);
+        assert!(older.message.contains(&format!("user record has format {}", BASE_FORMAT - 1)), "{older}");
+        assert!(older.message.contains(&format!("from {BASE_FORMAT} on: use an older docent")), "{older}");
     }
 
     #[test]
     fn an_unknown_variant_is_unsupported_and_not_corrupt() {
-        for bytes in [&[FORMAT_VERSION, 99][..], &[FORMAT_VERSION, 99, 1, 2, 3]] {
+        for bytes in [&[BASE_FORMAT, 99][..], &[BASE_FORMAT, 99, 1, 2, 3]] {
             let user = decode::<UserCommand>("a command", bytes).unwrap_err();
             let item = decode::<ItemCommand>("a command", bytes).unwrap_err();
             for error in [user, item] {

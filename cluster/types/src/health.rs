@@ -42,6 +42,8 @@ pub enum HealthProblemKind {
     UndeclaredTypes,
     /// A shard has grown so large that it should be split.
     SplitAdvised,
+    /// Some members support a newer format than the cluster writes.
+    UpgradeNotFinalized,
 }
 
 impl HealthProblemKind {
@@ -64,6 +66,7 @@ impl HealthProblemKind {
             HealthProblemKind::AtLimit => "at_limit",
             HealthProblemKind::UndeclaredTypes => "undeclared_types",
             HealthProblemKind::SplitAdvised => "split_advised",
+            HealthProblemKind::UpgradeNotFinalized => "upgrade_not_finalized",
         }
     }
 
@@ -110,6 +113,9 @@ impl HealthProblemKind {
                 "Declare the event types in the schema, with `docent schema apply FILE`."
             }
             HealthProblemKind::SplitAdvised => "Split the shard with `docent shards split SHARD`.",
+            HealthProblemKind::UpgradeNotFinalized => {
+                "Upgrade all members and run `docent upgrade finalize`, or return them to the previous version."
+            }
         }
     }
 }

@@ -29,6 +29,7 @@
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
 //! | [`api_key`] | API keys and their roles |
 //! | [`admission`] | join tokens, certificates and removed nodes |
+//! | [`upgrade`] | the members' binaries, and the format in which the cluster writes |
 //! | [`placement`] | replica moves and placement changes |
 //! | [`split`] | shard splits |
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
@@ -83,6 +84,7 @@ pub mod statistics;
 pub mod study;
 pub mod traffic;
 pub mod training;
+pub mod upgrade;
 pub mod user;
 pub mod user_export;
 pub mod visit;

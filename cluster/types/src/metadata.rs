@@ -19,6 +19,7 @@ use crate::shard::{Keyspace, LogPosition, ShardId, Slot, SlotRange};
 use crate::split::ShardSplit;
 use crate::study::StudyState;
 use crate::training::{AlgorithmSettings, TrainSettings};
+use crate::upgrade::UpgradeState;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +33,10 @@ pub struct ClusterMetadata {
     pub cluster: Option<ClusterConfig>,
     /// Names the data key that every node must have. The first node that joins sets it.
     pub data_key_fingerprint: Option<DataKeyFingerprint>,
+    /// The cluster's format and the members' binaries.
+    pub upgrade: UpgradeState,
+    /// The place for state that later formats add, as encoded values by name. The layout of this struct cannot change.
+    pub extensions: BTreeMap<String, Vec<u8>>,
     /// Coordinators, by id.
     pub coordinators: BTreeMap<NodeId, ClusterMember>,
     /// Nodes, by id.
@@ -377,6 +382,11 @@ impl ClusterMetadata {
             && let Some(shard) = self.shard_splits.keys().next()
         {
             return Some(format!("shard {shard} is being split, and jobs wait for splits; see `docent shards list`"));
+        }
+        if running.is_none() && self.has_nodes_of_different_formats() {
+            return Some(
+                "the nodes are being upgraded, and jobs wait for that; see `docent upgrade status`".to_owned(),
+            );
         }
         let earlier = self.jobs.range(..job.id).filter(|(_, other)| other.state == JobState::Queued).count();
         match (running, earlier, &job.error) {

@@ -19,6 +19,7 @@ use docent_types::schema::Schema;
 use docent_types::split::{SplitId, SplitStatus, SplitTarget};
 use docent_types::study::Study;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
+use docent_types::upgrade::BuildInfo;
 use docent_types::{ClusterId, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,12 @@ pub enum CoordinatorCommand {
     RegisterCoordinators(Vec<(NodeId, String)>),
     /// Admits a new node, or records that a known one has restarted.
     Join(JoinCommand),
+    /// Records the binary that a member runs.
+    RecordBuild { member: NodeId, build: BuildInfo },
+    /// Sets the format of a new cluster. Has no effect once the cluster has one.
+    InitializeFormat(u8),
+    /// Raises the cluster's format to the newest one among the members, provided that all of them support it.
+    FinalizeUpgrade,
     /// Makes a join token admit no further node.
     RevokeJoinToken(JoinTokenId),
     /// Has the nodes get certificates from the authority of a new secret, which all coordinators hold.

@@ -122,12 +122,15 @@ impl CoordinatorState {
             self.metadata.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == id));
         let is_unchanged = self.metadata.nodes.get(&id) == Some(&member)
             && !has_staged
+            && self.metadata.member_build(id).is_none()
             && !self.metadata.jobs.values().any(is_driven_by_node);
         if is_unchanged {
             return Ok(CommandEffect::Unchanged(output));
         }
         let metadata = self.metadata_mut();
         metadata.nodes.insert(id, member);
+        // It may have returned to an older binary, so an upgrade cannot be finalized before its next heartbeat.
+        metadata.upgrade.builds.remove(&id);
         for model in metadata.models.values_mut() {
             model.staged.retain(|(_, holder)| *holder != id);
         }

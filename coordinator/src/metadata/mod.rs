@@ -6,6 +6,7 @@
 //! | [`command`] | log entries and their results |
 //! | `members` | bootstrap, joins, liveness and the initial placement |
 //! | `admission` | join tokens, and the certificate authorities of rotations |
+//! | `upgrades` | the members' binaries and the cluster's format |
 //! | `placement` | draining and removing nodes, and replica moves |
 //! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
@@ -38,6 +39,7 @@ mod schedules;
 mod schema;
 mod splits;
 mod studies;
+mod upgrades;
 
 pub use command::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, JobAttempt, JoinCommand};
 pub(crate) use continuation::expired_live_version;
@@ -126,6 +128,9 @@ impl CoordinatorState {
             CoordinatorCommand::Bootstrap(cluster) => self.bootstrap(cluster),
             CoordinatorCommand::RegisterCoordinators(members) => self.register_coordinators(&members),
             CoordinatorCommand::Join(join) => self.join(join),
+            CoordinatorCommand::RecordBuild { member, build } => Ok(self.record_build(member, build)),
+            CoordinatorCommand::InitializeFormat(format) => Ok(self.initialize_format(format)),
+            CoordinatorCommand::FinalizeUpgrade => self.finalize_upgrade(),
             CoordinatorCommand::RevokeJoinToken(id) => self.revoke_join_token(id),
             CoordinatorCommand::IntroduceAuthority(authority) => self.introduce_authority(authority),
             CoordinatorCommand::RetireAuthority(authority) => self.retire_authority(authority),

@@ -12,7 +12,7 @@
 use crate::key::{self, RecordKind};
 use crate::record::{EventSequence, corruption_error, skip_first_field};
 use crate::view::StateView;
-use docent_types::codec::FORMAT_VERSION;
+use docent_types::codec::BASE_FORMAT;
 use docent_types::error::Result;
 use std::ops::ControlFlow;
 
@@ -51,7 +51,7 @@ impl ContentHashChain {
             | RecordKind::ImportUndo => self.extend_chain(key, &[value]),
             RecordKind::Event => {
                 let without_sequence = skip_first_field::<EventSequence>("event", value)?;
-                self.extend_chain(key, &[&[FORMAT_VERSION], without_sequence]);
+                self.extend_chain(key, &[&[BASE_FORMAT], without_sequence]);
             }
             // Backups do not contain these records.
             RecordKind::UserLineage

@@ -5,7 +5,7 @@
 
 use crate::event_view::EventView;
 use bytes::Bytes;
-use docent_types::codec::{FORMAT_VERSION, encoded_len, unsupported_format_error};
+use docent_types::codec::{BASE_FORMAT, encoded_len, unsupported_format_error};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::item::Item;
@@ -156,17 +156,17 @@ pub struct DeletedRecord {
     pub is_undone_import: bool,
 }
 
-/// Encodes a record in the current format.
+/// Encodes a record whose layout is that of [`BASE_FORMAT`].
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
     // A vector without spare capacity becomes `Bytes` without a second allocation.
-    let mut bytes = vec![FORMAT_VERSION; encoded_len(record)];
+    let mut bytes = vec![BASE_FORMAT; encoded_len(record)];
     postcard::to_slice(record, &mut bytes[1..]).expect("the buffer has the record's encoded length");
     Bytes::from(bytes)
 }
 
-/// Decodes a value that borrows from `bytes`, or returns `None` unless they are exactly a `T` in the current format.
+/// Decodes a value that borrows from `bytes`, or returns `None` unless they are exactly a `T` in the base format.
 pub fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
-    let body = bytes.strip_prefix(&[FORMAT_VERSION])?;
+    let body = bytes.strip_prefix(&[BASE_FORMAT])?;
     let (value, rest) = postcard::take_from_bytes(body).ok()?;
     rest.is_empty().then_some(value)
 }
@@ -178,7 +178,7 @@ pub fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
 pub fn decode<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Result<T> {
     match bytes.split_first() {
         None => Err(corruption_error(format!("a stored {description} is empty"))),
-        Some((&version, _)) if version != FORMAT_VERSION => {
+        Some((&version, _)) if version != BASE_FORMAT => {
             Err(unsupported_format_error(&format!("a stored {description}"), version.into()))
         }
         Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
@@ -191,7 +191,7 @@ pub fn decode<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Res
 
 /// Skips a record's first field, of type `T`, and returns the remaining bytes.
 pub(crate) fn skip_first_field<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
-    let split = bytes.split_first().filter(|(version, _)| **version == FORMAT_VERSION);
+    let split = bytes.split_first().filter(|(version, _)| **version == BASE_FORMAT);
     let (_, body) = split.ok_or_else(|| corruption_error(format!("a stored {description} has an unknown format")))?;
     match postcard::take_from_bytes::<T>(body) {
         Ok((_, rest)) => Ok(rest),
@@ -220,15 +220,18 @@ mod tests {
 
     #[test]
     fn a_record_of_another_format_is_rejected_with_its_version() {
-        let error = decode::<UserRecord>("user", &[FORMAT_VERSION + 1, 0]).unwrap_err();
+        let error = decode::<UserRecord>("user", &[docent_types::codec::FORMAT_VERSION + 1, 0]).unwrap_err();
         assert_eq!(error.kind, ErrorKind::Unsupported);
-        assert!(error.message.contains(&format!("user has format {}", FORMAT_VERSION + 1)), "{error}");
+        assert!(
+            error.message.contains(&format!("user has format {}", docent_types::codec::FORMAT_VERSION + 1)),
+            "{error}"
+        );
     }
 
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let versioned = [&[FORMAT_VERSION][..], &bytes].concat();
+            let versioned = [&[BASE_FORMAT][..], &bytes].concat();
             for bytes in [&bytes, &versioned] {
                 let _ = decode::<UserRecord>("user", bytes);
                 let _ = decode::<EventRecord<'_>>("event", bytes);

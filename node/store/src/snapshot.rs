@@ -8,7 +8,7 @@ use crate::error::{Result, StoreError};
 use crate::view::ShardView;
 use bytes::Bytes;
 use docent_shard::WriteBatch;
-use docent_types::codec::FORMAT_VERSION;
+use docent_types::codec::BASE_FORMAT;
 use std::ops::ControlFlow;
 
 const HEADER_BYTES: usize = 6;
@@ -47,7 +47,7 @@ impl StoreSnapshot {
         if self.is_finished {
             return Ok(None);
         }
-        let mut chunk = vec![FORMAT_VERSION];
+        let mut chunk = vec![BASE_FORMAT];
         chunk.extend_from_slice(&self.chunk_number.to_le_bytes());
         chunk.push(0);
         let max_bytes = max_bytes.max(HEADER_BYTES + CHECKSUM_BYTES + 1);
@@ -96,7 +96,7 @@ impl ChunkDecoder {
     /// Decodes the next chunk into a batch of its records.
     pub(crate) fn decode(&mut self, chunk: &[u8]) -> Result<WriteBatch> {
         let (&version, _) = chunk.split_first().ok_or_else(|| corrupt_chunk_error(self.chunk_number, "it is empty"))?;
-        if version != FORMAT_VERSION {
+        if version != BASE_FORMAT {
             let subject = format!("snapshot chunk {}", self.chunk_number);
             return Err(StoreError::UnsupportedFormat { subject, found: version.into() });
         }
@@ -156,7 +156,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn chunk(number: u32, is_last: u8, body: &[u8]) -> Vec<u8> {
-        let mut chunk = [&[FORMAT_VERSION][..], &number.to_le_bytes(), &[is_last], body].concat();
+        let mut chunk = [&[BASE_FORMAT][..], &number.to_le_bytes(), &[is_last], body].concat();
         chunk.extend_from_slice(&crc32c::crc32c(&chunk).to_le_bytes());
         chunk
     }
@@ -171,8 +171,8 @@ mod tests {
             (chunk(1, 0, b"\x01\0\0\0\0\0k"), "chunk 1 is corrupt: its keys are out of order"),
             (chunk(1, 0, b"\x01\0\xff\xff\xff\xffz"), "chunk 1 is corrupt: a record is truncated"),
             (Vec::new(), "chunk 1 is corrupt: it is empty"),
-            (vec![FORMAT_VERSION; 9], "chunk 1 is corrupt: it is too short"),
-            (vec![FORMAT_VERSION + 1; 20], "chunk 1 has format "),
+            (vec![BASE_FORMAT; 9], "chunk 1 is corrupt: it is too short"),
+            (vec![u8::MAX; 20], "chunk 1 has format "),
         ];
         for (bytes, message) in cases {
             let error = decoder.decode(&bytes).unwrap_err().to_string();

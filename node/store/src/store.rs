@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 /// The format version of the store's layout and of its records.
-const FORMAT_VERSION: u32 = codec::FORMAT_VERSION as u32;
+const BASE_FORMAT: u32 = codec::BASE_FORMAT as u32;
 /// The number of keys that are deleted in one batch.
 const DELETE_BATCH_KEYS: usize = 4_096;
 
@@ -269,12 +269,12 @@ impl Database {
             reserve: OnceLock::new(),
         };
         match database.read_meta_number(FORMAT_KEY)? {
-            Some(FORMAT_VERSION) => {}
+            Some(BASE_FORMAT) => {}
             Some(found) => {
                 let subject = format!("the state in {}", dir.display());
                 return Err(StoreError::UnsupportedFormat { subject, found });
             }
-            None => database.write_meta_number(FORMAT_KEY, Some(FORMAT_VERSION))?,
+            None => database.write_meta_number(FORMAT_KEY, Some(BASE_FORMAT))?,
         }
         let next = database.read_meta_number(NEXT_STORE_ID_KEY)?.unwrap_or(1);
         database.next_store_id = Mutex::new(next);
@@ -446,11 +446,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions::default();
         let store = StateStore::open(dir.path(), &options).unwrap();
-        store.database.write_meta_number(FORMAT_KEY, Some(FORMAT_VERSION - 1)).unwrap();
+        store.database.write_meta_number(FORMAT_KEY, Some(BASE_FORMAT - 1)).unwrap();
         drop(store);
         let error = StateStore::open(dir.path(), &options).err().unwrap();
         assert!(matches!(error, StoreError::UnsupportedFormat { .. }), "{error}");
-        assert!(error.to_string().contains(&format!("has format {}", FORMAT_VERSION - 1)), "{error}");
+        assert!(error.to_string().contains(&format!("has format {}", BASE_FORMAT - 1)), "{error}");
     }
 
     #[test]

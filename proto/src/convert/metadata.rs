@@ -11,6 +11,7 @@ use docent_types::placement::{PlacementChange, PlannedMove};
 use docent_types::schedule::{ScheduleState, TrainingSchedule};
 use docent_types::split::SplitStatus;
 use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue, TrainSettings};
+use docent_types::upgrade::BuildInfo;
 use docent_types::{Error, NodeId, Result};
 
 impl From<&ClusterMember> for v1::Member {
@@ -22,8 +23,15 @@ impl From<&ClusterMember> for v1::Member {
             zone: member.zone.clone(),
             is_alive: member.is_alive,
             seconds_since_last_seen: None,
+            build: None,
             state: if member.query_addr.is_empty() { String::new() } else { member.state.name().to_owned() },
         }
+    }
+}
+
+impl From<&BuildInfo> for v1::MemberBuild {
+    fn from(build: &BuildInfo) -> v1::MemberBuild {
+        v1::MemberBuild { version: build.version.clone(), commit: build.commit.clone(), format: build.format.into() }
     }
 }
 

@@ -17,6 +17,7 @@ use docent_types::schema::Schema;
 use docent_types::split::SplitReport;
 use docent_types::study::Study;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
+use docent_types::upgrade::BuildInfo;
 use docent_types::{ClusterId, LogPosition, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -96,6 +97,8 @@ pub enum CoordinatorRequest {
     RevokeApiKey(ApiKeyId),
     /// Starts, ends or removes an experiment, or records its results.
     ChangeExperiment(ExperimentChange),
+    /// Raises the cluster's format to the newest one among the members, provided that all of them support it.
+    FinalizeUpgrade,
 }
 
 /// See [`CoordinatorRequest::Join`].
@@ -132,6 +135,8 @@ pub struct RenewalRequest {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub node: NodeId,
+    /// The binary that the member runs.
+    pub build: Option<BuildInfo>,
     /// The state of the member's newest certificate.
     pub certificate: Option<CertificateStatus>,
     /// The model versions that this node's replicas have loaded, verified and tested.
@@ -304,6 +309,8 @@ pub enum CoordinatorResponse {
     SchemaRevision(u64),
     /// Reply to `RecordImport`, with the import's number.
     ImportNumber(u32),
+    /// Reply to `FinalizeUpgrade`, with the resulting format.
+    ClusterFormat(u8),
 }
 
 /// Opens a stream that sends the current cluster metadata and then each newer state.

@@ -11,7 +11,7 @@
 
 use super::{HttpMethod, OperationGroup, Permission, RouteSpec, operations};
 use crate::audience::{AudienceResponse, EligibilityCheckUsers};
-use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
+use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster, FinalizeUpgradeResponse};
 use crate::collector::{BrowserSdkSettings, CollectorBatch, CollectorMessage, CollectorResponse};
 use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
@@ -1167,6 +1167,20 @@ operations! {
                 .returns::<ChangePlacementResponse>("The resulting moves and splits")
                 .error(NotFound, "There is no such node or shard")
                 .error(Conflict, "The current placement does not allow it"),
+        }
+        /// Ends an upgrade, after which the cluster writes the new format.
+        FinalizeUpgrade {
+            name: "finalize_upgrade",
+            permission: write(&[Operate]).audit_admin(),
+            rpcs: ["FinalizeUpgrade"],
+            FinalizeUpgrade: post("/v1/upgrade:finalize", "finalize_upgrade")
+                .summary("Finalize an upgrade")
+                .description(
+                    "Afterwards no member can return to a binary with an older format. It does nothing if the cluster \
+                     already writes the newest format that a member supports.",
+                )
+                .returns::<FinalizeUpgradeResponse>("The cluster writes this format")
+                .error(Conflict, "A member is down or runs an older binary"),
         }
         /// Lists the join tokens that have been used or revoked.
         ListJoinTokens {

@@ -98,6 +98,23 @@ impl Gateway {
         }
     }
 
+    /// Raises the cluster's format to the newest one among the members, and returns it.
+    ///
+    /// # Errors
+    /// `Conflict` if a member is down or runs an older binary; `Unavailable` if the coordinators have no leader.
+    pub async fn finalize_upgrade(&self) -> Result<u8> {
+        let work = async {
+            let request = CoordinatorRequest::FinalizeUpgrade;
+            let response = self.inner.coordinators.call(request, self.write_deadline()).await?;
+            let CoordinatorResponse::ClusterFormat(format) = response else {
+                return Err(unexpected_coordinator_response());
+            };
+            self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.format() >= format).await;
+            Ok(format)
+        };
+        self.admit(Operation::FinalizeUpgrade, work).await
+    }
+
     /// Fetches the current problems from the coordinators.
     async fn fetch_health_report(&self) -> HealthReport {
         match self

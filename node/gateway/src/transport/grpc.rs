@@ -369,6 +369,14 @@ impl Docent for GrpcService {
         to_grpc_response(result, |status| convert::encode_cluster_status(&status))
     }
 
+    async fn finalize_upgrade(
+        &self,
+        _: Request<v1::FinalizeUpgradeRequest>,
+    ) -> GrpcResult<v1::FinalizeUpgradeResponse> {
+        let result = self.gateway.finalize_upgrade().await;
+        to_grpc_response(result, |format| v1::FinalizeUpgradeResponse { format: format.into() })
+    }
+
     async fn list_models(&self, _request: Request<v1::ListModelsRequest>) -> GrpcResult<v1::ListModelsResponse> {
         let result = self.gateway.list_models().await;
         to_grpc_response(result, |models| v1::ListModelsResponse {

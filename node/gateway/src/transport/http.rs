@@ -241,6 +241,7 @@ fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
         Route::UploadChunk => on(method, imports::upload_chunk),
         Route::GetDataQuality => on(method, imports::data_quality),
 
+        Route::FinalizeUpgrade => on(method, admin::finalize_upgrade),
         Route::GetCluster => on_metadata_read(method, admin::cluster),
         Route::GetOverview => on(method, admin::overview),
         Route::ChangePlacement => on(method, admin::change_placement),

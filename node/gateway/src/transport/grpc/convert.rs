@@ -16,7 +16,7 @@ use docent_proto::v1;
 use docent_types::health::HealthProblem;
 use docent_types::listing::PageRequest;
 use docent_types::metadata::ClusterMember;
-use docent_types::{Error, ItemId, LogPosition, UserId, codec};
+use docent_types::{Error, ItemId, LogPosition, UserId};
 use std::collections::BTreeMap;
 use tonic::Status;
 
@@ -105,14 +105,18 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         is_ready: status.is_ready,
         live_version: cluster_metadata.live.map_or(0, |live| live.version),
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
-        format: codec::FORMAT_VERSION.into(),
+        format: cluster_metadata.format().into(),
         purge: PurgeStatus::from_metadata(cluster_metadata).map(super::purges::encode_purge_status),
         problems: status.problems.iter().map(encode_health_problem).collect(),
     }
 }
 
 fn encode_member(member: &ClusterMember, status: &ClusterStatus) -> v1::Member {
-    v1::Member { seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(), ..member.into() }
+    v1::Member {
+        build: status.cluster_metadata.member_build(member.id).map(Into::into),
+        seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(),
+        ..member.into()
+    }
 }
 
 /// Decodes the fields of a request for a page, in which 0 and the empty text mean that a field is not set.

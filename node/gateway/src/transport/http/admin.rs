@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use docent_api::NodeLimits;
-use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster};
+use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster, FinalizeUpgradeResponse};
 use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
 use docent_api::operations::Operation;
@@ -23,6 +23,14 @@ use serde::Deserialize;
 
 pub(super) async fn cluster(State(app): State<HttpState>) -> JsonResult<Cluster> {
     Ok(axum::Json(app.gateway.cluster_status().await?.into()))
+}
+
+pub(super) async fn finalize_upgrade(
+    State(app): State<HttpState>,
+    _: EmptyBody,
+) -> JsonResult<FinalizeUpgradeResponse> {
+    let format = app.gateway.finalize_upgrade().await?;
+    Ok(axum::Json(FinalizeUpgradeResponse { format: format.into() }))
 }
 
 pub(super) async fn overview(State(app): State<HttpState>) -> JsonResult<Overview> {

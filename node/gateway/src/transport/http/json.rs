@@ -11,7 +11,6 @@ use docent_api::jobs::Job;
 use docent_api::models::Model;
 use docent_api::schema::{SchemaChange, SchemaEffect};
 use docent_proto::convert::format_log_position;
-use docent_types::codec;
 use docent_types::metadata::ClusterMember;
 
 impl From<&events::IngestOutcome> for IngestOutcome {
@@ -77,7 +76,7 @@ impl From<ClusterStatus> for Cluster {
             live_version: metadata.live.map_or(0, |live| live.version),
             replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
             metadata_index: metadata.index,
-            format: codec::FORMAT_VERSION.into(),
+            format: metadata.format().into(),
             purge: docent_api::purges::PurgeStatus::from_metadata(metadata),
             coordinators: metadata.coordinators.values().map(|member| to_member(member, &status)).collect(),
             nodes: metadata.nodes.values().map(|member| to_member(member, &status)).collect(),
@@ -92,7 +91,11 @@ impl From<ClusterStatus> for Cluster {
 }
 
 fn to_member(member: &ClusterMember, status: &ClusterStatus) -> Member {
-    Member { seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(), ..member.into() }
+    Member {
+        build: status.cluster_metadata.member_build(member.id).map(Into::into),
+        seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(),
+        ..member.into()
+    }
 }
 
 impl From<ModelListing> for Model {

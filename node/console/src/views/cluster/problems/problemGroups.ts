@@ -45,6 +45,7 @@ const KINDS: Record<ProblemKind, KindDescription> = {
   at_limit: { title: "A node has reached a limit", severity: "warning" },
   undeclared_types: { title: "Some events have an unknown type", severity: "warning", link: SCHEMA_LINK },
   split_advised: { title: "A shard should be split", severity: "accent" },
+  upgrade_not_finalized: { title: "An upgrade is not finalized", severity: "accent" },
 };
 
 /** For a kind that a newer node reports while the cluster is being upgraded. */

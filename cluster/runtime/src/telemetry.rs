@@ -2,11 +2,18 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `counters` | creates counters at zero when a process starts |
 //! | [`descriptions`] | the name, type and help text of every metric |
+//! | `gauge_page` | gauges that are computed for each scrape |
 //! | `process` | the standard process metrics: memory, CPU time and file descriptors |
 
+mod counters;
 pub mod descriptions;
+mod gauge_page;
 mod process;
+
+pub use counters::{outcome_labels, register_counter};
+pub use gauge_page::GaugePage;
 
 use crate::clock::{Clock, SystemClock};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};

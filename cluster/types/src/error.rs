@@ -42,6 +42,24 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
+    /// Every kind.
+    pub const ALL: [ErrorKind; 14] = [
+        ErrorKind::Invalid,
+        ErrorKind::NotFound,
+        ErrorKind::Conflict,
+        ErrorKind::Unauthenticated,
+        ErrorKind::PermissionDenied,
+        ErrorKind::NotLeader,
+        ErrorKind::WrongShard,
+        ErrorKind::Unavailable,
+        ErrorKind::Overloaded,
+        ErrorKind::DeadlineExceeded,
+        ErrorKind::Unknown,
+        ErrorKind::Unsupported,
+        ErrorKind::Corrupt,
+        ErrorKind::Internal,
+    ];
+
     /// Returns the name used on the wire and in JSON.
     pub fn name(self) -> &'static str {
         match self {
@@ -64,25 +82,7 @@ impl ErrorKind {
 
     /// Parses a name from [`ErrorKind::name`]. An unknown name gives [`ErrorKind::Internal`].
     pub fn from_name(name: &str) -> ErrorKind {
-        use ErrorKind::*;
-        [
-            Invalid,
-            NotFound,
-            Conflict,
-            Unauthenticated,
-            PermissionDenied,
-            NotLeader,
-            WrongShard,
-            Unavailable,
-            Overloaded,
-            DeadlineExceeded,
-            Unknown,
-            Unsupported,
-            Corrupt,
-        ]
-        .into_iter()
-        .find(|kind| kind.name() == name)
-        .unwrap_or(Internal)
+        ErrorKind::ALL.into_iter().find(|kind| kind.name() == name).unwrap_or(ErrorKind::Internal)
     }
 
     /// Returns true if nothing was done and another attempt, perhaps on another node, may succeed.

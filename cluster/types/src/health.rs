@@ -3,6 +3,7 @@
 use crate::id::NodeId;
 use crate::shard::ShardId;
 use crate::split::SplitProgress;
+use serde::de::value::{Error as DecodeError, U32Deserializer};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -47,6 +48,11 @@ pub enum HealthProblemKind {
 }
 
 impl HealthProblemKind {
+    /// Returns every kind. They are decoded from their positions in the enum, so that no list can miss a new one.
+    pub fn all() -> impl Iterator<Item = HealthProblemKind> {
+        (0..).map_while(|position| HealthProblemKind::deserialize(U32Deserializer::<DecodeError>::new(position)).ok())
+    }
+
     /// Returns the name used on the wire.
     pub fn name(self) -> &'static str {
         match self {

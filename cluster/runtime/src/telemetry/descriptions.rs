@@ -29,11 +29,25 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_cluster_coordinators_alive", Gauge, "Number of coordinators that the leading coordinator can reach."),
     ("docent_cluster_format", Gauge, "Format in which the cluster writes, which `docent upgrade finalize` raises."),
     ("docent_cluster_live_version", Gauge, "Version of the live model, or 0 if there is none."),
+    ("docent_cluster_member_up", Gauge, "1 if the leading coordinator gets this member's heartbeats, otherwise 0."),
     ("docent_cluster_metadata_index", Gauge, "Log index of this coordinator's latest cluster metadata."),
     ("docent_cluster_models", Gauge, "Number of model versions in the cluster."),
     ("docent_cluster_nodes", Gauge, "Number of nodes in the cluster."),
     ("docent_cluster_nodes_alive", Gauge, "Number of nodes that the leading coordinator considers alive."),
+    (
+        "docent_cluster_purge_incomplete_since_timestamp_seconds",
+        Gauge,
+        "Unix time at which the oldest unfinished purge started. Absent if all have finished.",
+    ),
+    ("docent_cluster_purge_interval_seconds", Gauge, "Time between scheduled purges. Absent if they are turned off."),
     ("docent_cluster_purge_pending_nodes", Gauge, "Number of nodes that have not finished the latest purge."),
+    (
+        "docent_cluster_purge_started_timestamp_seconds",
+        Gauge,
+        "Unix time at which the latest purge or, before the first, the purge schedule started.",
+    ),
+    ("docent_cluster_shard_healthy_replicas", Gauge, "Replicas of a shard that are up and have caught up."),
+    ("docent_cluster_shard_replicas", Gauge, "Replicas that a shard has, healthy or not."),
     ("docent_cluster_splits", Gauge, "Shard splits that are queued or in progress."),
     ("docent_collector_messages_total", Counter, "Messages of Segment's and RudderStack's SDKs in accepted requests."),
     ("docent_collector_unused_total", Counter, "Messages, events and traits not used by the collector, by reason."),
@@ -43,7 +57,11 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
         Counter,
         "Connections closed because they timed out or the connection limit was reached.",
     ),
-    ("docent_coordinator_is_leader", Gauge, "1 if this coordinator is the leader, otherwise 0."),
+    (
+        "docent_coordinator_is_leader",
+        Gauge,
+        "1 if this coordinator is the leader and a majority follows it, otherwise 0.",
+    ),
     ("docent_coordinator_proposals_total", Counter, "Changes to the cluster metadata proposed by this coordinator."),
     ("docent_coordinator_requests_total", Counter, "Requests received by this coordinator."),
     ("docent_coordinator_watches_total", Counter, "Watches of the cluster metadata started on this coordinator."),
@@ -52,6 +70,8 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_digest_comparisons_total", Counter, "Comparisons of the digests of a shard's replicas, by outcome."),
     ("docent_disk_free_bytes", Gauge, "Free space on the file system of the data directory."),
     ("docent_disk_is_full", Gauge, "1 while this node rejects writes because its disk is nearly full, otherwise 0."),
+    ("docent_disk_reserve_bytes", Gauge, "Space that this node keeps free on its disk by rejecting writes."),
+    ("docent_disk_size_bytes", Gauge, "Size of the file system of the data directory."),
     ("docent_event_expiry_errors_total", Counter, "Failed attempts to delete expired events, which are retried."),
     ("docent_events_expired_total", Counter, "Stored events deleted at the end of their retention period."),
     ("docent_events_total", Counter, "Events received, by outcome."),
@@ -74,6 +94,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
         "Time from the acknowledgement of a sampled write until queries could see it.",
     ),
     ("docent_gateway_memory_bytes", Gauge, "Memory currently reserved for client requests and responses."),
+    ("docent_health_problems", Gauge, "Number of problems of a kind that `docent status` lists."),
     ("docent_hedges_total", Counter, "Reads sent to a second replica because the first was slow."),
     ("docent_index_search_seconds", Histogram, "Duration of a search of one node's item index."),
     ("docent_journal_batch_records", Histogram, "Records per batch written to the journal."),
@@ -83,17 +104,28 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_journal_records_total", Counter, "Records written to the journal."),
     ("docent_journal_segments", Gauge, "Number of journal segment files."),
     ("docent_journal_sync_seconds", Histogram, "Duration of a journal sync (fdatasync)."),
+    ("docent_lists_total", Counter, "Lists of items that were served, by method and by how much of them was backfill."),
+    ("docent_member_info", Gauge, "Always 1. The labels give this member's cluster, id and role."),
     (
         "docent_merges_pending",
         Gauge,
         "User merges and erasures that this node is completing because their gateway stopped.",
     ),
+    ("docent_model_baseline_ndcg", Gauge, "NDCG@20 of the best simple baseline in the live model's evaluation."),
+    ("docent_model_ndcg", Gauge, "NDCG@20 of the live model on held-out events. Absent if it was not evaluated."),
+    ("docent_model_trained_timestamp_seconds", Gauge, "Unix time at which the live model's training finished."),
     ("docent_models_staged", Gauge, "Number of model versions that this node has loaded and can serve."),
+    ("docent_node_leaderless_replicas", Gauge, "Replicas on this node that have lost contact with a leader."),
     ("docent_popularity_counts_total", Counter, "Recomputations of a user shard's popularity counts from all events."),
     ("docent_popularity_updates_total", Counter, "Updates of a user shard's popularity counts from its changed users."),
     ("docent_purge_number", Gauge, "Number of the last purge that this node has finished, or 0."),
     ("docent_purge_seconds", Histogram, "Duration of this node's part of a purge."),
     ("docent_purges_total", Counter, "Purges on this node, by outcome: rewritten, nothing_to_remove or failed."),
+    (
+        "docent_query_certificate_expiry_timestamp_seconds",
+        Gauge,
+        "Unix time of the earliest expiry among the certificates in gateway.tls_certificate_file.",
+    ),
     (
         "docent_query_certificate_reload_failing",
         Gauge,
@@ -149,6 +181,19 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_train_seconds", Gauge, "Duration of the last training epoch."),
     ("docent_train_users_read_total", Counter, "User histories read from the state store for training."),
     ("docent_train_waited_seconds", Gauge, "Time that nodes waited for the slowest one in the last training epoch."),
+    ("docent_training_jobs", Gauge, "Training jobs that are queued or running, by state."),
+    ("docent_training_last_job_failed", Gauge, "1 if the last finished training job or its model failed, otherwise 0."),
+    (
+        "docent_training_oldest_job_timestamp_seconds",
+        Gauge,
+        "Unix time at which the oldest unfinished training job was queued. Absent if there is none.",
+    ),
+    (
+        "docent_training_schedule_due_timestamp_seconds",
+        Gauge,
+        "Unix time at which a schedule with an interval should queue its next job.",
+    ),
+    ("docent_training_schedule_failed", Gauge, "1 if a schedule's latest job or its model failed, otherwise 0."),
 ];
 
 /// Registers the help texts with the global metrics recorder.
@@ -177,7 +222,11 @@ mod tests {
         }
     }
 
-    /// Collects the metric names that source files under `dir` pass to the macros of the `metrics` crate.
+    /// The beginnings of the calls whose first argument is the name of a metric.
+    const EMITTING_CALLS: [&str; 7] =
+        ["counter!(", "gauge!(", "histogram!(", "register_counter(", "page.set(", "set_flag(", "set_timestamp("];
+
+    /// Collects the names of the metrics that source files under `dir` emit.
     fn collect_metric_names(dir: &Path, names: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -185,7 +234,7 @@ mod tests {
                 collect_metric_names(&path, names);
             } else if path.extension().is_some_and(|end| end == "rs") {
                 let text = std::fs::read_to_string(&path).unwrap();
-                let calls = ["counter!(", "gauge!(", "histogram!("].iter().flat_map(|call| text.split(call).skip(1));
+                let calls = EMITTING_CALLS.iter().flat_map(|call| text.split(call).skip(1));
                 let named = calls.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
                 names.extend(named.filter(|name| name.starts_with("docent_")).map(str::to_owned));
             }

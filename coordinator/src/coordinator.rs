@@ -6,6 +6,7 @@ use crate::data_dir::CoordinatorDataDir;
 use crate::handler::CoordinatorHandler;
 use crate::leader_view::LeaderView;
 use crate::metadata_watch::MetadataWatchHandler;
+use crate::monitoring;
 use crate::proposer::CommandProposer;
 use crate::reconciler::{ClusterReconciler, send_heartbeats};
 use crate::secret_rotation::SecretRotation;
@@ -71,6 +72,7 @@ impl Coordinator {
         metrics: Option<MetricsExporter>,
     ) -> Result<Coordinator> {
         settings.validate()?;
+        monitoring::register_counters();
         // Bind the port first, so that a port in use fails the start before anything is written.
         let listener = platform.net.listen(&settings.listen).await.map_err(|error| {
             let message = match error.kind() {
@@ -84,6 +86,10 @@ impl Coordinator {
         let port = LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors));
         let issuer = Arc::new(CertificateIssuer::load(&settings, &platform)?);
         let coordinator = Coordinator::open(settings, &issuer, &platform, &supervisor).await?;
+        if metrics.is_some() {
+            let measurements = monitoring::measure_disk(platform.clone(), coordinator.settings.data_dir.clone());
+            supervisor.spawn_cancellable("disk", OnExit::Fatal, measurements);
+        }
         coordinator.serve(port, issuer, platform, metrics)?;
         let maintain_membership =
             coordinator.coordinator_peers.clone().maintain_membership(coordinator.group.clone(), supervisor.clone());
@@ -233,7 +239,7 @@ impl Coordinator {
             clock: clock.clone(),
         });
         let handlers: Vec<(ServiceId, Arc<dyn docent_rpc::RpcHandler>)> = vec![
-            (ServiceId::Coordinator, request_handler),
+            (ServiceId::Coordinator, request_handler.clone()),
             (ServiceId::MetadataWatch, Arc::new(MetadataWatchHandler::new(self.watch_metadata()))),
         ];
         for (service, handler) in &handlers {
@@ -244,7 +250,7 @@ impl Coordinator {
         self.supervisor.spawn_cancellable("certificates", OnExit::Fatal, certificates);
         let format_check = crate::upgrades::enforce_cluster_format(identity.clone(), self.watch_metadata());
         self.supervisor.spawn_cancellable("cluster format", OnExit::Fatal, format_check);
-        let metrics_endpoint = metrics.map(|metrics| self.metrics_endpoint(metrics, clock.clone()));
+        let metrics_endpoint = metrics.map(|metrics| self.metrics_endpoint(metrics, request_handler));
         RpcServer::new(self.supervisor.clone(), identity, handlers, Some(self.multi_raft.clone())).serve(
             port,
             &BackgroundRuntime::default(),
@@ -281,10 +287,12 @@ impl Coordinator {
     }
 
     /// Builds the metrics page, which other machines can read with an API key that has the role `metrics`.
-    fn metrics_endpoint(&self, metrics: MetricsExporter, clock: Arc<dyn Clock>) -> MetricsEndpoint {
+    fn metrics_endpoint(&self, metrics: MetricsExporter, handler: Arc<CoordinatorHandler>) -> MetricsEndpoint {
+        let cluster = self.cluster;
+        let clock = handler.clock.clone();
         let metadata = self.watch_metadata();
         MetricsEndpoint {
-            render: Arc::new(move || metrics.render()),
+            render: Arc::new(move || metrics.render() + &monitoring::render_gauges(cluster, &handler)),
             authorize: Arc::new(move |header| {
                 authorize_metrics(&metadata.borrow(), Some(header.as_bytes()), clock.now_ms()).is_ok()
             }),

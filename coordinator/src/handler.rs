@@ -163,7 +163,7 @@ impl CoordinatorHandler {
             CoordinatorRequest::ReportEventCounts { node, events } => self.report_event_counts(node, &events),
             CoordinatorRequest::CheckReplicaLogs { node, logs } => self.check_replica_logs(node, &logs),
             CoordinatorRequest::Handshake(request) => self.handshake(request, deadline).await,
-            CoordinatorRequest::ListProblems => self.problems(),
+            CoordinatorRequest::ListProblems => self.health_report().map(CoordinatorResponse::Problems),
             CoordinatorRequest::FinalizeUpgrade => self.finalize_upgrade(deadline).await,
             CoordinatorRequest::StartPurge => {
                 self.propose_update(CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms() }, deadline).await
@@ -312,7 +312,8 @@ impl CoordinatorHandler {
         Ok(CoordinatorResponse::ClusterFormat(format))
     }
 
-    fn problems(&self) -> Result<CoordinatorResponse> {
+    /// Returns the problems that `docent status` and the metrics show. It fails unless this coordinator is the leader.
+    pub(crate) fn health_report(&self) -> Result<HealthReport> {
         self.proposer.check_leader()?;
         let now = self.clock.monotonic();
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
@@ -327,7 +328,7 @@ impl CoordinatorHandler {
                 split_progress: liveness.split_progress(),
             }
         });
-        Ok(CoordinatorResponse::Problems(report))
+        Ok(report)
     }
 
     /// Records a heartbeat. Only changes are proposed, so a routine heartbeat adds no log entry.
@@ -641,38 +642,49 @@ fn unexpected_output(output: &CommandOutput) -> Error {
     Error::new(ErrorKind::Internal, format!("unexpected output from the metadata state machine: {output:?}"))
 }
 
-fn request_name(request: &CoordinatorRequest) -> &'static str {
-    match request {
-        CoordinatorRequest::Join(_) => "join",
-        CoordinatorRequest::RenewCertificates(_) => "renew_certificates",
-        CoordinatorRequest::RevokeJoinToken(_) => "revoke_join_token",
-        CoordinatorRequest::Heartbeat(_) => "heartbeat",
-        CoordinatorRequest::ReportJob(_) => "report_job",
-        CoordinatorRequest::StartTraining(_) => "start_training",
-        CoordinatorRequest::CancelJob(_) => "cancel_job",
-        CoordinatorRequest::Activate(_) => "activate",
-        CoordinatorRequest::Rollback => "rollback",
-        CoordinatorRequest::ChangeExperiment(_) => "change_experiment",
-        CoordinatorRequest::ChangePlacement { .. } => "change_placement",
-        CoordinatorRequest::SetSchedule(_) => "set_schedule",
-        CoordinatorRequest::RemoveSchedule(_) => "remove_schedule",
-        CoordinatorRequest::ReportEventCounts { .. } => "report_event_counts",
-        CoordinatorRequest::SetStudy(_) => "set_study",
-        CoordinatorRequest::RemoveStudy(_) => "remove_study",
-        CoordinatorRequest::CheckReplicaLogs { .. } => "check_replica_logs",
-        CoordinatorRequest::Handshake(_) => "handshake",
-        CoordinatorRequest::ListProblems => "problems",
-        CoordinatorRequest::StartPurge => "start_purge",
-        CoordinatorRequest::FinalizeUpgrade => "finalize_upgrade",
-        CoordinatorRequest::ReportPurge { .. } => "report_purge",
-        CoordinatorRequest::ReportBackups(_) => "report_backups",
-        CoordinatorRequest::SetSchema(_) => "set_schema",
-        CoordinatorRequest::GetTimeAndSchemaRevision => "get_time_and_schema_revision",
-        CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",
-        CoordinatorRequest::CreateApiKey(_) => "create_api_key",
-        CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
-        CoordinatorRequest::RecordImport(_) => "record_import",
-    }
+/// Declares the metric label of each kind of request, as a lookup and as a list.
+macro_rules! request_names {
+    ($($pattern:pat => $name:literal,)+) => {
+        pub(crate) const REQUEST_NAMES: &[&str] = &[$($name,)+];
+
+        fn request_name(request: &CoordinatorRequest) -> &'static str {
+            match request {
+                $($pattern => $name,)+
+            }
+        }
+    };
+}
+
+request_names! {
+    CoordinatorRequest::Join(_) => "join",
+    CoordinatorRequest::RenewCertificates(_) => "renew_certificates",
+    CoordinatorRequest::RevokeJoinToken(_) => "revoke_join_token",
+    CoordinatorRequest::Heartbeat(_) => "heartbeat",
+    CoordinatorRequest::ReportJob(_) => "report_job",
+    CoordinatorRequest::StartTraining(_) => "start_training",
+    CoordinatorRequest::CancelJob(_) => "cancel_job",
+    CoordinatorRequest::Activate(_) => "activate",
+    CoordinatorRequest::Rollback => "rollback",
+    CoordinatorRequest::ChangeExperiment(_) => "change_experiment",
+    CoordinatorRequest::ChangePlacement { .. } => "change_placement",
+    CoordinatorRequest::SetSchedule(_) => "set_schedule",
+    CoordinatorRequest::RemoveSchedule(_) => "remove_schedule",
+    CoordinatorRequest::ReportEventCounts { .. } => "report_event_counts",
+    CoordinatorRequest::SetStudy(_) => "set_study",
+    CoordinatorRequest::RemoveStudy(_) => "remove_study",
+    CoordinatorRequest::CheckReplicaLogs { .. } => "check_replica_logs",
+    CoordinatorRequest::Handshake(_) => "handshake",
+    CoordinatorRequest::ListProblems => "problems",
+    CoordinatorRequest::StartPurge => "start_purge",
+    CoordinatorRequest::FinalizeUpgrade => "finalize_upgrade",
+    CoordinatorRequest::ReportPurge { .. } => "report_purge",
+    CoordinatorRequest::ReportBackups(_) => "report_backups",
+    CoordinatorRequest::SetSchema(_) => "set_schema",
+    CoordinatorRequest::GetTimeAndSchemaRevision => "get_time_and_schema_revision",
+    CoordinatorRequest::ChangeScenarios(_) => "change_scenarios",
+    CoordinatorRequest::CreateApiKey(_) => "create_api_key",
+    CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
+    CoordinatorRequest::RecordImport(_) => "record_import",
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@
 //! | [`planner_policy`] | the timeouts and limits that planning uses |
 //! | `moves` | deciding which replica moves to start or cancel (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
+//! | `cluster_gauges` | the gauges that describe the cluster's members, training and purges (pure) |
+//! | `monitoring` | a coordinator's counters and its metrics page |
 //! | [`state_machine`] | the Raft state machine and its file |
 //! | [`proposer`] | proposing commands and decoding their outcomes |
 //! | [`handler`] | requests from members: joins, heartbeats, jobs and activation |
@@ -29,6 +31,7 @@
 //! A coordinator's id is its position in the settings, from 1 to 99. Node ids count up from 101 and are never reused.
 
 mod certificates;
+mod cluster_gauges;
 pub mod coordinator;
 mod coordinator_join;
 mod data_dir;
@@ -37,6 +40,7 @@ mod leader_view;
 pub mod liveness;
 pub mod metadata;
 pub mod metadata_watch;
+mod monitoring;
 mod moves;
 pub mod planner;
 pub mod planner_policy;

@@ -68,6 +68,17 @@ pub(crate) fn seconds_since_last_seen(
         .collect()
 }
 
+/// Returns the number of a shard's replicas that can help to commit writes.
+pub(crate) fn healthy_replica_count(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    shard: &ShardPlacement,
+    liveness: &LivenessTracker,
+    now: Duration,
+) -> usize {
+    shard.replicas.iter().filter(|replica| unhealthy_reason(policy, metadata, replica, liveness, now).is_none()).count()
+}
+
 /// Returns why a replica cannot help to commit writes, or `None` if it can.
 fn unhealthy_reason(
     policy: &PlannerPolicy,

@@ -72,7 +72,6 @@ impl ClusterReconciler {
                     () = self.watch_for_pauses() => {}
                 }
             }
-            update_gauges(&metadata.borrow(), term.is_some());
         }
     }
 
@@ -220,18 +219,4 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
         CoordinatorCommand::FailModel { version, error } => tracing::warn!(version, error, "a model version failed"),
         _ => {}
     }
-}
-
-fn update_gauges(metadata: &ClusterMetadata, is_leader: bool) {
-    let count_alive = |members: &std::collections::BTreeMap<NodeId, docent_types::metadata::ClusterMember>| {
-        members.values().filter(|member| member.is_alive).count() as f64
-    };
-    metrics::gauge!("docent_coordinator_is_leader").set(f64::from(u8::from(is_leader)));
-    metrics::gauge!("docent_cluster_nodes").set(metadata.nodes.len() as f64);
-    metrics::gauge!("docent_cluster_nodes_alive").set(count_alive(&metadata.nodes));
-    metrics::gauge!("docent_cluster_coordinators_alive").set(count_alive(&metadata.coordinators));
-    metrics::gauge!("docent_cluster_purge_pending_nodes").set(metadata.purges.pending_nodes().len() as f64);
-    metrics::gauge!("docent_cluster_splits").set(metadata.shard_splits.len() as f64);
-    metrics::gauge!("docent_cluster_models").set(metadata.models.len() as f64);
-    metrics::gauge!("docent_cluster_live_version").set(metadata.live.map_or(0, |live| live.version) as f64);
 }

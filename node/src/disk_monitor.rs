@@ -83,6 +83,8 @@ impl DiskMonitor {
     fn report_free_space(&self, previous_level: &mut DiskSpaceLevel, space: DiskSpace) {
         let level = self.reserve.space_level();
         metrics::gauge!("docent_disk_free_bytes").set(space.free_bytes as f64);
+        metrics::gauge!("docent_disk_size_bytes").set(space.total_bytes as f64);
+        metrics::gauge!("docent_disk_reserve_bytes").set(self.reserve.bytes() as f64);
         metrics::gauge!("docent_disk_is_full").set(f64::from(u8::from(level <= DiskSpaceLevel::Low)));
         if level == *previous_level {
             return;

@@ -38,6 +38,7 @@
 //! | `disk_monitor` | handles a full or corrupt disk |
 //! | [`digest`] | computes digests and compares replicas periodically |
 //! | `statistics` | reports this node's traffic and shard sizes for the overview, and its collector's counts |
+//! | `monitoring` | creates the counters at zero, and reports this node's own view of its health |
 //! | `readiness` | decides whether this node is ready for requests |
 //! | [`popularity_counter`] | counts likes on user shards |
 //! | `popularity_refresher` | fetches those counts for item shards |
@@ -67,6 +68,7 @@ pub mod local_replica;
 pub mod membership;
 mod membership_reconciler;
 mod merge_recovery;
+mod monitoring;
 pub mod part_store;
 pub mod popularity_counter;
 mod popularity_refresher;

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -49,6 +50,7 @@ pub struct RemoteCoordinators {
     last_good_address: Arc<Mutex<Option<String>>>,
     /// The highest metadata index that a coordinator leader has reported in response to a heartbeat.
     newest_metadata_index: Arc<watch::Sender<u64>>,
+    has_last_heartbeat_failed: Arc<AtomicBool>,
     authentication: Authentication,
 }
 
@@ -69,8 +71,14 @@ impl RemoteCoordinators {
             addresses: Arc::new(addresses),
             last_good_address: Arc::default(),
             newest_metadata_index: Arc::new(watch::channel(0).0),
+            has_last_heartbeat_failed: Arc::default(),
             authentication: Authentication::Mutual,
         }
+    }
+
+    /// Returns true if no leader of the coordinators accepted this node's latest heartbeat.
+    pub(crate) fn has_last_heartbeat_failed(&self) -> bool {
+        self.has_last_heartbeat_failed.load(Ordering::Relaxed)
     }
 
     /// Returns a client that shows no certificate, and so can only join and renew certificates.
@@ -532,7 +540,9 @@ impl HeartbeatSender {
     /// Sends one heartbeat, and records the leader's metadata index so that a lagging watch is noticed.
     async fn send_heartbeat(&self, heartbeat: Heartbeat) {
         let request = CoordinatorRequest::Heartbeat(heartbeat);
-        match self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await {
+        let response = self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await;
+        self.coordinators.has_last_heartbeat_failed.store(response.is_err(), Ordering::Relaxed);
+        match response {
             Ok(CoordinatorResponse::MetadataIndex(index)) => {
                 self.gateway.record_leader_metadata_index(index);
                 self.coordinators.newest_metadata_index.send_if_modified(|newest_index| {

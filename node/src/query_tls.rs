@@ -1,8 +1,8 @@
-//! Watches the certificate files of the query port, and reports those that cannot be used.
+//! Watches the certificate files of the query port, and reports their expiry and those that cannot be used.
 
 use crate::internal_error;
 use docent_gateway::GatewaySettings;
-use docent_runtime::BlockingExecutor;
+use docent_runtime::{BlockingExecutor, Clock};
 use docent_security::server_tls::CertificateFiles;
 use docent_types::Result;
 use std::sync::Arc;
@@ -24,18 +24,24 @@ pub(crate) fn load_certificate_files(settings: &GatewaySettings) -> Result<Optio
 }
 
 /// Reloads the files whenever they change. It runs until it is cancelled.
-pub(crate) async fn reload_on_change(files: Arc<CertificateFiles>, threads: BlockingExecutor) -> Result<()> {
+pub(crate) async fn reload_on_change(
+    files: Arc<CertificateFiles>,
+    clock: Arc<dyn Clock>,
+    threads: BlockingExecutor,
+) -> Result<()> {
+    report_expiry(&files, &*clock);
     let mut failure_count = 0;
     loop {
         let is_failing = failure_count >= FAILURES_BEFORE_REPORT;
         metrics::gauge!("docent_query_certificate_reload_failing").set(u8::from(is_failing));
         tokio::time::sleep(RELOAD_INTERVAL).await;
 
-        let files = files.clone();
-        match threads.run_blocking(move || files.reload()).await.map_err(internal_error)? {
+        let files_to_reload = files.clone();
+        match threads.run_blocking(move || files_to_reload.reload()).await.map_err(internal_error)? {
             Ok(has_changed) => {
                 if has_changed || is_failing {
                     tracing::info!("reloaded the query port's certificate");
+                    report_expiry(&files, &*clock);
                 }
                 failure_count = 0;
             }
@@ -50,5 +56,19 @@ pub(crate) async fn reload_on_change(files: Arc<CertificateFiles>, threads: Bloc
                 }
             }
         }
+    }
+}
+
+/// Publishes the expiry of the certificates that were just loaded, and warns if it has passed or is unknown.
+fn report_expiry(files: &CertificateFiles, clock: &dyn Clock) {
+    let expiry_seconds = files.earliest_expiry().map(|expiry| expiry.as_secs_f64());
+    // A gauge cannot be removed, and the previous certificate's value must not stay.
+    metrics::gauge!("docent_query_certificate_expiry_timestamp_seconds").set(expiry_seconds.unwrap_or(f64::NAN));
+    match expiry_seconds {
+        None => tracing::warn!("cannot read when the certificate in gateway.tls_certificate_file expires"),
+        Some(seconds) if seconds * 1e3 < clock.now_ms() as f64 => tracing::warn!(
+            "a certificate in gateway.tls_certificate_file has expired, so clients may refuse to connect; replace it"
+        ),
+        Some(_) => {}
     }
 }

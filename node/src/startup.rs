@@ -12,6 +12,7 @@ use crate::local_replica::{LocalReplica, LocalReplicas};
 use crate::membership::{
     self, CLUSTER_METADATA_KEY, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver,
 };
+use crate::monitoring::{self, NodeGauges};
 use crate::part_store::{PartStore, PartsHandler};
 use crate::popularity_counter::PopularityCounter;
 use crate::popularity_refresher::PopularityRefresher;
@@ -161,6 +162,7 @@ impl Node {
         console_files: ConsoleFiles,
     ) -> Result<Node> {
         settings.validate()?;
+        monitoring::register_counters();
         let settings = Arc::new(settings);
         let data_key = crate::data_key::load(&settings, &*platform.disk)?;
         let certificate_files = query_tls::load_certificate_files(&settings.gateway)?;
@@ -352,7 +354,14 @@ impl NodeDependencies {
         let audit_writer = AuditWriter::open(&gateway, &self.settings.audit, &self.settings.data_dir, &self.platform)?;
         self.supervisor.spawn_cancellable("audit log", OnExit::Fatal, audit_writer.clone().run());
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
-        self.serve_queries(&gateway, query_listener, metrics)?;
+        let gauges = NodeGauges {
+            cluster: cluster.id,
+            node: node_id,
+            coordinators: self.coordinators.clone(),
+            replicas: shared.replicas.clone(),
+            refuse_after_ms: self.settings.serving.refuse_after_ms,
+        };
+        self.serve_queries(&gateway, query_listener, metrics, gauges)?;
 
         // Start the background tasks.
         let deleted_replicas = self.spawn_replica_manager(&shared, &storage, &multi_raft, &gateway);
@@ -780,9 +789,16 @@ impl NodeDependencies {
         settings
     }
 
-    fn serve_queries(&self, gateway: &Gateway, port: LimitedListener, metrics: Option<MetricsExporter>) -> Result<()> {
+    fn serve_queries(
+        &self,
+        gateway: &Gateway,
+        port: LimitedListener,
+        metrics: Option<MetricsExporter>,
+        gauges: NodeGauges,
+    ) -> Result<()> {
         let tls = if let Some(files) = &self.certificate_files {
-            let reloads = query_tls::reload_on_change(files.clone(), self.platform.threads);
+            let reloads =
+                query_tls::reload_on_change(files.clone(), self.platform.clock.clone(), self.platform.threads);
             self.supervisor.spawn_cancellable("certificate files", OnExit::Fatal, reloads);
             Some(server_tls::acceptor(files.clone())?)
         } else if self.settings.gateway.uses_tls(self.settings.is_query_port_loopback()) {
@@ -790,7 +806,10 @@ impl NodeDependencies {
         } else {
             None
         };
-        let render = Arc::new(move || metrics.as_ref().map(MetricsExporter::render).unwrap_or_default());
+        let render = Arc::new(move || match &metrics {
+            Some(metrics) => metrics.render() + &gauges.render(),
+            None => String::new(),
+        });
         gateway.set_console_files(self.console_files.clone());
         docent_gateway::serve(gateway.clone(), render, port, tls, &self.supervisor);
         Ok(())

@@ -26,6 +26,10 @@ pub enum AuditCategory {
 }
 
 impl AuditCategory {
+    /// Every category.
+    pub const ALL: [AuditCategory; 3] =
+        [AuditCategory::Administration, AuditCategory::PersonalData, AuditCategory::Refusals];
+
     /// Returns the name of the category's file, without its extension.
     pub fn name(self) -> &'static str {
         match self {

@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use bytes::Bytes;
 use crossbeam::channel;
 use docent_runtime::disk::Disk;
+use docent_runtime::telemetry::register_counter;
 use parking_lot::Mutex;
 
 use crate::memory_index::{MemoryIndex, MemoryIndexState, TicketedEntry};
@@ -48,6 +49,8 @@ impl Journal {
     /// version wrote it, or [`JournalError::InvalidSetting`], [`JournalError::DiskFull`] or [`JournalError::Io`].
     /// Corruption is not an error here: the affected groups are quarantined.
     pub fn open(options: JournalOptions, disk: Arc<dyn Disk>) -> Result<Self, JournalError> {
+        register_counter("docent_journal_bytes_total", &[]);
+        register_counter("docent_journal_records_total", &[]);
         let dir = options.dir.clone();
         let (memory_index, queue, writer) = recover_and_build_writer(options, disk)?;
         let thread = thread::Builder::new()

@@ -16,6 +16,7 @@ use docent_proto::internal::ServiceId;
 use docent_proto::transport::internal_server::{Internal, InternalServer};
 use docent_proto::transport::{Envelope, RaftFrame, Reply, SnapshotChunk};
 use docent_raft::{MultiRaft, RaftMessageKind, TransportError};
+use docent_runtime::telemetry::register_counter;
 use docent_runtime::{BackgroundRuntime, Deadline, LimitedListener, OnExit, Supervisor};
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind, NodeId, Result};
@@ -63,6 +64,9 @@ impl RpcServer {
         handlers: Vec<(ServiceId, Arc<dyn RpcHandler>)>,
         raft: Option<MultiRaft>,
     ) -> RpcServer {
+        register_counter("docent_rpc_handshake_failures_total", &[]);
+        register_counter("docent_rpc_peer_exits_total", &[]);
+        register_counter("docent_rpc_raft_stream_failures_total", &[]);
         let handlers = handlers.into_iter().map(|(service, handler)| (service as u32, handler)).collect();
         let multi_raft = raft.map(OnceLock::from).unwrap_or_default();
         RpcServer { inner: Arc::new(RpcServerInner { supervisor, identity, handlers, multi_raft }) }

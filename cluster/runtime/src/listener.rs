@@ -140,6 +140,8 @@ impl ClientConnections {
 impl LimitedListener {
     /// Wraps `listener`. The `name` appears as `port` in logs and metrics.
     pub fn new(name: &'static str, listener: Box<dyn NetworkListener>, limits: ConnectionLimits) -> LimitedListener {
+        let eviction_labels: [(&str, &[&str]); 2] = [("port", &[name]), ("reason", &["full", "no_request", "idle"])];
+        crate::telemetry::register_counter("docent_connections_evicted_total", &eviction_labels);
         let started = Instant::now();
         let connections =
             Arc::new(ClientConnections { started, by_id: Mutex::default(), connection_closed: Notify::new() });

@@ -2,6 +2,8 @@
 
 use crate::{internal_error, tls_provider};
 use docent_types::{Error, Result};
+use p256::pkcs8::der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use p256::pkcs8::der::{self, Decode, SliceReader, Tag, Tagged};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -10,6 +12,7 @@ use rustls::sign::CertifiedKey;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_rustls::TlsAcceptor;
 use zeroize::Zeroizing;
 
@@ -75,6 +78,36 @@ impl CertificateFiles {
         let loaded = contents.parse()?;
         *self.loaded.write() = loaded;
         Ok(true)
+    }
+
+    /// Returns the earliest expiry among the certificates in use, as the time since the Unix epoch. An intermediate
+    /// certificate can expire before the server's own. It is `None` if no certificate has a well-formed date.
+    pub fn earliest_expiry(&self) -> Option<Duration> {
+        let certified_key = self.loaded.read().certified_key.clone();
+        certified_key.cert.iter().filter_map(|certificate| read_not_after(certificate).ok()).min()
+    }
+}
+
+/// Reads the field `notAfter` of an X.509 certificate (RFC 5280, section 4.1), as the time since the Unix epoch.
+fn read_not_after(certificate: &[u8]) -> der::Result<Duration> {
+    let mut certificate_fields = SliceReader::new(AnyRef::from_der(certificate)?.value())?;
+    let mut signed_fields = SliceReader::new(AnyRef::decode(&mut certificate_fields)?.value())?;
+
+    // The version is optional. Without it, the first field is the serial number.
+    let has_version = AnyRef::decode(&mut signed_fields)?.tag().is_context_specific();
+    if has_version {
+        let _serial_number = AnyRef::decode(&mut signed_fields)?;
+    }
+    let _signature_algorithm = AnyRef::decode(&mut signed_fields)?;
+    let _issuer = AnyRef::decode(&mut signed_fields)?;
+
+    let mut validity = SliceReader::new(AnyRef::decode(&mut signed_fields)?.value())?;
+    let _not_before = AnyRef::decode(&mut validity)?;
+    let not_after = AnyRef::decode(&mut validity)?;
+    if not_after.tag() == Tag::UtcTime {
+        Ok(not_after.decode_as::<UtcTime>()?.to_unix_duration())
+    } else {
+        Ok(not_after.decode_as::<GeneralizedTime>()?.to_unix_duration())
     }
 }
 
@@ -152,6 +185,42 @@ fn file_error(setting: &'static str, path: &Path, problem: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn certificate_expiring_in(year: i32, key: &rcgen::KeyPair) -> rcgen::Certificate {
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.self_signed(key).unwrap()
+    }
+
+    #[test]
+    fn the_expiry_is_the_earliest_of_the_chain_in_either_form_of_date() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tls.pem");
+        let key = rcgen::KeyPair::generate().unwrap();
+
+        // X.509 writes years from 2050 on with four digits, and earlier ones with two.
+        let server_only = key.serialize_pem() + &certificate_expiring_in(2060, &key).pem();
+        std::fs::write(&path, &server_only).unwrap();
+        let files = CertificateFiles::load(&path, &path).unwrap();
+        assert_eq!(files.earliest_expiry(), Some(Duration::from_secs(2_840_140_800)));
+
+        std::fs::write(&path, server_only + &certificate_expiring_in(2030, &key).pem()).unwrap();
+        assert!(files.reload().unwrap());
+        assert_eq!(files.earliest_expiry(), Some(Duration::from_secs(1_893_456_000)));
+    }
+
+    #[test]
+    fn a_damaged_certificate_never_makes_the_reading_of_its_expiry_panic() {
+        let certificate = certificate_expiring_in(2030, &rcgen::KeyPair::generate().unwrap()).der().to_vec();
+        for position in 0..certificate.len() {
+            assert!(read_not_after(&certificate[..position]).is_err());
+            for byte in u8::MIN..=u8::MAX {
+                let mut damaged = certificate.clone();
+                damaged[position] = byte;
+                let _any_outcome = read_not_after(&damaged);
+            }
+        }
+    }
 
     #[test]
     fn a_broken_or_mismatched_pair_is_rejected_and_the_previous_one_stays() {

@@ -18,6 +18,7 @@
 //! | [`admin`] | cluster state, models, training, schema, scenarios, backups and verification |
 //! | `routing` | finds leaders and replicas, with retries and hedging |
 //! | [`settings`] | the `[gateway]` table of a node's settings |
+//! | [`counters`] | creates the counters at zero, and counts the lists that are served |
 //! | `traffic` | this node's recent requests and latencies, for the overview |
 //! | `id_generator` | event ids, recommendation ids and idempotency keys |
 //! | `list_cursor` | the cursors of listings |
@@ -27,6 +28,7 @@ pub mod audit;
 mod authenticator;
 mod browser;
 pub mod collector;
+pub mod counters;
 pub mod data;
 pub mod gateway;
 mod id_generator;

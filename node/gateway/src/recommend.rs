@@ -20,6 +20,7 @@ mod product_buckets;
 mod quorum_blocks;
 mod rows;
 
+use crate::counters::count_list;
 use crate::gateway::Gateway;
 use backend::GatewayBackend;
 use docent_api::operations::Operation;
@@ -28,7 +29,7 @@ use docent_pipeline::{QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::query::{Coverage, ItemExplanation, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::query::{ItemExplanation, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::{Error, ErrorKind, ItemId, Result, UserId, limits};
 use futures::StreamExt;
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ impl Gateway {
         };
         let mut response = self.redact_for_browser(self.admit(operation, work).await)?;
         ids.present_recommended_items(&mut response.items);
-        record_coverage_metrics(&response.coverage);
+        count_list(operation, &response);
         Ok(response)
     }
 
@@ -121,7 +122,7 @@ impl Gateway {
         let mut results: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
         for response in results.iter_mut().flatten() {
             ids.present_recommended_items(&mut response.items);
-            record_coverage_metrics(&response.coverage);
+            count_list(Operation::RecommendBatch, response);
         }
         Ok(results)
     }
@@ -285,14 +286,6 @@ fn check_batch_size(count: usize, unit: &str, max: usize) -> Result<()> {
 /// Returns how long a request may wait for the activation that its session has seen.
 fn session_wait(deadline: Deadline) -> Duration {
     (deadline.remaining() / 4).min(MAX_SESSION_WAIT)
-}
-
-fn record_coverage_metrics(coverage: &Coverage) {
-    metrics::counter!("docent_coverage_shards_asked_total").increment(u64::from(coverage.asked));
-    metrics::counter!("docent_coverage_shards_missing_total").increment(u64::from(coverage.asked - coverage.answered));
-    if !coverage.degraded.is_empty() {
-        metrics::counter!("docent_responses_degraded_total").increment(1);
-    }
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ impl AuditWriter {
             })?;
         }
         let dir = settings.dir.clone().unwrap_or_else(|| data_dir.join("audit"));
-        let categories = [AuditCategory::Administration, AuditCategory::PersonalData, AuditCategory::Refusals];
+        let categories = AuditCategory::ALL;
         let files = categories.map(|category| AuditFile::new(platform.disk.clone(), &dir, category, settings));
         let log = gateway.inner.audit_log.clone();
         Ok(AuditWriter { log, files: Arc::new(Mutex::new(files)), threads: platform.threads })

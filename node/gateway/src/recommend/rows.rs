@@ -3,8 +3,8 @@
 //! Rows run one after another on one snapshot of the cluster metadata, and each excludes the items of those before it.
 
 use super::backend::GatewayBackend;
-use super::record_coverage_metrics;
 use crate::browser::refuse_server_field;
+use crate::counters::count_list;
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
 use docent_pipeline::{PageModel, QueryContext, ResponseDetail};
@@ -60,7 +60,7 @@ impl Gateway {
         let mut results = self.admit(Operation::RecommendRows, work).await?;
         for response in results.iter_mut().flatten() {
             ids.present_recommended_items(&mut response.items);
-            record_coverage_metrics(&response.coverage);
+            count_list(Operation::RecommendRows, response);
         }
         Ok(results)
     }

@@ -9,7 +9,7 @@ use docent_proto::convert::error::KIND_KEY;
 use docent_types::ErrorKind;
 use std::cell::Cell;
 
-const UNPARSED_METHOD: &str = "unparsed";
+pub(crate) const UNPARSED_METHOD: &str = "unparsed";
 
 tokio::task_local! {
     /// Whether the request that this task is serving has been counted.

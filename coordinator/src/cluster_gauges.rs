@@ -1,0 +1,174 @@
+//! The gauges that describe the whole cluster, as a pure function of its problems and its metadata.
+//!
+//! Times are exported as timestamps and not as ages, so that alert rules can choose their own thresholds.
+
+use crate::planner_policy::PlannerPolicy;
+use docent_runtime::telemetry::GaugePage;
+use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::metadata::{ClusterMetadata, JobState, ModelState, TrainingJob};
+use docent_types::quality::{BASELINE_METRICS, COMPARISON_METRIC, replay};
+
+/// Adds the number of problems of every kind, including the kinds that have none.
+pub(crate) fn add_problems(page: &mut GaugePage, problems: &[HealthProblem]) {
+    for kind in HealthProblemKind::all() {
+        let count = problems.iter().filter(|problem| problem.kind == kind).count();
+        page.set("docent_health_problems", &[("kind", kind.name())], count as f64);
+    }
+}
+
+/// Adds the gauges that follow from the cluster metadata.
+pub(crate) fn add_metadata(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMetadata) {
+    page.set("docent_cluster_splits", &[], metadata.shard_splits.len() as f64);
+    add_members(page, metadata);
+    add_models(page, metadata);
+    add_jobs(page, metadata);
+    add_schedules(page, metadata);
+    add_purges(page, policy, metadata);
+}
+
+fn add_members(page: &mut GaugePage, metadata: &ClusterMetadata) {
+    let alive_nodes = metadata.nodes.values().filter(|node| node.is_alive).count();
+    let alive_coordinators = metadata.coordinators.values().filter(|coordinator| coordinator.is_alive).count();
+    page.set("docent_cluster_nodes", &[], metadata.nodes.len() as f64);
+    page.set("docent_cluster_nodes_alive", &[], alive_nodes as f64);
+    page.set("docent_cluster_coordinators_alive", &[], alive_coordinators as f64);
+
+    for (role, members) in [("coordinator", &metadata.coordinators), ("node", &metadata.nodes)] {
+        for member in members.values() {
+            let id = member.id.to_string();
+            page.set_flag("docent_cluster_member_up", &[("member", &id), ("role", role)], member.is_alive);
+        }
+    }
+}
+
+fn add_models(page: &mut GaugePage, metadata: &ClusterMetadata) {
+    page.set("docent_cluster_models", &[], metadata.models.len() as f64);
+    page.set("docent_cluster_live_version", &[], metadata.live.map_or(0, |live| live.version) as f64);
+
+    let Some(model) = metadata.live_model() else { return };
+    page.set_timestamp("docent_model_trained_timestamp_seconds", &[], model.created_ms);
+    // These are the figures by which a version is compared with the baselines before it goes live.
+    let (model_metric, baseline_metric) = if model.metrics.contains_key(replay::NDCG) {
+        (replay::NDCG, replay::BASELINE_NDCG)
+    } else {
+        (COMPARISON_METRIC, BASELINE_METRICS[1])
+    };
+    if let Some(ndcg) = model.metrics.get(model_metric) {
+        page.set("docent_model_ndcg", &[], *ndcg);
+    }
+    if let Some(ndcg) = model.metrics.get(baseline_metric) {
+        page.set("docent_model_baseline_ndcg", &[], *ndcg);
+    }
+}
+
+fn add_jobs(page: &mut GaugePage, metadata: &ClusterMetadata) {
+    for (name, state) in [("queued", JobState::Queued), ("running", JobState::Running)] {
+        let count = metadata.jobs.values().filter(|job| job.state == state).count();
+        page.set("docent_training_jobs", &[("state", name)], count as f64);
+    }
+    if let Some(oldest) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
+        page.set_timestamp("docent_training_oldest_job_timestamp_seconds", &[], oldest.created_ms);
+    }
+
+    // A study explores settings, some of which are expected to fail.
+    let mut jobs = metadata.jobs.values().filter(|job| !is_study_trial(metadata, job));
+    let last_finished = jobs.rfind(|job| matches!(job.state, JobState::Succeeded | JobState::Failed));
+    page.set_flag("docent_training_last_job_failed", &[], last_finished.is_some_and(|job| has_failed(metadata, job)));
+}
+
+fn add_schedules(page: &mut GaugePage, metadata: &ClusterMetadata) {
+    for (name, state) in &metadata.schedules {
+        let labels = [("schedule", name.as_str())];
+        let last_job = state.last_job.and_then(|id| metadata.jobs.get(&id));
+        let is_failing = last_job.is_some_and(|job| has_failed(metadata, job));
+        page.set_flag("docent_training_schedule_failed", &labels, is_failing);
+        if let Some(every_ms) = state.schedule.every_ms {
+            let due_ms = state.since_ms.saturating_add_unsigned(every_ms);
+            page.set_timestamp("docent_training_schedule_due_timestamp_seconds", &labels, due_ms);
+        }
+    }
+}
+
+fn add_purges(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMetadata) {
+    let purges = &metadata.purges;
+    page.set("docent_cluster_purge_pending_nodes", &[], purges.pending_nodes().len() as f64);
+    if let Some(interval) = policy.purge_interval {
+        page.set("docent_cluster_purge_interval_seconds", &[], interval.as_secs_f64());
+    }
+    if let Some(started_ms) = purges.started_ms {
+        page.set_timestamp("docent_cluster_purge_started_timestamp_seconds", &[], started_ms);
+    }
+    if let Some(since_ms) = purges.incomplete_since_ms {
+        page.set_timestamp("docent_cluster_purge_incomplete_since_timestamp_seconds", &[], since_ms);
+    }
+}
+
+fn is_study_trial(metadata: &ClusterMetadata, job: &TrainingJob) -> bool {
+    let mut trials = metadata.studies.values().flat_map(|study| &study.trials);
+    trials.any(|trial| trial.job == job.id)
+}
+
+/// Returns true if the job failed, or produced a version that the nodes could not load.
+fn has_failed(metadata: &ClusterMetadata, job: &TrainingJob) -> bool {
+    let model = job.version.and_then(|version| metadata.models.get(&version));
+    job.state == JobState::Failed || model.is_some_and(|model| model.state == ModelState::Failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::property_tests::MetadataFixture;
+    use crate::planner::tests::policy;
+    use docent_types::ClusterId;
+    use docent_types::schedule::{ScheduleState, TrainingSchedule};
+    use docent_types::training::TrainSettings;
+
+    /// Returns the value of the first series of the gauge `name`.
+    fn gauge(metadata: &ClusterMetadata, name: &str) -> Option<f64> {
+        let mut page = GaugePage::new(ClusterId(1));
+        add_metadata(&mut page, &policy(), metadata);
+        let text = page.render();
+        let line = text.lines().find(|line| line.starts_with(&format!("{name}{{")))?;
+        line.rsplit(' ').next()?.parse().ok()
+    }
+
+    /// Returns the metadata of a cluster whose jobs, numbered from 1, are in these states.
+    fn metadata_with_jobs(states: &[JobState]) -> ClusterMetadata {
+        let mut log = MetadataFixture::with_nodes(1);
+        log.train(TrainSettings::default());
+        let mut metadata = ClusterMetadata::clone(log.state.metadata());
+        let template = metadata.jobs[&1].clone();
+        for (id, state) in (1..).zip(states) {
+            metadata.jobs.insert(id, TrainingJob { id, state: *state, ..template.clone() });
+        }
+        metadata
+    }
+
+    #[test]
+    fn a_failed_job_is_reported_until_a_later_one_succeeds() {
+        use JobState::{Cancelled, Failed, Running, Succeeded};
+        for (states, expected) in [([Failed, Cancelled, Running], 1.0), ([Failed, Succeeded, Running], 0.0)] {
+            assert_eq!(gauge(&metadata_with_jobs(&states), "docent_training_last_job_failed"), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_version_that_cannot_be_loaded_counts_as_a_failed_job() {
+        let mut metadata = metadata_with_jobs(&[JobState::Succeeded]);
+        metadata.models.get_mut(&1).unwrap().state = ModelState::Failed;
+        assert_eq!(gauge(&metadata, "docent_training_last_job_failed"), Some(1.0));
+    }
+
+    #[test]
+    fn the_success_of_another_job_does_not_hide_a_failing_schedule() {
+        let mut metadata = metadata_with_jobs(&[JobState::Failed, JobState::Succeeded]);
+        let name = "nightly".to_owned();
+        let settings = TrainSettings::default();
+        let schedule = TrainingSchedule { name: name.clone(), settings, every_ms: Some(60_000), after_events: None };
+        let state = ScheduleState { schedule, runs: 1, since_ms: 5_000, since_events: 0, last_job: Some(1) };
+        metadata.schedules.insert(name, state);
+
+        assert_eq!(gauge(&metadata, "docent_training_schedule_failed"), Some(1.0));
+        assert_eq!(gauge(&metadata, "docent_training_schedule_due_timestamp_seconds"), Some(65.0));
+    }
+}

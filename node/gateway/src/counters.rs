@@ -1,0 +1,83 @@
+//! Creates the gateway's counters at zero, and counts the lists that it serves.
+
+use crate::transport::request_count::UNPARSED_METHOD;
+use docent_api::collector::UnusedReason;
+use docent_api::operations::{AuditCategory, Operation};
+use docent_runtime::telemetry::{outcome_labels, register_counter};
+use docent_types::query::RecommendResponse;
+
+/// The operations that serve lists of items.
+const LIST_OPERATIONS: [Operation; 9] = [
+    Operation::Recommend,
+    Operation::RecommendBatch,
+    Operation::RecommendRows,
+    Operation::Similar,
+    Operation::BoughtTogether,
+    Operation::BuyAgain,
+    Operation::Popular,
+    Operation::Trending,
+    Operation::Onboarding,
+];
+
+/// Creates every counter of the gateway at zero, with all the values of its labels.
+pub fn register_counters() {
+    for name in [
+        "docent_audit_write_errors_total",
+        "docent_collector_messages_total",
+        "docent_coverage_shards_asked_total",
+        "docent_coverage_shards_missing_total",
+        "docent_hedges_total",
+        "docent_recommendations_written_total",
+        "docent_responses_degraded_total",
+    ] {
+        register_counter(name, &[]);
+    }
+
+    let outcomes = outcome_labels();
+    let mut methods: Vec<&str> = Operation::ALL.iter().map(|operation| operation.name()).collect();
+    methods.push(UNPARSED_METHOD);
+    register_counter("docent_requests_total", &[("method", &methods), ("code", &outcomes)]);
+    register_counter("docent_experiment_enrollments_total", &[("outcome", &outcomes)]);
+
+    let list_methods = LIST_OPERATIONS.map(Operation::name);
+    let contents = ["ranked", "partly_backfilled", "backfilled", "empty"];
+    register_counter("docent_lists_total", &[("method", &list_methods), ("content", &contents)]);
+
+    let event_outcomes =
+        ["accepted", "duplicate", "not_collected", "erased", "expired", "rejected", "unknown", "unknown_item"];
+    register_counter("docent_events_total", &[("outcome", &event_outcomes)]);
+
+    let audit_files = AuditCategory::ALL.map(AuditCategory::name);
+    register_counter("docent_audit_records_dropped_total", &[("file", &audit_files)]);
+
+    let unused_reasons: Vec<&str> = UnusedReason::ALL.iter().map(|reason| reason.name()).collect();
+    register_counter("docent_collector_unused_total", &[("reason", &unused_reasons)]);
+
+    let drop_reasons = ["queue_full", "write_failed", "consent_unknown"];
+    register_counter("docent_recommendations_dropped_total", &[("reason", &drop_reasons)]);
+
+    register_counter("docent_connections_evicted_total", &[("port", &["query"]), ("reason", &["slow", "memory"])]);
+    register_counter("docent_digest_comparisons_total", &[("outcome", &["consistent", "divergent", "incomplete"])]);
+    register_counter("docent_query_tls_failures_total", &[("reason", &["plaintext", "handshake"])]);
+}
+
+/// Counts a list that `operation` returns to a client, and its coverage.
+pub(crate) fn count_list(operation: Operation, response: &RecommendResponse) {
+    let content = if response.items.is_empty() {
+        "empty"
+    } else if response.backfilled == 0 {
+        "ranked"
+    } else if (response.backfilled as usize) < response.items.len() {
+        "partly_backfilled"
+    } else {
+        "backfilled"
+    };
+    metrics::counter!("docent_lists_total", "method" => operation.name(), "content" => content).increment(1);
+
+    let coverage = &response.coverage;
+    metrics::counter!("docent_coverage_shards_asked_total").increment(u64::from(coverage.asked));
+    metrics::counter!("docent_coverage_shards_missing_total").increment(u64::from(coverage.asked - coverage.answered));
+    if !coverage.degraded.is_empty() {
+        metrics::counter!("docent_responses_degraded_total").increment(1);
+    }
+}

@@ -5,7 +5,6 @@ SHELL := /bin/bash
 
 DATA ?=
 KEEP ?=
-PREV ?= HEAD~1
 # The build that `make sabotage` uses. `dev` shares most of its dependencies with `make test`.
 PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
@@ -148,24 +147,12 @@ bench-failover: programs ## 30 rounds of kill -9 of the node that leads most sha
 soak: programs ## 30 minutes of steady load: memory, descriptors and disk of every member, charted and checked for growth. ARGS="--minutes 5"
 	target/release/docent-bench soak $(ARGS)
 
-test-upgrade: ## Upgrade a cluster of another commit's docent of the same format to this one, under load. PREV=REF (default HEAD~1)
-	format() { sed -n 's/^pub const FORMAT_VERSION: u8 = \([0-9]*\);$$/\1/p'; }
-	codec=cluster/types/src/codec.rs
-	ours=$$(format <"$$codec") theirs=$$(git show "$(PREV):$$codec" | format)
-	if [ "$$ours" != "$$theirs" ]; then
-	  echo "$(PREV) has format $$theirs and this tree format $$ours: their members refuse each other, so there is no rolling upgrade." >&2
-	  echo "Data is carried over by export and import: docs/operations.md" >&2
-	  exit 1
-	fi
-	$(MAKE) setup
-	cargo build --release --locked -p docent
-	tree=target/previous/tree
-	git worktree remove --force "$$tree" 2>/dev/null || true
-	git worktree prune
-	git worktree add --force --detach "$$tree" "$(PREV)"
-	trap 'git worktree remove --force "$$tree"' EXIT
-	(cd "$$tree" && CARGO_TARGET_DIR="$(CURDIR)/target/previous/build" cargo build --release --locked -p docent)
-	DOCENT_PREVIOUS="$(CURDIR)/target/previous/build/release/docent" cargo test --release --locked -p docent-chaos --test cluster -- upgrade:: --nocapture --test-threads 1
+# The changelog names the commit of each release, newest first.
+PREV ?= $(shell sed -n 's/^Released from commit `\([0-9a-f]*\)`.*/\1/p' CHANGELOG.md | head -n 1)
+test-upgrade: test-binary ## Upgrade a cluster of the last release to this tree under load, go back, and finalize. PREV=REF or PREV_BINARY=PATH
+	previous="$(PREV_BINARY)"
+	[ -n "$$previous" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
+	DOCENT_PREVIOUS=$$(realpath "$$previous") cargo test --locked --workspace --test cluster -- upgrade:: --ignored --nocapture
 
 bench-drain: programs ## Drains of the node that leads most shards, and its return, under load
 	target/release/docent-bench failover --drain $(ARGS)

@@ -1,4 +1,4 @@
-//! Tests migrating data to another cluster by export and import, which a format change requires (decision 0012).
+//! Tests migrating data to another cluster by export and import.
 
 use crate::support::{must, start_cluster};
 use docent_chaos::client::NodeClient;

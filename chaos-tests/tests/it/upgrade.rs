@@ -1,13 +1,16 @@
-//! Tests a rolling restart, and a rolling upgrade from another Docent binary with the same data format. Each member in
-//! turn is stopped with SIGTERM and restarted under load. No query or event may fail, and no acknowledged write may be
-//! lost.
+//! Tests a rolling restart, and a rolling upgrade from the last release. Each member in turn is stopped with SIGTERM and
+//! restarted under load. No query or event may fail, and no acknowledged write may be lost.
 
+use crate::backup::digests;
+use crate::support::{eventually, must};
 use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::grpc::BlockingClient;
 use docent_chaos::leaders::{self, GaugesByGroup};
 use docent_chaos::load::{LoadResult, open_loop_while};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions, docent_binary};
 use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
+use docent_types::codec::FORMAT_VERSION;
+use serde_json::{Value, json};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -183,23 +186,164 @@ fn a_rolling_restart_under_load_fails_no_query_and_no_event() {
     seed_and_train(&cluster);
     under_load(&mut cluster, "restart", |cluster, traffic, gateways| restart_all(cluster, traffic, gateways, None));
     cluster.run_cli(&["verify"]).unwrap();
+    assert_members_report_this_binary(&cluster);
 }
 
-/// `make test-upgrade PREV=...` builds the previous binary and passes its path in `DOCENT_PREVIOUS`.
-#[test]
-fn a_rolling_upgrade_under_load_fails_no_query_and_no_event() {
-    let Some(previous) = std::env::var_os("DOCENT_PREVIOUS").map(PathBuf::from) else {
-        println!("SKIPPED: DOCENT_PREVIOUS names no other docent; `make test-upgrade` builds one");
-        return;
-    };
-    let ours = docent_chaos::test_cluster::docent_binary().unwrap();
-    let mut cluster =
-        TestCluster::start(&TestClusterOptions { binary: Some(previous), ..TestClusterOptions::default() }).unwrap();
-    seed_and_train(&cluster);
-    under_load(&mut cluster, "upgrade", |cluster, traffic, gateways| {
-        restart_all(cluster, traffic, gateways, Some(&ours))
+/// Asserts that `--version`, `status` and the metrics name the same binary, and that there is nothing to finalize.
+fn assert_members_report_this_binary(cluster: &TestCluster) {
+    wait_until_all_members_run(cluster, FORMAT_VERSION.into());
+    let version_text = cluster.run_cli(&["--version"]).unwrap();
+    let status = cluster_status(cluster);
+    assert_eq!(status["format"], FORMAT_VERSION);
+    for build in member_builds(&status) {
+        let version = build["version"].as_str().unwrap();
+        let commit = build["commit"].as_str().unwrap();
+        assert!(
+            version_text.contains(&format!("{version} (commit {commit}, format {FORMAT_VERSION})")),
+            "{version_text}"
+        );
+        assert!(cluster.run_cli(&["status"]).unwrap().contains(commit));
+        let labels = format!(r#"version="{version}",commit="{commit}",format="{FORMAT_VERSION}""#);
+        assert!(cluster.client(0).metrics().unwrap().contains(&format!("docent_build_info{{{labels}}} 1")));
+    }
+    assert!(cluster.run_cli(&["upgrade", "finalize"]).unwrap().contains("nothing to finalize"));
+}
+
+fn cluster_status(cluster: &TestCluster) -> Value {
+    must(cluster.client(0).get("/v1/cluster"))
+}
+
+fn member_builds(status: &Value) -> Vec<Value> {
+    let members = ["coordinators", "nodes"].into_iter().flat_map(|role| status[role].as_array().unwrap());
+    members.map(|member| member["build"].clone()).collect()
+}
+
+fn wait_until_all_members_run(cluster: &TestCluster, format: u64) {
+    eventually(&format!("all members report format {format}"), || {
+        member_builds(&cluster_status(cluster)).iter().all(|build| build["format"] == format)
     });
-    cluster.run_cli(&["verify"]).unwrap();
-    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+}
+
+/// Returns the top 20 of some users, with their scores, at a fixed time.
+fn sample_lists(cluster: &TestCluster, at_ms: u64) -> Vec<Value> {
+    let list = |user: u32| {
+        let request = json!({ "user_id": format!("u{user}"), "n": 20, "at": at_ms });
+        cluster.client(0).recommend_with(request).unwrap()["items"].clone()
+    };
+    (0..10).map(list).collect()
+}
+
+/// Creates an item and takes it down through one node, and returns the item as that node then shows it.
+fn take_down_new_item(cluster: &TestCluster, node_index: usize, item_id: &str) -> Value {
+    let client = cluster.client(node_index);
+    must(client.put(&format!("/v1/items/{item_id}"), &json!({ "title": "Recalled" })));
+    must(client.post(&format!("/v1/items/{item_id}:take-down"), &json!({})));
+    let item = must(client.get(&format!("/v1/items/{item_id}")));
+    assert_eq!(item["is_taken_down"], true, "{item}");
+    item
+}
+
+/// Writes through every node what format 34 stores differently, and asserts that the old layout is still used and that
+/// all replicas have the same bytes.
+fn assert_old_format_is_written(cluster: &TestCluster, stage: &str) {
+    for index in 0..cluster.nodes.len() {
+        let item = take_down_new_item(cluster, index, &format!("{stage}-{index}"));
+        assert_eq!(item.get("taken_down_at"), None, "{item}");
+    }
+    let shard_count = digests(cluster).unwrap().len();
+    println!("{stage}: the replicas of all {shard_count} shards have equal digests");
+}
+
+/// Upgrades the first node alone, and asserts that the upgrade cannot be finalized and that a job waits for it.
+fn upgrade_one_node(cluster: &mut TestCluster, gateways: &GatewayPool, new_binary: &Path) {
+    restart_node(cluster, gateways, 0, Some(new_binary));
+    eventually("the upgrade is reported", || cluster_status(cluster).to_string().contains("upgrade_not_finalized"));
+    assert_old_format_is_written(cluster, "mixed");
+
+    let refusal = cluster.run_cli(&["upgrade", "finalize"]).unwrap_err().to_string();
+    assert!(refusal.contains("cannot be finalized") && refusal.contains("coordinator 1 runs"), "{refusal}");
+
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0"]).unwrap();
+    eventually("the job says why it waits", || {
+        must(cluster.client(0).get("/v1/jobs/2")).to_string().contains("the nodes are being upgraded")
+    });
+    cluster.run_cli(&["cancel", "2"]).unwrap();
+}
+
+/// Asserts that a member does not start with `old_binary`, and starts it with its current binary again.
+fn assert_cannot_go_back(member: &mut MemberProcess, old_binary: &Path) {
+    member.terminate().unwrap();
+    let new_binary = std::mem::replace(&mut member.binary, old_binary.to_owned());
+    member.start().unwrap();
+    let status = member.wait_for_exit(WAIT_TIMEOUT).unwrap();
+    let log = member.log_tail(3);
+    assert!(!status.success() && log.contains("a newer docent"), "{status}\n{log}");
+    member.binary = new_binary;
+    member.start().unwrap();
+}
+
+/// Upgrades a cluster of the old binary, takes it back, upgrades it again and finalizes, all under load.
+fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, new_binary: &Path) {
+    let old_format = cluster_status(cluster)["format"].as_u64().unwrap();
+    let new_format = u64::from(FORMAT_VERSION);
+    assert!(old_format < new_format, "both binaries have format {new_format}; choose an earlier release with PREV");
+
+    under_load(cluster, "upgrade", |cluster, traffic, gateways| {
+        upgrade_one_node(cluster, gateways, new_binary);
+        let stages = [
+            ("upgraded", new_binary, new_format),
+            ("gone-back", old_binary, old_format),
+            ("upgraded-again", new_binary, new_format),
+        ];
+        for (stage, binary, format) in stages {
+            restart_all(cluster, traffic, gateways, Some(binary));
+            wait_until_all_members_run(cluster, format);
+            assert_eq!(cluster_status(cluster)["format"], old_format);
+            assert_old_format_is_written(cluster, stage);
+        }
+
+        println!("{}", cluster.run_cli(&["upgrade", "status"]).unwrap());
+        println!("{}", cluster.run_cli(&["upgrade", "finalize"]).unwrap());
+        assert_eq!(cluster_status(cluster)["format"], new_format);
+        let item = take_down_new_item(cluster, 0, "finalized");
+        assert!(item["taken_down_at"].is_string(), "{item}");
+        wait_for_more_acks(traffic);
+    });
+    digests(cluster).unwrap();
+}
+
+#[test]
+#[ignore = "needs the binary of the last release in DOCENT_PREVIOUS; run `make test-upgrade`"]
+fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restored() {
+    let old_binary = PathBuf::from(std::env::var_os("DOCENT_PREVIOUS").expect("DOCENT_PREVIOUS is not set"));
+    let new_binary = docent_binary().unwrap();
+    let options = TestClusterOptions { binary: Some(old_binary.clone()), ..TestClusterOptions::default() };
+    let mut cluster = TestCluster::start(&options).unwrap();
+    seed_and_train(&cluster);
+    take_down_new_item(&cluster, 0, "before");
+
+    let backups = tempfile::tempdir().unwrap();
+    let mut backup_command = std::process::Command::new(&old_binary);
+    backup_command.args(["backup", "create", "--name", "old", "--node", &cluster.addresses()[0]]).arg(backups.path());
+    assert!(backup_command.status().unwrap().success());
+    let at_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let lists_at_backup = sample_lists(&cluster, at_ms);
+    let digests_at_backup = digests(&cluster).unwrap();
+
+    upgrade_go_back_and_finalize(&mut cluster, &old_binary, &new_binary);
+
+    assert_cannot_go_back(&mut cluster.nodes[0], &old_binary);
+    assert_cannot_go_back(&mut cluster.coordinators[0], &old_binary);
     cluster.kill_all_and_restart().unwrap();
+    assert_eq!(must(cluster.client(1).get("/v1/items/before"))["is_taken_down"], true);
+    assert!(must(cluster.client(1).get("/v1/items/finalized"))["taken_down_at"].is_string());
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    digests(&cluster).unwrap();
+    drop(cluster);
+
+    let restored =
+        TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
+    restored.run_cli(&["backup", "restore", backups.path().join("old").to_str().unwrap()]).unwrap();
+    assert_eq!(digests(&restored).unwrap(), digests_at_backup);
+    assert_eq!(sample_lists(&restored, at_ms), lists_at_backup);
 }

@@ -23,6 +23,7 @@
 //! | `kafka` | the connector that sends Kafka topics to a cluster; only with the feature `kafka` |
 //! | [`backup`] | creating, verifying and restoring backups |
 //! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
+//! | `trace_export` | the export of a member's traces over OTLP |
 //! | [`generate`] | the deterministic data generator |
 //! | `build_info` | the version, commit and format of this binary |
 //! | [`local`] | the local cluster of `docent up` and `docent demo` |
@@ -59,3 +60,4 @@ pub mod schema;
 mod settings_file;
 pub mod shard_splits;
 pub mod snapshot;
+mod trace_export;

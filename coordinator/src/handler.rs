@@ -18,7 +18,7 @@ use docent_proto::internal::coordinator::{
 };
 use docent_raft::RaftMember;
 use docent_rpc::Caller;
-use docent_runtime::{Clock, Deadline};
+use docent_runtime::{Clock, Deadline, traces};
 use docent_types::admission::{CertificateRequest, IssuedCertificates};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
 use docent_types::backup::BackupReport;
@@ -65,6 +65,7 @@ impl docent_rpc::RpcHandler for CoordinatorHandler {
         async move {
             let request = codec::decode("a coordinator request", &body)?;
             let name = request_name(&request);
+            traces::name_handler_span(name);
             let response = handler.handle(caller, request, deadline).await;
             let outcome = response.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
             metrics::counter!("docent_coordinator_requests_total", "request" => name, "outcome" => outcome)

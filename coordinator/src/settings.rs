@@ -18,7 +18,7 @@ const SECONDS_PER_DAY: u64 = 86_400;
 ///
 /// `coordinators`, the secret and the bootstrap settings (`expect_nodes` to `placement_key`) must be the same on all
 /// coordinators. The bootstrap settings have no effect once the cluster exists.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CoordinatorSettings {
     /// The directory for the journal and cluster metadata, created with mode 0700. Each coordinator needs its own.

@@ -2,6 +2,7 @@
 //! `docent_proto::internal::shard`.
 
 mod product_search;
+mod request_span;
 
 use crate::audience::AudienceReader;
 use crate::backup::{ensure_not_restoring, read_restore_status, restoring_error};
@@ -917,10 +918,12 @@ impl RpcHandler for ShardService {
         async move {
             // Events are checked in place, which costs a fraction of decoding them.
             if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
+                request_span::describe_user_write(shard);
                 let response = service.write_users(shard, UserCommandView::Append(command), &body, deadline).await?;
                 return Ok(codec::encode(&response));
             }
-            let request = codec::decode("a request to a shard", &body)?;
+            let request: ShardRequest = codec::decode("a request to a shard", &body)?;
+            request_span::describe(&request);
             let is_long = matches!(&request, ShardRequest::ReadItems(read) if is_long_read(read));
             let response = service.handle_request(request, &body, deadline).await?;
             Ok(block_in_place_if(is_long, || codec::encode(&response)))

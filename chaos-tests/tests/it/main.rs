@@ -78,6 +78,7 @@ mod stale_data_dirs;
 mod storage;
 mod stored_recommendation_export;
 mod support;
+mod traces;
 mod training;
 mod transitions;
 mod typescript_client;

@@ -2,6 +2,7 @@
 
 use crate::build_info;
 use crate::error::{CliError, ExitStatusCode, Result};
+use crate::trace_export::TraceExport;
 use docent_coordinator::Coordinator;
 use docent_node::Node;
 use docent_runtime::{OnExit, Supervisor, telemetry};
@@ -35,6 +36,7 @@ pub struct MemberArgs {
 pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
     let settings: docent_coordinator::CoordinatorSettings = load_settings(args, COORDINATOR_ENV_PREFIX)?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
+    let trace_export = TraceExport::start(&settings.telemetry.traces, "docent-coordinator")?;
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());
@@ -42,7 +44,9 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
     run_until_shutdown("coordinator", start, supervisor, |coordinator| {
         coordinator.shutdown(COORDINATOR_SHUTDOWN_TIMEOUT)
     })
-    .await
+    .await?;
+    trace_export.flush();
+    Ok(())
 }
 
 /// Loads a coordinator's settings from its file and the environment, as `docent coordinator` would.
@@ -54,6 +58,7 @@ pub fn coordinator_settings(config: PathBuf) -> Result<docent_coordinator::Coord
 pub async fn run_node(args: &MemberArgs) -> Result<()> {
     let settings: docent_node::NodeSettings = load_settings(args, "DOCENT_NODE__")?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
+    let trace_export = TraceExport::start(&settings.telemetry.traces, "docent-node")?;
     if settings.gateway.tls == Some(false) && !settings.is_query_port_loopback() {
         tracing::warn!(
             query_listen = settings.query_listen,
@@ -71,7 +76,9 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
         Some(metrics),
         docent_console::files(),
     );
-    run_until_shutdown("node", start, supervisor, Node::shutdown).await
+    run_until_shutdown("node", start, supervisor, Node::shutdown).await?;
+    trace_export.flush();
+    Ok(())
 }
 
 /// Activates the planted bug that `DOCENT_SABOTAGE` names. An ordinary build has no planted bugs and fails instead, so

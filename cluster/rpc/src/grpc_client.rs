@@ -2,6 +2,7 @@
 //! and exports never delay a query, and none of them delays a vote.
 
 use crate::bulk::BulkClient;
+use crate::call_spans;
 use crate::connector::{CONNECT_TIMEOUT, MemberConnector};
 use crate::handler::RpcHandler;
 use crate::identity::ProcessIdentity;
@@ -135,14 +136,15 @@ impl GrpcPeerClient {
 
     /// Calls the coordinator at an address like [`PeerClient::call`]. A node's settings do not say which one it is.
     pub async fn call_address(&self, addr: &str, service: ServiceId, body: Bytes, deadline: Deadline) -> Result<Bytes> {
-        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
+        let span = call_spans::for_call(&self.inner.identity, service, None);
+        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline, span.traceparent());
         let mut client =
             client(self.channel(addr, ExpectedPeer::AnyCoordinator, TrafficClass::for_service(service))?);
         let call = async {
             let reply = client.call(envelope).await.map_err(|status| wire::status_to_error(addr, &status))?;
             wire::reply_to_result(reply.into_inner())
         };
-        deadline.run_with_timeout(&format!("the call to {addr}"), call).await
+        span.run(deadline.run_with_timeout(&format!("the call to {addr}"), call)).await
     }
 
     /// Calls the coordinator at an address without showing a certificate, on a connection of its own. That suffices to
@@ -158,7 +160,8 @@ impl GrpcPeerClient {
         body: Bytes,
         deadline: Deadline,
     ) -> Result<Bytes> {
-        let envelope = wire::build_envelope(&self.inner.identity, ServiceId::Coordinator, body, deadline);
+        let envelope =
+            wire::build_envelope(&self.inner.identity, ServiceId::Coordinator, body, deadline, String::new());
         let connector = self.inner.connector.clone();
         let target = addr.to_owned();
         let connect = tower::service_fn(move |_: Uri| {
@@ -180,7 +183,7 @@ impl GrpcPeerClient {
         body: Bytes,
         deadline: Deadline,
     ) -> Result<ChunkStream> {
-        self.fetch_from(addr, ExpectedPeer::AnyCoordinator, service, body, deadline).await
+        self.fetch_from(addr, ExpectedPeer::AnyCoordinator, service, body, deadline, String::new()).await
     }
 
     async fn fetch_from(
@@ -190,8 +193,9 @@ impl GrpcPeerClient {
         service: ServiceId,
         body: Bytes,
         deadline: Deadline,
+        traceparent: String,
     ) -> Result<ChunkStream> {
-        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline);
+        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline, traceparent);
         let mut client = client(self.channel(addr, peer, TrafficClass::for_service(service))?);
         let open = async { client.fetch(envelope).await.map_err(|status| wire::status_to_error(addr, &status)) };
         let stream = deadline.run_with_timeout(&format!("the stream from {addr}"), open).await?.into_inner();
@@ -269,9 +273,10 @@ impl GrpcPeerClient {
         service: ServiceId,
         body: Bytes,
         deadline: Deadline,
+        traceparent: String,
     ) -> Result<(Channel, Envelope)> {
         let channel = self.channel_to(to, None, TrafficClass::for_service(service))?;
-        Ok((channel, wire::build_envelope(&self.inner.identity, service, body, deadline)))
+        Ok((channel, wire::build_envelope(&self.inner.identity, service, body, deadline, traceparent)))
     }
 
     /// Returns the local handler of `service` if `to` is this process.
@@ -327,21 +332,24 @@ impl PeerClient for GrpcPeerClient {
         body: Bytes,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<Bytes>> {
+        let span = call_spans::for_call(&self.inner.identity, service, Some(to));
         if let Some(handler) = self.local_handler(to, service) {
-            return async move { deadline.run_with_timeout("the local call", handler.call(body, deadline)).await }
-                .boxed();
+            let handler_span = call_spans::for_local_handler(&self.inner.identity, service, &span);
+            let handle = async move { deadline.run_with_timeout("the local call", handler.call(body, deadline)).await };
+            return span.run(handler_span.run(handle)).boxed();
         }
         let this = self.clone();
-        async move {
-            let (channel, envelope) = this.prepare_call(to, service, body, deadline)?;
+        let traceparent = span.traceparent();
+        let remote_call = async move {
+            let (channel, envelope) = this.prepare_call(to, service, body, deadline, traceparent)?;
             let call = async {
                 let reply =
                     client(channel).call(envelope).await.map_err(|status| wire::status_to_error(to, &status))?;
                 wire::reply_to_result(reply.into_inner())
             };
             deadline.run_with_timeout(&format!("the call to node {to}"), call).await
-        }
-        .boxed()
+        };
+        span.run(remote_call).boxed()
     }
 
     fn fetch(
@@ -351,13 +359,20 @@ impl PeerClient for GrpcPeerClient {
         body: Bytes,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<ChunkStream>> {
+        let span = call_spans::for_call(&self.inner.identity, service, Some(to));
         if let Some(handler) = self.local_handler(to, service) {
-            return async move { deadline.run_with_timeout("the local stream", handler.fetch(body, deadline)).await }
-                .boxed();
+            let handler_span = call_spans::for_local_handler(&self.inner.identity, service, &span);
+            let open =
+                async move { deadline.run_with_timeout("the local stream", handler.fetch(body, deadline)).await };
+            return span.run(handler_span.run(open)).boxed();
         }
         let this = self.clone();
-        async move { this.fetch_from(&this.address(to)?, ExpectedPeer::Member(to), service, body, deadline).await }
-            .boxed()
+        let traceparent = span.traceparent();
+        let open = async move {
+            let addr = this.address(to)?;
+            this.fetch_from(&addr, ExpectedPeer::Member(to), service, body, deadline, traceparent).await
+        };
+        span.run(open).boxed()
     }
 
     fn read_bulk(
@@ -374,7 +389,7 @@ impl PeerClient for GrpcPeerClient {
         let this = self.clone();
         async move {
             let addr = this.address(to)?;
-            let envelope = wire::build_envelope(&this.inner.identity, service, body, deadline);
+            let envelope = wire::build_envelope(&this.inner.identity, service, body, deadline, String::new());
             let read = this.inner.bulk_client.read(to, &addr, &envelope);
             deadline.run_with_timeout(&format!("the read from node {to}"), read).await
         }

@@ -12,6 +12,7 @@
 //! | [`raft_transport`] | the client side of the multiplexed Raft streams |
 //! | `peer_exits` | detecting that another member's process has exited |
 //! | `bulk` | bulk reads without HTTP/2 |
+//! | `call_spans` | the spans of a call and of its handler, for traces |
 //! | `connector` | opening TLS connections to other members |
 //! | `connection_router` | routing each accepted connection to the server for its protocol |
 //! | `metrics_endpoint` | `GET /metrics` and `GET /healthz` on the internal port |
@@ -20,6 +21,7 @@
 mod accepted_connection;
 pub mod admission;
 mod bulk;
+mod call_spans;
 mod connection_router;
 mod connector;
 pub mod grpc_client;

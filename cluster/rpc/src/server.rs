@@ -4,6 +4,7 @@
 use crate::accepted_connection::AcceptedConnection;
 use crate::admission::AdmissionService;
 use crate::bulk;
+use crate::call_spans;
 use crate::connection_router::ConnectionRouter;
 use crate::handler::{Caller, RpcHandler};
 use crate::identity::ProcessIdentity;
@@ -266,19 +267,21 @@ impl Internal for RpcServer {
 
     async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
         let caller = caller_of(&request);
+        let span = call_spans::for_remote_handler(&self.inner.identity, caller, request.get_ref());
         let handled = async {
             let (handler, body, deadline) = self.open_envelope(request.into_inner())?;
             deadline.run_with_timeout("the call", handler.call_from(caller, body, deadline)).await
         };
-        Ok(Response::new(wire::result_to_reply(handled.await)))
+        Ok(Response::new(wire::result_to_reply(span.run(handled).await)))
     }
 
     async fn fetch(&self, request: Request<Envelope>) -> Result<Response<Self::FetchStream>, Status> {
+        let span = call_spans::for_remote_handler(&self.inner.identity, caller_of(&request), request.get_ref());
         let opened = async {
             let (handler, body, deadline) = self.open_envelope(request.into_inner())?;
             deadline.run_with_timeout("opening the stream", handler.fetch(body, deadline)).await
         };
-        let chunks: ChunkStream = match opened.await {
+        let chunks: ChunkStream = match span.run(opened).await {
             Ok(chunks) => chunks,
             Err(error) => futures::stream::once(async { Err(error) }).boxed(),
         };

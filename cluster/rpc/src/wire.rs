@@ -19,12 +19,14 @@ pub(crate) const BULK_WINDOW_BYTES: u32 = 256 << 10;
 /// The flow-control window for all other traffic.
 pub(crate) const DEFAULT_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Wraps a request body with this process's cluster id and format version, and the time left until the deadline.
+/// Wraps a request body with this process's cluster id and format version, the time left until the deadline, and
+/// the `traceparent` of the call's span, which may be empty.
 pub(crate) fn build_envelope(
     identity: &ProcessIdentity,
     service: ServiceId,
     body: Bytes,
     deadline: Deadline,
+    traceparent: String,
 ) -> Envelope {
     let deadline_ms = u32::try_from(deadline.remaining().as_millis()).unwrap_or(u32::MAX);
     Envelope {
@@ -32,6 +34,7 @@ pub(crate) fn build_envelope(
         service: service as u32,
         deadline_ms,
         body,
+        traceparent,
         format: FORMAT_VERSION,
     }
 }

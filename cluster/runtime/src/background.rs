@@ -2,6 +2,7 @@
 //! transfers run here, because on the main runtime they would delay queries.
 
 use crate::threads::BlockingExecutor;
+use crate::traces::InSpan;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl BackgroundRuntime {
     /// Fails if the work panicked or the runtime is shutting down.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         let Some(handle) = self.handle() else { return Ok(work.await) };
-        let task = AbortOnDropHandle::new(handle.spawn(work));
+        let task = AbortOnDropHandle::new(handle.spawn(work.in_current_span()));
         task.await.map_err(|error| io::Error::other(format!("background task failed: {error}")))
     }
 }

@@ -18,6 +18,7 @@
 //! | [`tasks`] | the supervisor that spawns, counts and shuts down all tasks |
 //! | [`telemetry`] | logs and metrics |
 //! | [`threads`] | running blocking work, and lowering a thread's priority |
+//! | [`traces`] | the spans of distributed traces |
 
 pub mod background;
 pub mod clock;
@@ -34,6 +35,7 @@ pub mod settings;
 pub mod tasks;
 pub mod telemetry;
 pub mod threads;
+pub mod traces;
 
 pub use background::BackgroundRuntime;
 pub use clock::{Clock, SystemClock};

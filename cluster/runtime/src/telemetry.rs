@@ -16,19 +16,22 @@ pub use counters::{outcome_labels, register_counter};
 pub use gauge_page::GaugePage;
 
 use crate::clock::{Clock, SystemClock};
+use crate::traces::TraceSettings;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 
-/// Logging settings: filter and format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The settings of logs and traces.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetrySettings {
     /// A filter in the syntax of `tracing`, such as `info` or `docent_raft=debug,info`.
     pub log: String,
     /// The format of log lines: `text` or `json`.
     pub format: LogFormat,
+    /// The export of traces; see the [guide](../tracing.md).
+    pub traces: TraceSettings,
 }
 
 /// The format of log lines.
@@ -45,7 +48,11 @@ pub enum LogFormat {
 impl Default for TelemetrySettings {
     fn default() -> Self {
         // openraft logs every election in detail. Docent's own logs and metrics cover what operators need.
-        TelemetrySettings { log: "info,openraft=off".to_owned(), format: LogFormat::Text }
+        TelemetrySettings {
+            log: "info,openraft=off".to_owned(),
+            format: LogFormat::Text,
+            traces: TraceSettings::default(),
+        }
     }
 }
 

@@ -28,6 +28,7 @@ use docent_pipeline::session::SessionToken;
 use docent_pipeline::{QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
+use docent_runtime::traces::{self, Attribute};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::query::{ItemExplanation, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::{Error, ErrorKind, ItemId, Result, UserId, limits};
@@ -75,6 +76,8 @@ impl Gateway {
         let mut response = self.redact_for_browser(self.admit(operation, work).await)?;
         ids.present_recommended_items(&mut response.items);
         count_list(operation, &response);
+        traces::record(Attribute::ModelVersion(response.model.version));
+        traces::record(Attribute::MissingShards(response.coverage.asked - response.coverage.answered));
         Ok(response)
     }
 

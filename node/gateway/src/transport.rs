@@ -13,6 +13,7 @@
 //! | `console` | serves the files of the web console, which need no key |
 //! | `collector` | translates the keys and errors of Segment's and RudderStack's SDKs |
 //! | `access` | authenticates the caller, checks its roles and rate limit, and audits the call |
+//! | `request_span` | starts the request's span, and decides whether the caller's trace is continued |
 //! | `origin`, `cors` | reject cross-site requests, except for the calls that are open to browsers |
 //! | [`decoded_size`] | reserves the memory of a request before it is decoded |
 //! | `http`, `grpc` | decode a request, call the gateway and encode the response |
@@ -33,5 +34,6 @@ pub(crate) mod memory_budget;
 mod origin;
 mod reflection;
 pub(crate) mod request_count;
+mod request_span;
 pub mod service;
 mod tls;

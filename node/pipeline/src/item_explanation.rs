@@ -16,6 +16,7 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{
     ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
 };
+use docent_runtime::traces::InSpan;
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::PageBuilder;
 use docent_steering::rules::CompiledRules;
@@ -57,7 +58,7 @@ pub async fn explain_item(
     let state = context.backend.find_item(item_id, context.partial_deadline(40)).await?;
     let (user, corrected) = load_user_in_arm(context, &mut report).await?;
     let context = corrected.as_deref().unwrap_or(context);
-    let query = build_query(context, user, &mut report).await?;
+    let query = build_query(context, user, &mut report).in_span("build_query").await?;
     if !query.user.are_blocks_known() {
         return Err(Error::new(ErrorKind::Unavailable, "the user's blocks could not be read; try again"));
     }
@@ -71,7 +72,7 @@ pub async fn explain_item(
         finding.message.extend(reserve_note(query.rules(context), &state.item, popularity));
         finding.message.extend(rerank_note(context, item_id));
     }
-    add_reasons(context, &query, finding.scored.as_mut_slice()).await;
+    add_reasons(context, &query, finding.scored.as_mut_slice()).in_span("reasons").await;
     let features = fetch_feature_contributions(context, &query, item_id).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "could not read an item's ranking features; the explanation has none");
         Vec::new()
@@ -168,13 +169,15 @@ async fn explain_eligible_item(
         return Ok(finding);
     }
 
-    let ranking = retrieve_candidates(context, query, ItemFilter::default(), &[], MAX_RESPONSE_ITEMS, report).await?;
+    let ranking = retrieve_candidates(context, query, ItemFilter::default(), &[], MAX_RESPONSE_ITEMS, report)
+        .in_span("retrieve")
+        .await?;
     let (rank, scored) = match find_with_rank(context, &ranking, &item.item_id) {
         Some((rank, scored)) => (Some(rank), Some(scored)),
         None => {
             // The item ranks below the longest list that a scan returns, so it is scored by itself.
             let only_this_item = ItemFilter::from_item_ids([&item.item_id]);
-            (None, retrieve_candidates(context, query, only_this_item, &[], 1, report).await?.pop())
+            (None, retrieve_candidates(context, query, only_this_item, &[], 1, report).in_span("retrieve").await?.pop())
         }
     };
     let finding = match &scored {

@@ -6,6 +6,7 @@ use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_id
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
 use crate::stages::{assign, business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
+use docent_runtime::traces::InSpan;
 use docent_steering::filter::ItemFilter;
 use docent_steering::page::{FillProgress, PageBuilder};
 use docent_types::query::RecommendResponse;
@@ -27,15 +28,15 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
 
     let (user, corrected) = assign::load_user_in_arm(context, &mut report).await?;
     let context = corrected.as_deref().unwrap_or(context);
-    assign::enroll(context, &user.context, &mut report).await;
-    let query = build_query::build_query(context, user, &mut report).await?;
+    assign::enroll(context, &user.context, &mut report).in_span("enroll").await;
+    let query = build_query::build_query(context, user, &mut report).in_span("build_query").await?;
     report.record_stage_time(context, "history");
 
     // Retrieval, business rules, re-ranking and hydration repeat until the page is full.
     let mut page = fill_page(context, &query, &mut report).await?.finish(context)?;
 
     if context.request.explain {
-        explain::add_reasons(context, &query, &mut page.items).await;
+        explain::add_reasons(context, &query, &mut page.items).in_span("reasons").await;
         report.record_stage_time(context, "reasons");
     }
     let recommendation_id = record::record_recommendation(context, &query, &page.items, &mut report);
@@ -73,7 +74,7 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
     }
 
     let deadline = context.partial_deadline(70);
-    let pins = business_rules::fetch_pinned_items(context, query, report).await?;
+    let pins = business_rules::fetch_pinned_items(context, query, report).in_span("pins").await?;
     let mut fetch = PageFetchState { deadline, skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect() };
     let mut page = business_rules::new_page(context, pins);
 
@@ -81,7 +82,9 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
         fill_positions(context, query, &ItemFilter::default(), &mut page, &mut fetch, report).await?
     } else {
         // The future is boxed so that the future of a request without reserves stays small.
-        Box::pin(reserves::fill_with_reserves(context, query, &mut page, &mut fetch, report)).await?
+        Box::pin(reserves::fill_with_reserves(context, query, &mut page, &mut fetch, report))
+            .in_span("reserves")
+            .await?
     };
     match outcome {
         FillOutcome::Full { is_exhausted } => Ok(FilledPage { page, is_exhausted }),
@@ -118,7 +121,9 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
         let scans_all_items = is_first_round && round_filter.is_empty();
         let used_ids: Vec<ItemId> = fetch.skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
         let mut candidates =
-            retrieve::retrieve_candidates(context, query, round_filter.clone(), &used_ids, limit, report).await?;
+            retrieve::retrieve_candidates(context, query, round_filter.clone(), &used_ids, limit, report)
+                .in_span("retrieve")
+                .await?;
         let retrieved_count = candidates.len();
         let is_last_batch = retrieved_count < limit as usize;
         report.unliked_item_count = 0;
@@ -133,7 +138,7 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
                 &mut candidates,
                 report,
             );
-            report.unliked_item_count = Box::pin(sample).await;
+            report.unliked_item_count = Box::pin(sample).in_span("sample_unliked").await;
         }
 
         // Re-rank, hydrate, and place the candidates under the caps.
@@ -141,7 +146,9 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
         let (progress, mut hydration) = match context.rerank_requirements {
             // The future is boxed so that the future of a request without re-ranking stays small.
             Some(requirements) => {
-                Box::pin(rerank::rerank(context, query, requirements, candidates, page, report)).await?
+                Box::pin(rerank::rerank(context, query, requirements, candidates, page, report))
+                    .in_span("rerank")
+                    .await?
             }
             None => {
                 let hydration = hydrate::hydrate_candidates(context, query, &mut candidates, report).await?;

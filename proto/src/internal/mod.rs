@@ -45,6 +45,20 @@ pub enum ServiceId {
 }
 
 impl ServiceId {
+    /// Returns the service's name in traces.
+    pub fn name(self) -> &'static str {
+        match self {
+            ServiceId::Coordinator => "coordinator",
+            ServiceId::Shard => "shard",
+            ServiceId::Train => "train",
+            ServiceId::Parts => "parts",
+            ServiceId::MetadataWatch => "metadata_watch",
+            ServiceId::Export => "export",
+            ServiceId::Statistics => "statistics",
+            ServiceId::Collector => "collector",
+        }
+    }
+
     /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;

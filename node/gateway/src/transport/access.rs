@@ -14,7 +14,7 @@ use crate::transport::connection_handler::RequestResources;
 use crate::transport::http::error::HttpError;
 use crate::transport::http::path_without_action;
 use crate::transport::origin::is_grpc;
-use crate::transport::request_count;
+use crate::transport::{request_count, request_span};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, Version, header};
@@ -213,7 +213,9 @@ pub(crate) async fn control_access(
     }
     let is_stream = operation.is_some_and(|operation| operation.permission().kind == AccessKind::Stream);
     let mut call = AuditedCall { caller: &caller, operation, peer, outcome: CallOutcome::Abandoned };
-    let response = next.run(request).await;
+    let span = request_span::start(&caller, operation, request.headers());
+    let response = span.scope(next.run(request)).await;
+    request_span::finish(span, &response);
     call.outcome = request_count::error_kind(&response).map_or(CallOutcome::Succeeded, CallOutcome::Failed);
     drop(call);
 

@@ -25,6 +25,9 @@ use tower_http::cors::{AllowOrigin, CorsLayer};
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 /// The header that Segment's browser SDK adds when it repeats a request.
 const RETRY_COUNT_HEADER: HeaderName = HeaderName::from_static("x-retry-count");
+/// The headers that a page's tracing library adds to every request.
+const TRACEPARENT_HEADER: HeaderName = HeaderName::from_static(docent_runtime::traces::TRACEPARENT_HEADER);
+const TRACESTATE_HEADER: HeaderName = HeaderName::from_static("tracestate");
 
 /// The routes that pages may call across origins, and the origins that may do so without a credential.
 #[derive(Debug)]
@@ -96,7 +99,14 @@ pub(crate) async fn serve_pages(State(policy): State<Arc<CorsPolicy>>, request: 
     // The open routes use only `GET` and `POST`, which need no `Access-Control-Allow-Methods`.
     let cors = CorsLayer::new()
         .allow_origin(allow_origin)
-        .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::CONTENT_ENCODING, RETRY_COUNT_HEADER])
+        .allow_headers([
+            header::AUTHORIZATION,
+            header::CONTENT_TYPE,
+            header::CONTENT_ENCODING,
+            RETRY_COUNT_HEADER,
+            TRACEPARENT_HEADER,
+            TRACESTATE_HEADER,
+        ])
         .expose_headers([header::RETRY_AFTER])
         .max_age(PREFLIGHT_MAX_AGE)
         .vary([header::ORIGIN]);

@@ -9,6 +9,7 @@ use crate::context::{QueryContext, ResponseDetail, experiment_for_request};
 use crate::report::QueryReport;
 use crate::stages::load_user::{LoadedUser, UserContext, load_user};
 use docent_runtime::Deadline;
+use docent_runtime::traces::InSpan;
 use docent_types::Result;
 use docent_types::experiment::{
     ArmDefinition, CONTROL_ARM, Enrollment, EnrollmentStatus, ExperimentId, ExperimentRef, ExperimentState,
@@ -52,7 +53,7 @@ pub(crate) async fn load_user_in_arm<'a, B: PipelineBackend>(
     context: &QueryContext<'a, B>,
     report: &mut QueryReport,
 ) -> Result<(LoadedUser, Option<Box<QueryContext<'a, B>>>)> {
-    let user = load_user(context, report).await?;
+    let user = load_user(context, report).in_span("load_user").await?;
     let (Some(assumed), Some(resolved)) = (context.assignment, &user.context.resolved) else { return Ok((user, None)) };
     let arm = match resolved.enrollment {
         EnrollmentStatus::Enrolled(arm) if arm < assumed.experiment.arms.len() => arm,
@@ -65,7 +66,7 @@ pub(crate) async fn load_user_in_arm<'a, B: PipelineBackend>(
     let corrected = Box::new(context.with_assignment(Some(ArmAssignment { arm, ..assumed }))?);
     *report = QueryReport::new(&corrected);
     // This is rare, so the future is boxed to keep that of every request small.
-    let user = Box::pin(load_user(&corrected, report)).await?;
+    let user = Box::pin(load_user(&corrected, report)).in_span("load_user").await?;
     Ok((user, Some(corrected)))
 }
 
@@ -82,7 +83,6 @@ pub(crate) fn credited_arm<'a>(
 ///
 /// This happens before the list is computed, so that an arm whose lists fail or are empty does not lose those users.
 /// The request waits for the write, so that a merge right after it finds the arm.
-#[tracing::instrument(name = "enroll", level = "debug", skip_all)]
 pub(crate) async fn enroll(
     context: &QueryContext<'_, impl PipelineBackend>,
     user: &UserContext,

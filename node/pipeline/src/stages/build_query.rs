@@ -107,7 +107,6 @@ impl PreparedQuery {
 }
 
 /// Builds the query. Calls an item shard if the subject is a basket or items, and the user's shard for their purchases.
-#[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn build_query(
     context: &QueryContext<'_, impl PipelineBackend>,
     loaded_user: LoadedUser,

@@ -15,6 +15,7 @@ use crate::report::QueryReport;
 use crate::stages::build_query::{PreparedQuery, all_items_source};
 use crate::stages::hydrate;
 use crate::stages::retrieve::{ScanRequest, scan_item_shards, to_candidate};
+use docent_runtime::traces::TraceSpan;
 use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_steering::page::{FillProgress, PageBuilder};
 use docent_types::query::{ItemSource, RecommendedItem, ScoredItem};
@@ -24,7 +25,6 @@ use std::collections::BTreeMap;
 /// Returns the eligible pinned items by their position, which counts from 1, and warns about the others.
 ///
 /// Pinned items go through a scan like any candidate, so that no pin can override a block, a take-down or a filter.
-#[tracing::instrument(name = "pins", level = "debug", skip_all)]
 pub(crate) async fn fetch_pinned_items(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
@@ -92,8 +92,8 @@ pub(crate) fn new_page(
 }
 
 /// Gives each open position to its pinned item, or else to the best candidate that no cap excludes.
-#[tracing::instrument(name = "business_rules", level = "debug", skip_all)]
 pub(crate) fn place_in_rank_order(page: &mut PageBuilder, candidates: Vec<RecommendedItem>) -> FillProgress {
+    let _span = TraceSpan::for_stage("business_rules");
     page.fill_from_ranked(candidates)
 }
 

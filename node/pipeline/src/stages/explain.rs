@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 /// Adds reasons to `items`. A failure leaves them without reasons and does not fail the request.
 ///
 /// A reason shows an item to the user, so it names only items that are known to be visible and not blocked.
-#[tracing::instrument(name = "explain", level = "debug", skip_all)]
 pub(crate) async fn add_reasons(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,

@@ -9,6 +9,7 @@ use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
+use docent_runtime::traces::InSpan;
 use docent_steering::filter::ItemFilter;
 use docent_types::item::ItemState;
 use docent_types::query::RecommendedItem;
@@ -51,11 +52,10 @@ pub(crate) fn hydrate_candidates<B: PipelineBackend>(
     candidates: &mut Vec<RecommendedItem>,
     report: &mut QueryReport,
 ) -> impl Future<Output = Result<Hydration<B>>> {
-    hydrate(context, query, candidates, context.partial_deadline(90), report)
+    hydrate(context, query, candidates, context.partial_deadline(90), report).in_span("hydrate")
 }
 
 /// Adds metadata to `items` and removes the ineligible ones, keeping the order. Most exports skip this.
-#[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn hydrate<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
     query: &PreparedQuery,

@@ -94,7 +94,6 @@ impl UserContext {
 }
 
 /// Loads the request's user. Calls no shard if the request has none.
-#[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn load_user(
     context: &QueryContext<'_, impl PipelineBackend>,
     report: &mut QueryReport,

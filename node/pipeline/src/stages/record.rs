@@ -6,18 +6,19 @@ use crate::context::QueryContext;
 use crate::report::QueryReport;
 use crate::stages::assign::credited_arm;
 use crate::stages::build_query::PreparedQuery;
+use docent_runtime::traces::TraceSpan;
 use docent_types::limits::MAX_STORED_ITEMS;
 use docent_types::query::RecommendedItem;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 
 /// Returns a new recommendation id. Queues the page under that id if the store is on and the user consents.
-#[tracing::instrument(name = "record", level = "debug", skip_all)]
 pub(crate) fn record_recommendation(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
     items: &[RecommendedItem],
     report: &mut QueryReport,
 ) -> String {
+    let _span = TraceSpan::for_stage("record");
     let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
     let recommendation_id = context.backend.next_recommendation_id(experiment);
     let is_store_enabled = context.schema().recommendations.is_some();

@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_INLINE_POOL_SIZE: usize = 128;
 
 /// Fills open positions of `page` with hydrated items from `candidates`, which are ordered best first.
-#[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn rerank<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
     query: &PreparedQuery,

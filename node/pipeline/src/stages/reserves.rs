@@ -17,7 +17,6 @@ use docent_steering::reserve::{position_count, spread_positions};
 use docent_types::{ItemId, Result};
 
 /// Fills the reserved positions of an empty page and then the others. Warns about each reserve that is not met.
-#[tracing::instrument(name = "reserves", level = "debug", skip_all)]
 pub(crate) async fn fill_with_reserves<B: PipelineBackend>(
     context: &QueryContext<'_, B>,
     query: &PreparedQuery,

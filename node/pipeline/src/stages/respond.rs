@@ -6,12 +6,12 @@ use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::assign::{ArmAssignment, credited_arm};
 use crate::stages::build_query::PreparedQuery;
+use docent_runtime::traces::{Attribute, TraceSpan};
 use docent_steering::cursor::PageCursor;
 use docent_steering::rules::CompiledRules;
 use docent_types::query::{ModelRef, RecommendResponse, RecommendedItem};
 use std::collections::BTreeSet;
 
-#[tracing::instrument(name = "respond", level = "debug", skip_all)]
 pub(crate) fn build_response(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
@@ -19,6 +19,9 @@ pub(crate) fn build_response(
     recommendation_id: String,
     mut report: QueryReport,
 ) -> RecommendResponse {
+    let span = TraceSpan::for_stage("respond");
+    span.record(Attribute::ModelVersion(query.user.model_version));
+
     let cursor = page.next_cursor.as_ref().and_then(PageCursor::to_token);
     if page.next_cursor.is_some() && cursor.is_none() {
         report.warn("the list is too long for another page; narrow it with a filter");

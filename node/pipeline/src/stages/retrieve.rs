@@ -45,7 +45,6 @@ fn limit_without_reranking(open_positions: usize, round: u32, is_hydrated: bool)
 /// Returns the best `limit` eligible items that pass `filter` and are not among `skipped_ids`, best first.
 ///
 /// Fatigued items come after all others. They are demoted and not removed, so they never make a list shorter.
-#[tracing::instrument(name = "retrieve", level = "debug", skip_all)]
 pub(crate) async fn retrieve_candidates(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,

@@ -1,0 +1,76 @@
+//! Describes a shard request in the span of its handler: its name, its shards and its model version.
+
+use docent_proto::internal::shard::{ReadKind, RetrievalSource, ShardRequest};
+use docent_runtime::traces::{self, Attribute};
+use docent_types::ShardId;
+
+/// Describes `request` in the current span. Requests of training and recovery keep the name of the service.
+pub(super) fn describe(request: &ShardRequest) {
+    if !traces::is_sampled() {
+        return;
+    }
+    match request {
+        ShardRequest::WriteUsers { shard, .. } => describe_user_write(*shard),
+        ShardRequest::WriteItems { shard, .. } => record("write_items", &[*shard]),
+        ShardRequest::GetUser { shard, .. } => record("get_user", &[*shard]),
+        ShardRequest::UserEvents { shard, .. } => record("user_events", &[*shard]),
+        ShardRequest::UserState { shard, .. } => record("user_state", &[*shard]),
+        ShardRequest::ReplicaBlocks { shard, .. } => record("replica_blocks", &[*shard]),
+        ShardRequest::Explain { shard, .. } => record("explain", &[*shard]),
+        ShardRequest::FoldIn { shard, .. } => record("fold_in", &[*shard]),
+        ShardRequest::MergeState { shard, .. } => record("merge_state", &[*shard]),
+        ShardRequest::GetReceipt { shard, .. } => record("get_receipt", &[*shard]),
+        ShardRequest::ExportUser { shard, .. } => record("export_user", &[*shard]),
+        ShardRequest::ListStoredRecommendations { shard, .. } => record("list_stored_recommendations", &[*shard]),
+        ShardRequest::CountExperiment { shard, .. } => record("count_experiment", &[*shard]),
+        ShardRequest::CheckAudience { shard, .. } => record("check_audience", &[*shard]),
+        ShardRequest::ScanAudience(scan) => record("scan_audience", &[scan.page.shard]),
+        ShardRequest::ListPurchases(list) => record("list_purchases", &[list.shard]),
+        ShardRequest::ListItems(list) => record("list_items", &[list.shard]),
+        ShardRequest::ListUsers(list) => record("list_users", &[list.shard]),
+        ShardRequest::SampleEvents(list) => record("sample_events", &[list.shard]),
+        ShardRequest::FindItems(find) => record("find_items", &[find.shard]),
+        ShardRequest::Search(search) => {
+            let shards: Vec<ShardId> = search.shards.iter().map(|exclusions| exclusions.shard).collect();
+            record("search", &shards);
+        }
+        ShardRequest::ReadItems(read) => {
+            let shards: Vec<ShardId> = read.shards.iter().map(|(shard, _)| *shard).collect();
+            record("read_items", &shards);
+        }
+        _ => {}
+    }
+    if let Some(version) = model_version(request) {
+        traces::record(Attribute::ModelVersion(version));
+    }
+}
+
+/// Describes a write to a user shard, which need not have been decoded.
+pub(super) fn describe_user_write(shard: ShardId) {
+    if traces::is_sampled() {
+        record("write_users", &[shard]);
+    }
+}
+
+fn record(name: &'static str, shards: &[ShardId]) {
+    traces::name_handler_span(name);
+    traces::record(Attribute::Shards(shards.to_vec()));
+}
+
+fn model_version(request: &ShardRequest) -> Option<u64> {
+    match request {
+        ShardRequest::UserState { version, .. } | ShardRequest::Explain { version, .. } => Some(*version),
+        ShardRequest::Search(search) => match &search.source {
+            RetrievalSource::Model { version, .. } => Some(*version),
+            _ => None,
+        },
+        ShardRequest::ReadItems(read) => match &read.kind {
+            ReadKind::Features { version, .. }
+            | ReadKind::Payload { version, .. }
+            | ReadKind::SimilarItemsQuery { version, .. }
+            | ReadKind::RerankFeatures { version } => Some(*version),
+            ReadKind::Metadata => None,
+        },
+        _ => None,
+    }
+}

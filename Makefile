@@ -5,6 +5,8 @@ SHELL := /bin/bash
 
 DATA ?=
 KEEP ?=
+# A directory with docent and docent-chaos, which `make dist` then packs instead of building them.
+BINARIES ?=
 # The build that `make sabotage` uses. `dev` shares most of its dependencies with `make test`.
 PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
@@ -17,8 +19,22 @@ help: ## List the targets
 setup: ## Install missing system packages
 	@.ci/setup
 
-build: setup ## Build the binary for production, with link-time optimisation: target/dist/docent
-	cargo build --profile dist --locked -p docent
+# Both programs in one cargo call: built separately, they would ask for different features of their dependencies.
+build: setup ## Build docent and the drill tool for production, with link-time optimisation: target/dist
+	cargo build --profile dist --locked -p docent -p docent-chaos --bin docent --bin docent-chaos
+
+.PHONY: setup-dist dist test-packages
+setup-dist:
+	@.ci/setup dist
+
+# The tools are installed first, so that sudo asks for its password before the long build.
+dist: setup-dist $(if $(BINARIES),,build) ## The Debian package, the tarball and their checksums: target/packages. BINARIES=DIR packs another build
+	cluster/deploy/packages/build "$(or $(BINARIES),$(or $(CARGO_TARGET_DIR),target)/dist)" target/packages
+
+test-packages: dist ## Install the packages into minimal Debian systems and run a cluster under systemd; needs root or sudo. BINARIES=DIR
+	@.ci/setup test-packages
+	sudo=$$([ "$$(id -u)" -eq 0 ] || echo sudo)
+	$$sudo cluster/deploy/packages/tests/run target/packages $(ARGS)
 
 # One cargo call for all: cargo unifies features over the selected packages, so separate calls would rebuild dependencies.
 programs: setup ## Build docent, the benchmarks and the chaos tools: target/release

@@ -29,7 +29,7 @@ pub struct CoordinatorSettings {
     pub id: u64,
     /// The internal addresses of all coordinators, in the order of their ids; the same on each of them.
     pub coordinators: Vec<String>,
-    /// The cluster's secret, mode 0600; the same on each coordinator.
+    /// The cluster's secret, mode 0600 or 0440; the same on each coordinator.
     pub secret_file: PathBuf,
     /// The lifetime of the members' certificates, from 5 seconds to a year. They are renewed after a third of it, so
     /// the rest is the longest outage of the coordinators that nodes survive. It must far exceed any clock skew.

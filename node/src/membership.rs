@@ -26,7 +26,6 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -316,14 +315,9 @@ fn join_request(
     data_key_fingerprint: DataKeyFingerprint,
     certificate_request: CertificateRequest,
 ) -> Result<JoinRequest> {
-    let token = match (&settings.token_file, record.member) {
-        (_, Some(_)) => String::new(),
-        (Some(path), None) => read_token(path)?,
-        (None, None) => {
-            let message =
-                "this data directory is new and no token_file is set: create a token with `docent token create`";
-            return Err(Error::invalid("token_file", message));
-        }
+    let token = match record.member {
+        Some(_) => String::new(),
+        None => read_token(settings)?.to_string(),
     };
     Ok(JoinRequest {
         token,
@@ -337,17 +331,13 @@ fn join_request(
     })
 }
 
-fn read_token(path: &std::path::Path) -> Result<String> {
-    let read_error = |error: std::io::Error| {
-        Error::invalid("token_file", format!("cannot read token file {}: {error}", path.display()))
-    };
-    let mode = std::fs::metadata(path).map_err(read_error)?.permissions().mode() & 0o777;
-    if mode & 0o077 != 0 {
-        let message =
-            format!("token file {} can be read by others (mode {mode:04o}); run `chmod 600` on it", path.display());
+/// Reads the token that a node with a new data directory needs.
+pub(crate) fn read_token(settings: &NodeSettings) -> Result<JoinToken> {
+    let Some(path) = &settings.token_file else {
+        let message = "this data directory is new and no token_file is set: create a token with `docent token create`";
         return Err(Error::invalid("token_file", message));
-    }
-    Ok(std::fs::read_to_string(path).map_err(read_error)?.trim().to_owned())
+    };
+    JoinToken::read(path)
 }
 
 /// Watches the cluster metadata for the life of the process. Each update is applied to the address book, stored if a

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 pub struct NodeSettings {
     /// Directory for all of this node's state; created with mode 0700.
     pub data_dir: PathBuf,
-    /// A file with mode 0600 outside `data_dir` that holds the data key from `docent data-key create`. It is required,
-    /// and the same on every node.
+    /// A file with mode 0600 or 0440 outside `data_dir` that holds the data key from `docent data-key create`. It is
+    /// required, and the same on every node.
     pub data_key_file: Option<PathBuf>,
     /// Listen address for other members, `host:port`.
     pub internal_listen: String,
@@ -27,7 +27,8 @@ pub struct NodeSettings {
     pub zone: String,
     /// Internal addresses of the coordinators.
     pub coordinators: Vec<String>,
-    /// A file with mode 0600 that contains a join token from `docent token create`. Needed only for the first start.
+    /// A file with mode 0600 or 0440 that contains a join token from `docent token create`. It is read only when
+    /// `data_dir` is new.
     pub token_file: Option<PathBuf>,
     /// Interval between heartbeats to the coordinator.
     pub heartbeat_interval_ms: u64,

@@ -4,11 +4,18 @@
 //! since the Unix epoch. `AUTHORITY` is the fingerprint of the cluster's certificate authority, against which the node
 //! checks a coordinator before it sends the token. `MAC` is a keyed BLAKE3 hash of everything before it.
 
-use crate::secret_file::SecretBytes;
+use crate::secret_file::{SecretBytes, SecretFileKind};
 use docent_types::admission::{CaFingerprint, JoinTokenClaims};
 use docent_types::{Error, ErrorKind, Result};
 use std::fmt;
+use std::path::Path;
 use zeroize::Zeroizing;
+
+const TOKEN_FILE: SecretFileKind = SecretFileKind {
+    name: "token file",
+    setting: "token_file",
+    remedy_if_missing: "create a token with `docent token create`",
+};
 
 /// What a new join token permits.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +40,15 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
+    /// Reads the token in a file.
+    ///
+    /// # Errors
+    /// `Invalid` if the file is missing or open to other users, and `Unauthenticated` if it holds no token.
+    pub fn read(path: &Path) -> Result<JoinToken> {
+        let contents = TOKEN_FILE.read_contents(path)?;
+        String::from_utf8_lossy(contents.trim_ascii()).parse()
+    }
+
     pub(crate) fn sign(claims: JoinTokenClaims, secret: &SecretBytes) -> JoinToken {
         let key = Zeroizing::new(blake3::derive_key("docent 2026-12 join token MAC", secret.as_slice()));
         JoinToken { claims, mac: blake3::keyed_hash(&key, format_claims(&claims).as_bytes()) }

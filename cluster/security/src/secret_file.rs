@@ -12,6 +12,9 @@ use zeroize::Zeroizing;
 pub const SECRET_BYTES: usize = 32;
 /// No more than this is read, so that a path to a large file or a device fails quickly.
 const MAX_FILE_BYTES: u64 = 1024;
+/// The permission bits that a secret file must not have. Its group may read it, because Kubernetes mounts secrets with
+/// root as their owner and grants access through the pod's `fsGroup`.
+const FORBIDDEN_MODE_BITS: u32 = 0o037;
 
 /// The bytes of a secret, which are overwritten when they are dropped.
 pub type SecretBytes = Zeroizing<[u8; SECRET_BYTES]>;
@@ -52,7 +55,7 @@ impl SecretFileKind {
         decode(contents.trim_ascii()).ok_or_else(|| self.file_error(path, "must hold 64 hexadecimal digits"))
     }
 
-    /// Reads the start of a file that only its owner can access.
+    /// Reads the start of a file that only its owner and its group can read. Symbolic links are followed.
     pub(crate) fn read_contents(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>> {
         let file = File::open(path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => self.file_error(path, &format!("does not exist; {}", self.remedy_if_missing)),
@@ -60,8 +63,11 @@ impl SecretFileKind {
         })?;
         let metadata = file.metadata().map_err(|error| self.io_error("read", path, &error))?;
         let mode = metadata.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            let problem = format!("can be read by others (mode {mode:04o}); run `chmod 600` on it");
+        if mode & FORBIDDEN_MODE_BITS != 0 {
+            let problem = format!(
+                "is open to other users (mode {mode:04o}); run `chmod 600` on it, or mount it with mode 0440 and a \
+                 group of this process"
+            );
             return Err(self.file_error(path, &problem));
         }
 
@@ -115,6 +121,19 @@ mod tests {
         assert_eq!(KIND.read(&path).unwrap(), secret);
         assert_ne!(KIND.create(&dir.path().join("other")).unwrap(), secret);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn the_group_may_read_a_secret_behind_a_symbolic_link_but_not_write_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret");
+        let secret = KIND.create(&path).unwrap();
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        for (mode, is_accepted) in [(0o400, true), (0o440, true), (0o640, true), (0o660, false), (0o444, false)] {
+            std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+            assert_eq!(KIND.read(&link).ok(), is_accepted.then(|| secret.clone()), "mode {mode:04o}");
+        }
     }
 
     #[test]

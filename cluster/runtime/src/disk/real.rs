@@ -32,7 +32,12 @@ impl Disk for RealDisk {
             dir.parent().map_or(Ok(()), sync_directory)?;
         }
         if fs::metadata(dir)?.permissions().mode() & 0o077 != 0 {
-            fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+            fs::set_permissions(dir, Permissions::from_mode(0o700)).map_err(|error| {
+                let message = format!(
+                    "cannot change its mode to 0700: {error}; if it is the root of a volume, use a subdirectory"
+                );
+                io::Error::new(error.kind(), message)
+            })?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use crate::leader_view::LeaderView;
 use crate::metadata_watch::MetadataWatchHandler;
 use crate::monitoring;
 use crate::proposer::CommandProposer;
+use crate::readiness::readiness_check;
 use crate::reconciler::{ClusterReconciler, send_heartbeats};
 use crate::secret_rotation::SecretRotation;
 use crate::settings::CoordinatorSettings;
@@ -15,7 +16,9 @@ use crate::state_machine::MetadataStateMachine;
 use docent_journal::Journal;
 use docent_proto::internal::ServiceId;
 use docent_raft::{MultiRaft, RaftGroup, StateMachine};
-use docent_rpc::{GrpcPeerClient, MetricsEndpoint, ProcessIdentity, RaftTransport, RpcServer, admission};
+use docent_rpc::{
+    GrpcPeerClient, HttpEndpoints, MetricsEndpoint, ProcessIdentity, RaftTransport, RpcServer, admission,
+};
 use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{
     BackgroundRuntime, BlockingExecutor, Clock, LimitedListener, OnExit, Platform, Supervisor, entropy,
@@ -250,11 +253,14 @@ impl Coordinator {
         self.supervisor.spawn_cancellable("certificates", OnExit::Fatal, certificates);
         let format_check = crate::upgrades::enforce_cluster_format(identity.clone(), self.watch_metadata());
         self.supervisor.spawn_cancellable("cluster format", OnExit::Fatal, format_check);
-        let metrics_endpoint = metrics.map(|metrics| self.metrics_endpoint(metrics, request_handler));
+        let http_endpoints = HttpEndpoints {
+            not_ready_reason: readiness_check(self.group.clone(), self.settings.node_timeout_ms),
+            metrics: metrics.map(|metrics| self.metrics_endpoint(metrics, request_handler)),
+        };
         RpcServer::new(self.supervisor.clone(), identity, handlers, Some(self.multi_raft.clone())).serve(
             port,
             &BackgroundRuntime::default(),
-            metrics_endpoint,
+            Some(http_endpoints),
         );
 
         let local_id = policy.local_id;

@@ -219,7 +219,7 @@ fn format_coordinators(ids: &[NodeId]) -> String {
     }
 }
 
-fn is_local_voter(status: &GroupStatus) -> bool {
+pub(crate) fn is_local_voter(status: &GroupStatus) -> bool {
     status.members.iter().any(|member| member.is_voter && member.member.replica == status.replica)
 }
 

@@ -21,6 +21,7 @@
 //! | `leader_view` | locking the state and the observations in a fixed order |
 //! | `reconciler` | the leader's planning loop and the followers' heartbeats |
 //! | `coordinator_join` | bootstrapping the group and admitting empty coordinators |
+//! | `readiness` | the answer to `GET /readyz` |
 //! | `certificates` | issuing certificates to nodes, and renewing the coordinator's own |
 //! | `secret_rotation` | deciding the next step of a rotation of the cluster secret (pure) |
 //! | `upgrades` | recording the members' binaries, and enforcing the cluster's format |
@@ -47,6 +48,7 @@ pub mod planner_policy;
 mod problems;
 pub mod proposer;
 mod purges;
+mod readiness;
 mod reconciler;
 mod secret_rotation;
 pub mod settings;

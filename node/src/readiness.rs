@@ -9,8 +9,10 @@ use crate::local_replica::{LocalReplicas, ReplicaState};
 use crate::membership::StagedModelsReceiver;
 use crate::purge::PurgeReadiness;
 use docent_gateway::Gateway;
+use docent_rpc::HttpEndpoints;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{NodeId, Result, ShardId};
+use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -19,6 +21,16 @@ use tokio::sync::watch;
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between later checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Builds the probes of the internal port. They report the same as those of the query port, but need no TLS.
+pub(crate) fn probe_endpoints(gateway: Gateway) -> HttpEndpoints {
+    let not_ready_reason = move || {
+        let gateway = gateway.clone();
+        // The reason describes the cluster, so it is not shown to a caller without a key.
+        async move { gateway.not_ready_reason().await.map(|_| "the query port's /readyz gives the reason") }.boxed()
+    };
+    HttpEndpoints { not_ready_reason: Arc::new(not_ready_reason), metrics: None }
+}
 
 /// The task that keeps the gateway's readiness up to date.
 pub(crate) struct ReadinessMonitor {

@@ -19,7 +19,7 @@ use crate::popularity_refresher::PopularityRefresher;
 use crate::product_refresher::ProductRefresher;
 use crate::purge::{PurgeReadiness, Purger};
 use crate::query_tls;
-use crate::readiness::ReadinessMonitor;
+use crate::readiness::{self, ReadinessMonitor};
 use crate::recommendation_store::RecommendationExpiry;
 use crate::replica_manager::ReplicaManager;
 use crate::settings::NodeSettings;
@@ -44,7 +44,7 @@ use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
 use docent_proto::internal::ServiceId;
 use docent_raft::MultiRaft;
-use docent_rpc::{GrpcPeerClient, PeerClient, RaftTransport, RpcHandler, RpcServer, admission};
+use docent_rpc::{GrpcPeerClient, PeerClient, RaftTransport, RpcHandler, RpcServer, StartupProbeServer, admission};
 use docent_runtime::disk::DiskReserve;
 use docent_runtime::net::NetworkListener;
 use docent_runtime::telemetry::MetricsExporter;
@@ -180,6 +180,7 @@ impl Node {
             docent_gateway::connection_limits(&settings.gateway, connections_max),
         )
         .with_alerts(recent_alerts.clone(), "gateway.connections_max");
+        let probe_server = StartupProbeServer::spawn(internal_listener, &supervisor);
 
         let dir = &settings.data_dir;
         platform.disk.create_private_dir(dir).map_err(|error| {
@@ -232,6 +233,7 @@ impl Node {
         };
         let cluster_metadata = dependencies.watch_cluster_metadata(stored_metadata).await?;
         dependencies.record_data_key(&cluster_metadata.borrow())?;
+        let internal_listener = probe_server.into_listener().await?;
         dependencies.build_node(joined.node_id, storage, cluster_metadata, internal_listener, query_listener, metrics)
     }
 
@@ -348,7 +350,7 @@ impl NodeDependencies {
         }
         let identity = self.peers.identity().clone();
         let server = RpcServer::new(self.supervisor.clone(), identity, handlers, Some(multi_raft.clone()));
-        server.serve(internal_listener, &self.background, None);
+        server.serve(internal_listener, &self.background, Some(readiness::probe_endpoints(gateway.clone())));
 
         // The query port.
         let audit_writer = AuditWriter::open(&gateway, &self.settings.audit, &self.settings.data_dir, &self.platform)?;

@@ -1,7 +1,7 @@
 //! Runs the TLS handshake of each connection to the internal port, and routes it to the server for its protocol.
 
 use crate::accepted_connection::AcceptedConnection;
-use crate::metrics_endpoint::{MetricsEndpoint, MetricsTransport};
+use crate::http_endpoints::{HttpEndpoints, HttpTransport};
 use docent_runtime::LimitedListener;
 use docent_runtime::listener::EvictableSocket;
 use docent_security::MemberTls;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
-/// The timeout for a client's handshake, and then for a request for metrics.
+/// The timeout for a client's handshake, and then for an HTTP request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destinations of an internal port's connections.
@@ -21,7 +21,7 @@ pub(crate) struct ConnectionRouter {
     pub(crate) tls: Arc<MemberTls>,
     pub(crate) training_sender: mpsc::Sender<AcceptedConnection>,
     pub(crate) bulk_sender: mpsc::Sender<AcceptedConnection>,
-    pub(crate) metrics_endpoint: Option<MetricsEndpoint>,
+    pub(crate) http_endpoints: Option<HttpEndpoints>,
     /// True if the port is bound to a loopback address.
     pub(crate) is_loopback_only: bool,
 }
@@ -49,11 +49,11 @@ impl ConnectionRouter {
         let (kind, stream) = match handshake.map_err(io::Error::from).flatten() {
             Ok(IncomingConnection::Docent(kind, stream)) => (kind, stream),
             Ok(IncomingConnection::Https(stream)) => {
-                self.serve_http(stream, MetricsTransport::Tls).await;
+                self.serve_http(stream, HttpTransport::Tls).await;
                 return None;
             }
             Ok(IncomingConnection::Plaintext(socket)) => {
-                self.serve_http(socket, MetricsTransport::Plaintext).await;
+                self.serve_http(socket, HttpTransport::Plaintext).await;
                 return None;
             }
             // Probes of the port close their connection without sending anything.
@@ -81,9 +81,9 @@ impl ConnectionRouter {
         }
     }
 
-    async fn serve_http(&self, socket: impl AsyncRead + AsyncWrite + Unpin, transport: MetricsTransport) {
-        let Some(endpoint) = &self.metrics_endpoint else { return };
-        let transport = if self.is_loopback_only { MetricsTransport::Loopback } else { transport };
-        let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, endpoint.serve_request(socket, transport)).await;
+    async fn serve_http(&self, socket: impl AsyncRead + AsyncWrite + Unpin, transport: HttpTransport) {
+        let Some(endpoints) = &self.http_endpoints else { return };
+        let transport = if self.is_loopback_only { HttpTransport::Loopback } else { transport };
+        let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, endpoints.serve_request(socket, transport)).await;
     }
 }

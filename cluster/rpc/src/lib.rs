@@ -15,7 +15,8 @@
 //! | `call_spans` | the spans of a call and of its handler, for traces |
 //! | `connector` | opening TLS connections to other members |
 //! | `connection_router` | routing each accepted connection to the server for its protocol |
-//! | `metrics_endpoint` | `GET /metrics` and `GET /healthz` on the internal port |
+//! | `http_endpoints` | `GET /healthz`, `/readyz` and `/metrics` on the internal port |
+//! | `startup_probes` | the answers to probes while a node is starting |
 //! | `wire` | conversions between transport messages and Docent's results, errors and deadlines |
 
 mod accepted_connection;
@@ -26,18 +27,20 @@ mod connection_router;
 mod connector;
 pub mod grpc_client;
 pub mod handler;
+mod http_endpoints;
 pub mod identity;
-mod metrics_endpoint;
 pub mod peer_client;
 mod peer_exits;
 pub mod raft_transport;
 pub mod server;
+mod startup_probes;
 mod wire;
 
 pub use grpc_client::GrpcPeerClient;
 pub use handler::{Caller, RpcHandler};
+pub use http_endpoints::{HttpEndpoints, MetricsAuthorizer, MetricsEndpoint, MetricsRenderer, ReadinessCheck};
 pub use identity::ProcessIdentity;
-pub use metrics_endpoint::{MetricsAuthorizer, MetricsEndpoint, MetricsRenderer};
 pub use peer_client::PeerClient;
 pub use raft_transport::RaftTransport;
 pub use server::RpcServer;
+pub use startup_probes::StartupProbeServer;

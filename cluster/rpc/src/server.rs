@@ -7,8 +7,8 @@ use crate::bulk;
 use crate::call_spans;
 use crate::connection_router::ConnectionRouter;
 use crate::handler::{Caller, RpcHandler};
+use crate::http_endpoints::HttpEndpoints;
 use crate::identity::ProcessIdentity;
-use crate::metrics_endpoint::MetricsEndpoint;
 use crate::peer_client::ChunkStream;
 use crate::wire;
 use crate::wire::MAX_FRAME_BYTES;
@@ -74,12 +74,12 @@ impl RpcServer {
     }
 
     /// Spawns the tasks that serve `listener` until shutdown. Training and bulk connections run on the `background`
-    /// runtime, and all others on the current one. With a `metrics_endpoint`, the port also serves `GET /metrics`.
+    /// runtime, and all others on the current one. With `http_endpoints`, the port also serves HTTP requests.
     pub fn serve(
         self,
         listener: LimitedListener,
         background: &BackgroundRuntime,
-        metrics_endpoint: Option<MetricsEndpoint>,
+        http_endpoints: Option<HttpEndpoints>,
     ) {
         let supervisor = self.inner.supervisor.clone();
         let background_runtime = background.handle().cloned().unwrap_or_else(Handle::current);
@@ -95,7 +95,7 @@ impl RpcServer {
 
         let is_loopback_only = listener.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
         let tls = self.inner.identity.tls().clone();
-        let router = ConnectionRouter { tls, training_sender, bulk_sender, metrics_endpoint, is_loopback_only };
+        let router = ConnectionRouter { tls, training_sender, bulk_sender, http_endpoints, is_loopback_only };
         let connections = router.route_connections(listener);
         supervisor.spawn("internal server", OnExit::Fatal, self.serve_grpc(connections));
     }

@@ -1,10 +1,13 @@
-//! Serves `GET /metrics` and `GET /healthz` on the internal port, which is the only port that a coordinator has.
+//! Serves `GET /healthz`, `GET /readyz` and `GET /metrics` on the internal port.
 //!
-//! Unless the port is bound to a loopback address, the metrics need TLS and a credential.
+//! The two probes need neither TLS nor a credential. The metrics need both, unless the port is bound to a loopback
+//! address.
 
 use docent_runtime::net::is_local_host_name;
+use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
@@ -15,6 +18,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
 /// A function that returns true if the value of an `Authorization` header allows reading the metrics.
 pub type MetricsAuthorizer = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+/// A function that returns why the member is not ready, or `None` if it is. Anybody can read the reason.
+pub type ReadinessCheck = Arc<dyn Fn() -> BoxFuture<'static, Option<&'static str>> + Send + Sync>;
+
+/// The HTTP pages of an internal port.
+#[derive(Clone)]
+pub struct HttpEndpoints {
+    pub not_ready_reason: ReadinessCheck,
+    /// `None` for a node, which serves its metrics on the query port.
+    pub metrics: Option<MetricsEndpoint>,
+}
 
 /// The metrics page and its access restriction.
 #[derive(Clone)]
@@ -26,50 +39,67 @@ pub struct MetricsEndpoint {
 
 /// How a request has reached the port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MetricsTransport {
+pub(crate) enum HttpTransport {
     /// The port is bound to a loopback address, so the client is on this machine.
     Loopback,
     Tls,
     Plaintext,
 }
 
-impl MetricsEndpoint {
+impl HttpEndpoints {
     /// Serves one HTTP request and closes the connection.
-    pub(crate) async fn serve_request(&self, socket: impl AsyncRead + AsyncWrite + Unpin, transport: MetricsTransport) {
-        let endpoint = self.clone();
+    pub(crate) async fn serve_request(&self, socket: impl AsyncRead + AsyncWrite + Unpin, transport: HttpTransport) {
+        let endpoints = self.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(endpoint.respond(&request, transport)))
+            let endpoints = endpoints.clone();
+            let (head, _body) = request.into_parts();
+            async move { Ok::<_, Infallible>(endpoints.respond(&head, transport).await) }
         });
         let connection = hyper::server::conn::http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(socket), service);
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "cannot serve a metrics request");
+            tracing::debug!(%error, "cannot serve an HTTP request on the internal port");
         }
     }
 
-    fn respond<B>(&self, request: &Request<B>, transport: MetricsTransport) -> Response<String> {
-        let host = request.headers().get(HOST).map(|host| host.to_str().unwrap_or("?"));
+    async fn respond(&self, request: &Parts, transport: HttpTransport) -> Response<String> {
+        let host = request.headers.get(HOST).map(|host| host.to_str().unwrap_or("?"));
         // Rejecting other host names protects against DNS rebinding by a web page.
-        if transport == MetricsTransport::Loopback && host.is_some_and(|host| !is_local_host_name(host)) {
+        if transport == HttpTransport::Loopback && host.is_some_and(|host| !is_local_host_name(host)) {
             let text = "unknown host name; use this port's IP address or localhost\n";
             return text_response(StatusCode::MISDIRECTED_REQUEST, text);
         }
-        match request.uri().path() {
-            "/healthz" => text_response(StatusCode::OK, "ok\n"),
-            "/metrics" if transport == MetricsTransport::Plaintext => {
+        match (request.uri.path(), &self.metrics) {
+            ("/healthz", _) => text_response(StatusCode::OK, "ok\n"),
+            ("/readyz", _) => match (self.not_ready_reason)().await {
+                None => text_response(StatusCode::OK, "ready\n"),
+                Some(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
+            },
+            ("/metrics", Some(metrics)) => metrics.respond(request, transport),
+            (_, Some(_)) => {
+                text_response(StatusCode::NOT_FOUND, "not found; this port serves /metrics, /healthz and /readyz\n")
+            }
+            (_, None) => text_response(StatusCode::NOT_FOUND, "not found; this port serves /healthz and /readyz\n"),
+        }
+    }
+}
+
+impl MetricsEndpoint {
+    fn respond(&self, request: &Parts, transport: HttpTransport) -> Response<String> {
+        match transport {
+            HttpTransport::Plaintext => {
                 text_response(StatusCode::FORBIDDEN, "the metrics need https and an API key that may read them\n")
             }
-            "/metrics" if transport == MetricsTransport::Tls && !self.is_authorized(request) => {
+            HttpTransport::Tls if !self.is_authorized(request) => {
                 text_response(StatusCode::UNAUTHORIZED, "the metrics need an API key that may read them\n")
             }
-            "/metrics" => text_response(StatusCode::OK, (self.render)()),
-            _ => text_response(StatusCode::NOT_FOUND, "not found; this port serves /metrics and /healthz\n"),
+            HttpTransport::Tls | HttpTransport::Loopback => text_response(StatusCode::OK, (self.render)()),
         }
     }
 
-    fn is_authorized<B>(&self, request: &Request<B>) -> bool {
-        let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    fn is_authorized(&self, request: &Parts) -> bool {
+        let header = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         header.is_some_and(|header| (self.authorize)(header))
     }
 }
@@ -83,16 +113,19 @@ fn text_response(status: StatusCode, text: impl Into<String>) -> Response<String
 
 #[cfg(test)]
 mod tests {
-    use super::MetricsTransport::{Loopback, Plaintext, Tls};
+    use super::HttpTransport::{Loopback, Plaintext, Tls};
     use super::*;
+    use futures::{FutureExt, future};
 
-    fn get(transport: MetricsTransport, path: &str, host: &str, authorization: &str) -> (u16, String) {
-        let endpoint = MetricsEndpoint {
+    fn get(transport: HttpTransport, path: &str, host: &str, authorization: &str) -> (u16, String) {
+        let metrics = MetricsEndpoint {
             render: Arc::new(|| "up 1\n".to_owned()),
             authorize: Arc::new(|header| header == "Bearer right"),
         };
         let request = Request::get(path).header(HOST, host).header(AUTHORIZATION, authorization).body(()).unwrap();
-        let response = endpoint.respond(&request, transport);
+        let not_ready_reason: ReadinessCheck = Arc::new(|| future::ready(Some("no leader")).boxed());
+        let endpoints = HttpEndpoints { not_ready_reason, metrics: Some(metrics) };
+        let response = endpoints.respond(&request.into_parts().0, transport).now_or_never().unwrap();
         (response.status().as_u16(), response.into_body())
     }
 
@@ -108,6 +141,11 @@ mod tests {
         assert_eq!(get(Tls, "/metrics", "coordinator-1.example:7401", "Bearer right").0, 200);
         assert_eq!(get(Tls, "/metrics", "localhost", "Bearer wrong").0, 401);
         assert_eq!(get(Plaintext, "/metrics", "localhost", "Bearer right").0, 403);
+    }
+
+    #[test]
+    fn the_probes_need_neither_tls_nor_a_credential() {
         assert_eq!(get(Plaintext, "/healthz", "coordinator-1.example:7401", "").0, 200);
+        assert_eq!(get(Plaintext, "/readyz", "10.0.0.1:7401", ""), (503, "not ready: no leader\n".to_owned()));
     }
 }

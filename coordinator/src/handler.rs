@@ -18,6 +18,7 @@ use docent_proto::internal::coordinator::{
 };
 use docent_raft::RaftMember;
 use docent_rpc::Caller;
+use docent_runtime::net::parse_host;
 use docent_runtime::{Clock, Deadline, traces};
 use docent_types::admission::{CertificateRequest, IssuedCertificates};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
@@ -619,7 +620,7 @@ fn reports_staged(heartbeat: &Heartbeat, version: u64, shard: &ShardId) -> bool 
 
 fn check_join(join: &JoinRequest) -> Result<()> {
     for (field, addr) in [("internal_addr", &join.internal_addr), ("query_addr", &join.query_addr)] {
-        if addr.len() > MAX_ADDRESS_BYTES || crate::settings::parse_host(addr).is_none() {
+        if addr.len() > MAX_ADDRESS_BYTES || parse_host(addr).is_none() {
             let message =
                 format!("{field} must be host:port with a port above 0 and at most {MAX_ADDRESS_BYTES} bytes");
             return Err(Error::invalid(field, message));

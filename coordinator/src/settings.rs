@@ -2,6 +2,7 @@
 
 use crate::planner_policy::PlannerPolicy;
 use docent_placement::initial::VIRTUAL_WORKERS;
+use docent_runtime::net::parse_host;
 use docent_runtime::telemetry;
 use docent_types::admission::MAX_COORDINATOR_ID;
 use docent_types::metadata::ClusterConfig;
@@ -254,13 +255,6 @@ fn invalid_setting(key: &str, message: &str) -> Error {
 
 fn reject_setting(key: &str, message: &str) -> Result<()> {
     Err(invalid_setting(key, message))
-}
-
-/// Returns the host of `host:port`, or `None` if the host is empty or the port is not 1 to 65535.
-pub(crate) fn parse_host(text: &str) -> Option<&str> {
-    let (host, port) = text.rsplit_once(':')?;
-    let is_port = port.parse::<u16>().is_ok_and(|port| port > 0);
-    (!host.is_empty() && is_port).then_some(host)
 }
 
 /// Decodes exactly 32 hexadecimal digits.

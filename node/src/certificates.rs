@@ -44,13 +44,13 @@ impl NodeCertificates {
             tls.install(&stored)?;
             tls.write_ca_file(platform.disk.as_ref(), &settings.data_dir);
         }
-        let addresses = settings.advertise_query.iter().chain([&settings.query_listen]);
+        let addresses = [settings.query_addr(), settings.query_listen.clone()];
         Ok(NodeCertificates {
             tls,
             meta_store: meta_store.clone(),
             platform: platform.clone(),
             data_dir: settings.data_dir.clone(),
-            server_names: docent_security::server_names(addresses.chain(&settings.gateway.allowed_hosts)),
+            server_names: docent_security::server_names(addresses.iter().chain(&settings.gateway.allowed_hosts)),
         })
     }
 
@@ -78,7 +78,12 @@ impl NodeCertificates {
     ///
     /// # Errors
     /// Returns only when the node has been removed from the cluster.
-    pub(crate) async fn maintain(self, coordinators: RemoteCoordinators, node: NodeId, nonce: u128) -> Result<()> {
+    pub(crate) async fn maintain(
+        self: Arc<Self>,
+        coordinators: RemoteCoordinators,
+        node: NodeId,
+        nonce: u128,
+    ) -> Result<()> {
         tokio::select! {
             () = self.tls.wait_until_removed() => {}
             () = self.renew_when_due(&coordinators, node, nonce) => {}

@@ -9,6 +9,7 @@
 //! | [`identity`] | the node's id, stored in its data directory |
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | [`membership`] | joining the cluster, watching the cluster metadata, and heartbeats |
+//! | `registration` | waits for the coordinators at startup, and reports changed addresses |
 //! | `certificates` | stores and renews the node's certificates |
 //! | `query_tls` | reloads the query port's certificate files |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
@@ -78,6 +79,7 @@ mod purge;
 mod query_tls;
 mod readiness;
 mod recommendation_store;
+mod registration;
 mod rejected_events;
 mod replica_blocks;
 mod replica_manager;

@@ -204,7 +204,7 @@ fn is_untrusted_coordinator(error: &Error) -> bool {
 }
 
 /// Returns true if a retry would fail in the same way.
-fn is_permanent_error(kind: ErrorKind) -> bool {
+pub(crate) fn is_permanent_error(kind: ErrorKind) -> bool {
     !kind.is_retryable() && !is_outcome_unknown(kind)
 }
 
@@ -246,20 +246,11 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
     }
 }
 
-/// The result of [`join`].
-#[derive(Clone, Copy, Debug)]
-pub struct JoinOutcome {
-    pub node_id: NodeId,
-    /// False if no coordinator responded and the node continues with its stored cluster metadata.
-    pub has_reached_coordinators: bool,
-}
-
 /// Joins the cluster, or reports the current addresses of a node that is already a member. Either way the node
 /// gets new certificates.
 ///
 /// # Errors
-/// Fails if the coordinators reject the node, or if a new node cannot reach them within `timeout`. An existing member
-/// starts without them, so that shards stay available while the coordinators are down.
+/// Fails if the coordinators reject the node, or with `Unavailable` if they have not responded within `timeout`.
 pub(crate) async fn join(
     settings: &NodeSettings,
     coordinators: &RemoteCoordinators,
@@ -267,7 +258,7 @@ pub(crate) async fn join(
     data_key_fingerprint: DataKeyFingerprint,
     certificates: &NodeCertificates,
     timeout: Duration,
-) -> Result<JoinOutcome> {
+) -> Result<NodeId> {
     let keys = MemberKeys::generate()?;
     let certificate_request = keys.certificate_request(&certificates.server_names);
     let request = join_request(settings, &identity.record, data_key_fingerprint, certificate_request)?;
@@ -286,7 +277,7 @@ pub(crate) async fn join(
                 replaced => replaced?,
             }
             identity.record_join(cluster, node)?;
-            Ok(JoinOutcome { node_id: node, has_reached_coordinators: true })
+            Ok(node)
         }
         Ok(other) => Err(internal_error(format!("unexpected response to a join request: {other:?}"))),
         Err(error) if is_untrusted_coordinator(&error) => {
@@ -299,13 +290,7 @@ pub(crate) async fn join(
             };
             Err(Error { message: format!("{error}; {remedy}"), ..error })
         }
-        Err(error) => match identity.record.member {
-            Some((_, node_id)) if !is_permanent_error(error.kind) => {
-                tracing::warn!(%error, "the coordinators are unreachable; serving with the stored cluster metadata");
-                Ok(JoinOutcome { node_id, has_reached_coordinators: false })
-            }
-            _ => Err(error),
-        },
+        Err(error) => Err(error),
     }
 }
 
@@ -323,8 +308,8 @@ fn join_request(
         token,
         nonce: record.nonce,
         previous: record.member,
-        internal_addr: settings.advertise_internal.clone().unwrap_or_else(|| settings.internal_listen.clone()),
-        query_addr: settings.advertise_query.clone().unwrap_or_else(|| settings.query_listen.clone()),
+        internal_addr: settings.internal_addr(),
+        query_addr: settings.query_addr(),
         zone: settings.zone.clone(),
         data_key_fingerprint,
         certificate_request,

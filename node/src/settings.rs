@@ -1,9 +1,11 @@
-//! A node's settings, read from one TOML file. Keys include their units, and unknown keys are rejected.
+//! A node's settings, read from a TOML file and the environment. Keys include their units, and unknown keys are rejected.
 
+use docent_runtime::net::parse_host;
 use docent_runtime::threads::NICENESS_IDLE;
 use docent_storage::Location;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// The settings of one node.
@@ -15,17 +17,19 @@ pub struct NodeSettings {
     /// A file with mode 0600 or 0440 outside `data_dir` that holds the data key from `docent data-key create`. It is
     /// required, and the same on every node.
     pub data_key_file: Option<PathBuf>,
-    /// Listen address for other members, `host:port`.
+    /// Listen address for other members and for probes: an IP address and a port.
     pub internal_listen: String,
-    /// Listen address for gRPC and HTTP clients, `host:port`.
+    /// Listen address for gRPC and HTTP clients: an IP address and a port.
     pub query_listen: String,
-    /// Address advertised to other members instead of `internal_listen`.
+    /// Address advertised to other members instead of `internal_listen`, `host:port`. The host may be a name. It is
+    /// required if `internal_listen` is a wildcard address such as `0.0.0.0`.
     pub advertise_internal: Option<String>,
-    /// Address advertised to clients instead of `query_listen`.
+    /// Address advertised to clients instead of `query_listen`, `host:port`. If `query_listen` is a wildcard address,
+    /// the default is its port on the host that is advertised to other members.
     pub advertise_query: Option<String>,
     /// The node's failure zone. The replicas of a shard are spread across zones.
     pub zone: String,
-    /// Internal addresses of the coordinators.
+    /// Internal addresses of the coordinators, each `host:port`.
     pub coordinators: Vec<String>,
     /// A file with mode 0600 or 0440 that contains a join token from `docent token create`. It is read only when
     /// `data_dir` is new.
@@ -185,7 +189,23 @@ impl Default for NodeSettings {
 impl NodeSettings {
     /// Returns true if only this machine can reach the query port.
     pub fn is_query_port_loopback(&self) -> bool {
-        self.query_listen.parse::<std::net::SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback())
+        self.query_listen.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback())
+    }
+
+    /// Returns the address at which other members reach this node.
+    pub fn internal_addr(&self) -> String {
+        self.advertise_internal.clone().unwrap_or_else(|| self.internal_listen.clone())
+    }
+
+    /// Returns the address at which clients reach this node.
+    pub fn query_addr(&self) -> String {
+        if let Some(advertised) = &self.advertise_query {
+            return advertised.clone();
+        }
+        match (wildcard_port(&self.query_listen), parse_host(&self.internal_addr())) {
+            (Some(port), Some(host)) => format!("{host}:{port}"),
+            _ => self.query_listen.clone(),
+        }
     }
 
     /// Validates the values.
@@ -193,14 +213,9 @@ impl NodeSettings {
     /// # Errors
     /// Returns `Invalid` with the offending key as its field.
     pub fn validate(&self) -> Result<()> {
-        if self.coordinators.is_empty() {
-            return Err(Error::invalid("coordinators", "coordinators is empty: name at least one internal address"));
-        }
+        self.validate_addresses()?;
         if self.zone.is_empty() || self.zone.len() > 64 {
             return Err(Error::invalid("zone", "zone must have 1 to 64 bytes"));
-        }
-        for (key, addr) in [("internal_listen", &self.internal_listen), ("query_listen", &self.query_listen)] {
-            check_listen(key, addr)?;
         }
         if self.purge_wait_s > 604_800 {
             return Err(Error::invalid("purge_wait_s", "purge_wait_s must be at most 604800, which is a week"));
@@ -217,6 +232,32 @@ impl NodeSettings {
         self.raft.validate().map_err(|error| Error::invalid("raft", error.to_string()))
     }
 
+    fn validate_addresses(&self) -> Result<()> {
+        if self.coordinators.is_empty() {
+            return Err(Error::invalid("coordinators", "coordinators is empty: name at least one internal address"));
+        }
+        for addr in &self.coordinators {
+            check_reachable("coordinators", addr)?;
+        }
+        check_listen("internal_listen", &self.internal_listen)?;
+        check_listen("query_listen", &self.query_listen)?;
+        if let Some(addr) = &self.advertise_query {
+            check_reachable("advertise_query", addr)?;
+        }
+        match &self.advertise_internal {
+            Some(addr) => check_reachable("advertise_internal", addr),
+            None if wildcard_port(&self.internal_listen).is_some() => {
+                let message = format!(
+                    "other members cannot connect to internal_listen {}; set advertise_internal to this node's host \
+                     name or IP address and port",
+                    self.internal_listen
+                );
+                Err(Error::invalid("advertise_internal", message))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Parses `backup_dir`.
     pub(crate) fn backup_location(&self) -> Result<Option<Location>> {
         let location = self.backup_dir.as_deref().map(Location::parse).transpose();
@@ -226,15 +267,47 @@ impl NodeSettings {
 
 /// Checks that a listen address is valid.
 fn check_listen(key: &str, addr: &str) -> Result<()> {
-    match addr.parse::<std::net::SocketAddr>() {
+    match addr.parse::<SocketAddr>() {
         Ok(_) => Ok(()),
         Err(_) => Err(Error::invalid(key, format!("{key} {addr:?} must be an IP address and a port"))),
     }
 }
 
+/// Checks that an address names a host and a port to which others can connect. Names are not resolved, because they may
+/// not exist yet.
+fn check_reachable(key: &str, addr: &str) -> Result<()> {
+    if parse_host(addr).is_none() || wildcard_port(addr).is_some() {
+        let message = format!("{key} {addr:?} must be host:port, with a host name or a specific IP address");
+        return Err(Error::invalid(key, message));
+    }
+    Ok(())
+}
+
+/// Returns the port of an address that stands for all interfaces, such as `0.0.0.0:7501`.
+fn wildcard_port(addr: &str) -> Option<u16> {
+    let addr: SocketAddr = addr.parse().ok()?;
+    addr.ip().is_unspecified().then_some(addr.port())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_listens_on_all_interfaces_advertises_a_host() {
+        let wildcard = NodeSettings {
+            internal_listen: "0.0.0.0:7601".to_owned(),
+            query_listen: "[::]:7501".to_owned(),
+            ..NodeSettings::default()
+        };
+        for advertised in [None, Some("0.0.0.0:7601"), Some("node-0"), Some("$(POD_NAME).docent:7601")] {
+            let settings = NodeSettings { advertise_internal: advertised.map(str::to_owned), ..wildcard.clone() };
+            assert_eq!(settings.validate().unwrap_err().field.as_deref(), Some("advertise_internal"));
+        }
+        let named = NodeSettings { advertise_internal: Some("node-0.docent:7601".to_owned()), ..wildcard };
+        assert!(named.validate().is_ok());
+        assert_eq!(named.query_addr(), "node-0.docent:7501");
+    }
 
     #[test]
     fn invalid_settings_are_rejected_with_their_key() {

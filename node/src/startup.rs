@@ -21,6 +21,7 @@ use crate::purge::{PurgeReadiness, Purger};
 use crate::query_tls;
 use crate::readiness::{self, ReadinessMonitor};
 use crate::recommendation_store::RecommendationExpiry;
+use crate::registration::{NodeRegistration, WARNING_INTERVAL};
 use crate::replica_manager::ReplicaManager;
 use crate::settings::NodeSettings;
 use crate::shard_service::{ShardService, StalenessLimits};
@@ -74,11 +75,6 @@ pub fn algorithm_registry() -> AlgorithmRegistry {
 fn trainable_algorithms() -> TrainableAlgorithms {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
-
-/// Maximum time a new node waits to join its cluster.
-const FIRST_JOIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum time an existing member waits before it continues with its stored cluster metadata.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for one leadership transfer.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -150,10 +146,11 @@ impl SharedComponents {
 
 impl Node {
     /// Starts a node on `platform`: opens its data directory, joins the cluster, and starts serving. Replicas are
-    /// opened in the background, and the gateway reports the node as not ready until they have caught up.
+    /// opened in the background, and the gateway reports the node as not ready until they have caught up. A new node
+    /// waits for the coordinators without a time limit.
     ///
     /// # Errors
-    /// Fails if the settings are invalid, a port is in use, the data directory is unusable, or a new node cannot join.
+    /// Fails if the settings are invalid, a port is in use, the data directory is unusable, or the node is rejected.
     pub async fn start(
         settings: NodeSettings,
         platform: Platform,
@@ -195,26 +192,26 @@ impl Node {
         let stored_metadata = read_stored_metadata(&meta_store)?;
         stored_metadata.check_format_is_supported()?;
         let process = Arc::new(docent_rpc::ProcessIdentity::new(platform.clock.clone()));
-        let mut identity = NodeIdentity::open(&meta_store, process.clone())?;
+        let identity = NodeIdentity::open(&meta_store, process.clone())?;
         let certificates = NodeCertificates::open(&settings, &platform, &meta_store, process.tls().clone())?;
+        let certificates = Arc::new(certificates);
         let background = BackgroundRuntime::start(platform.threads, settings.train.niceness).map_err(internal_error)?;
         let peers = GrpcPeerClient::new(process, platform.net.clone(), background.clone());
         let coordinators = RemoteCoordinators::new(peers.clone(), settings.coordinators.clone());
         let storage = open_storage(&settings, &platform, &supervisor, reserve)?;
         disk_monitor::check_identity(dir, &identity, &storage.journal)?;
 
-        let join_timeout = if identity.record.member.is_some() { REJOIN_TIMEOUT } else { FIRST_JOIN_TIMEOUT };
-        let joined = membership::join(
-            &settings,
-            &coordinators,
-            &mut identity,
-            data_key.fingerprint(),
-            &certificates,
-            join_timeout,
-        )
-        .await?;
+        let nonce = identity.record.nonce;
+        let mut registration = NodeRegistration {
+            settings: settings.clone(),
+            coordinators: coordinators.clone(),
+            identity,
+            data_key_fingerprint: data_key.fingerprint(),
+            certificates: certificates.clone(),
+        };
+        let joined = registration.join_at_startup().await?;
         tracing::info!(node = %joined.node_id, "member of the cluster");
-        let renewals = certificates.maintain(coordinators.clone(), joined.node_id, identity.record.nonce);
+        let renewals = certificates.maintain(coordinators.clone(), joined.node_id, nonce);
         supervisor.spawn_cancellable("membership", OnExit::Fatal, renewals);
 
         let dependencies = NodeDependencies {
@@ -233,6 +230,10 @@ impl Node {
         };
         let cluster_metadata = dependencies.watch_cluster_metadata(stored_metadata).await?;
         dependencies.record_data_key(&cluster_metadata.borrow())?;
+        if !joined.has_reached_coordinators {
+            let report = registration.report_changed_settings(joined.node_id, cluster_metadata.clone());
+            dependencies.supervisor.spawn_cancellable("registration", OnExit::FatalIfFailed, report);
+        }
         let internal_listener = probe_server.into_listener().await?;
         dependencies.build_node(joined.node_id, storage, cluster_metadata, internal_listener, query_listener, metrics)
     }
@@ -290,9 +291,11 @@ impl NodeDependencies {
         let watch_task = membership::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
         self.supervisor.spawn_cancellable("metadata watch", OnExit::Fatal, watch_task);
 
-        let bootstrapped = receiver.wait_for(|metadata| metadata.cluster.is_some());
-        if !matches!(tokio::time::timeout(FIRST_JOIN_TIMEOUT, bootstrapped).await, Ok(Ok(_))) {
-            return Err(Error::new(ErrorKind::Unavailable, "no coordinator sent the cluster metadata in time"));
+        while receiver.borrow_and_update().cluster.is_none() {
+            match tokio::time::timeout(WARNING_INTERVAL, receiver.changed()).await {
+                Ok(changed) => changed.map_err(internal_error)?,
+                Err(_) => tracing::warn!("no coordinator has sent the cluster metadata yet; waiting"),
+            }
         }
         Ok(receiver)
     }

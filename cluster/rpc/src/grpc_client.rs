@@ -290,7 +290,14 @@ impl GrpcPeerClient {
 
 /// Converts the status of a failed [`GrpcPeerClient::call_to_join`].
 fn join_error(addr: &str, status: &tonic::Status) -> Error {
-    let Some(reason) = wire::handshake_refusal(status) else { return wire::status_to_error(addr, status) };
+    let Some(reason) = wire::handshake_refusal(status) else {
+        let error = wire::status_to_error(addr, status);
+        // The cause tells a name that does not resolve from a port that is closed.
+        return match wire::io_cause(status) {
+            Some(cause) => Error { message: format!("{}: {cause}", error.message), ..error },
+            None => error,
+        };
+    };
     let message = format!("{addr} is not a coordinator that this node trusts: {reason}");
     Error { field: Some("coordinators".to_owned()), ..Error::new(ErrorKind::Unauthenticated, message) }
 }

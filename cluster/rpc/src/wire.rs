@@ -86,9 +86,14 @@ pub(crate) fn status_to_error(to: impl std::fmt::Display, status: &Status) -> Er
 
 /// Returns the reason if the call failed because one side of the TLS handshake did not accept the other.
 pub(crate) fn handshake_refusal(status: &Status) -> Option<&io::Error> {
-    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
-    let cause = causes.find_map(|error| error.downcast_ref::<io::Error>())?;
+    let cause = io_cause(status)?;
     (cause.kind() == io::ErrorKind::PermissionDenied && is_connect_error(status)).then_some(cause)
+}
+
+/// Returns the I/O error that made a call fail, if there is one.
+pub(crate) fn io_cause(status: &Status) -> Option<&io::Error> {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.find_map(|error| error.downcast_ref::<io::Error>())
 }
 
 /// Returns true if the call failed because no connection could be made.

@@ -95,6 +95,16 @@ fn with_nodelay(socket: TcpStream) -> io::Result<Box<dyn Socket>> {
     Ok(Box::new(socket))
 }
 
+/// Returns the host of `host:port`, or `None` unless the port is 1 to 65535 and the host is a name, an IPv4 address or
+/// an IPv6 address in brackets.
+pub fn parse_host(addr: &str) -> Option<&str> {
+    let (host, port) = addr.rsplit_once(':')?;
+    let is_port = port.parse::<u16>().is_ok_and(|port| port > 0);
+    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let is_host = is_name || addr.parse::<SocketAddr>().is_ok();
+    (is_host && is_port).then_some(host)
+}
+
 /// Returns true if an HTTP `Host` header, with or without a port, is an IP address, a name without a dot, or a name
 /// under `.localhost`.
 ///
@@ -125,6 +135,16 @@ mod tests {
         server.read_exact(&mut bytes).await.unwrap();
         assert_eq!(&bytes, b"hello");
         assert_eq!(TcpNetwork.listen(&addr.to_string()).await.err().unwrap().kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    fn an_address_has_a_name_or_an_ip_address_and_a_port() {
+        for (addr, host) in [("node-0.docent.:1", "node-0.docent."), ("10.0.0.1:1", "10.0.0.1"), ("[::1]:1", "[::1]")] {
+            assert_eq!(parse_host(addr), Some(host));
+        }
+        for addr in ["", ":1", "node", "node:0", "node:65536", "::1:1", "https://node:1", "a:1 b:1"] {
+            assert_eq!(parse_host(addr), None, "{addr}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::moves;
 use crate::planner_policy::PlannerPolicy;
 use crate::problems;
 use crate::proposer::CommandProposer;
+use crate::replacement;
 use crate::secret_rotation::SecretRotation;
 use bytes::Bytes;
 use docent_proto::internal::coordinator::{
@@ -20,7 +21,7 @@ use docent_raft::RaftMember;
 use docent_rpc::Caller;
 use docent_runtime::net::parse_host;
 use docent_runtime::{Clock, Deadline, traces};
-use docent_types::admission::{CertificateRequest, IssuedCertificates};
+use docent_types::admission::{CertificateRequest, IssuedCertificates, check_node_name};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
 use docent_types::backup::BackupReport;
 use docent_types::health::HealthReport;
@@ -237,6 +238,7 @@ impl CoordinatorHandler {
             now_ms: self.clock.now_ms(),
             nonce: hash_nonce(join.nonce),
             previous_identity: join.previous,
+            name: join.name.clone(),
             internal_addr: join.internal_addr,
             query_addr: join.query_addr,
             zone: join.zone,
@@ -245,11 +247,28 @@ impl CoordinatorHandler {
         // Anybody can send this request, so one that would be rejected must not reach the log.
         self.proposer.check_leader()?;
         self.proposer.wait_until_current(deadline.remaining()).await?;
-        self.leader_view.with_state(|state| state.clone().apply(state.metadata().index + 1, command.clone()))?;
+        let predecessor = self.leader_view.with_state_and_liveness(|state, liveness| {
+            let mut trial_state = state.clone();
+            trial_state.apply(state.metadata().index + 1, command.clone())?;
+            let Some(predecessor) = replacement::removed_node(state.metadata(), trial_state.metadata()) else {
+                return Ok(None);
+            };
+            let now = self.clock.monotonic();
+            replacement::check_observations(&self.policy, state.metadata(), liveness, predecessor, now)?;
+            Ok::<_, Error>(Some(predecessor.id))
+        })?;
         match self.propose(command, deadline).await? {
             CommandOutput::Joined { cluster, node } => {
                 self.record_heartbeat(node);
                 tracing::info!(%node, "node joined");
+                if let Some(predecessor) = predecessor {
+                    tracing::warn!(
+                        %node,
+                        %predecessor,
+                        name = join.name.as_deref(),
+                        "a node lost its data directory and has replaced itself; its replicas are being rebuilt"
+                    );
+                }
                 let certificates = self.issue_certificates(node, &join.certificate_request)?;
                 Ok(CoordinatorResponse::Joined { cluster, node, certificates })
             }
@@ -632,6 +651,9 @@ fn check_join(join: &JoinRequest) -> Result<()> {
             format!("zone has {} bytes; at most {MAX_NAME_BYTES} are allowed", join.zone.len()),
         ));
     }
+    if let Some(name) = &join.name {
+        check_node_name(name)?;
+    }
     docent_security::check_certificate_request(&join.certificate_request)
 }
 
@@ -740,6 +762,7 @@ mod tests {
             token: String::new(),
             nonce: 1,
             previous: None,
+            name: None,
             internal_addr: "n1:7001".into(),
             query_addr: "[::1]:7002".into(),
             zone: "a".into(),

@@ -11,6 +11,7 @@
 //! | [`planner`] | deciding which commands are due (pure) |
 //! | [`planner_policy`] | the timeouts and limits that planning uses |
 //! | `moves` | deciding which replica moves to start or cancel (pure) |
+//! | `replacement` | deciding whether a new node may replace the member that has its name (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
 //! | `cluster_gauges` | the gauges that describe the cluster's members, training and purges (pure) |
 //! | `monitoring` | a coordinator's counters and its metrics page |
@@ -50,6 +51,7 @@ pub mod proposer;
 mod purges;
 mod readiness;
 mod reconciler;
+mod replacement;
 mod secret_rotation;
 pub mod settings;
 mod splits;

@@ -308,6 +308,7 @@ fn join_request(
         token,
         nonce: record.nonce,
         previous: record.member,
+        name: settings.name.clone(),
         internal_addr: settings.internal_addr(),
         query_addr: settings.query_addr(),
         zone: settings.zone.clone(),

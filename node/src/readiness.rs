@@ -4,6 +4,9 @@
 //! rolling restart stops the next node at that point, so reporting ready too early could leave a group of three without
 //! a quorum. From then on the node is not ready only while one of its shards has had no leader for
 //! `serving.refuse_after_ms`.
+//!
+//! A node that has replaced itself has no replicas at first. For the same reason, it also waits until those of its
+//! predecessor have been rebuilt.
 
 use crate::local_replica::{LocalReplicas, ReplicaState};
 use crate::membership::StagedModelsReceiver;
@@ -11,6 +14,7 @@ use crate::purge::PurgeReadiness;
 use docent_gateway::Gateway;
 use docent_rpc::HttpEndpoints;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::placement::NodeState;
 use docent_types::{NodeId, Result, ShardId};
 use futures::FutureExt;
 use std::sync::Arc;
@@ -35,6 +39,8 @@ pub(crate) fn probe_endpoints(gateway: Gateway) -> HttpEndpoints {
 /// The task that keeps the gateway's readiness up to date.
 pub(crate) struct ReadinessMonitor {
     pub(crate) node: NodeId,
+    /// The setting `name`.
+    pub(crate) name: Option<String>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) staged: StagedModelsReceiver,
@@ -84,6 +90,10 @@ impl ReadinessMonitor {
 
     /// Returns the first reason why the node has not finished starting.
     fn not_ready_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
+        // In metadata from before this node's join, it has neither replicas nor a predecessor.
+        if !cluster_metadata.nodes.contains_key(&self.node) {
+            return Some("the cluster metadata does not list this node yet".to_owned());
+        }
         let local_shards: Vec<ShardId> = cluster_metadata
             .shards
             .values()
@@ -93,8 +103,26 @@ impl ReadinessMonitor {
         local_shards
             .iter()
             .find_map(|shard| self.replica_not_ready_reason(*shard))
+            .or_else(|| self.predecessor_not_ready_reason(cluster_metadata))
             .or_else(|| self.model_not_ready_reason(cluster_metadata, &local_shards))
             .or_else(|| self.purge.not_ready_reason(cluster_metadata))
+    }
+
+    /// Names a shard that still has a replica on a removed node with this node's name.
+    fn predecessor_not_ready_reason(&self, cluster_metadata: &ClusterMetadata) -> Option<String> {
+        let name = self.name.as_ref()?;
+        for member in cluster_metadata.nodes.values() {
+            let is_predecessor = member.state == NodeState::Removed && member.name.as_ref() == Some(name);
+            if is_predecessor
+                && let Some(shard) = cluster_metadata.shards.values().find(|shard| shard.is_on_node(member.id))
+            {
+                return Some(format!(
+                    "this node replaces node {}, whose replica of shard {} has not been rebuilt yet",
+                    member.id, shard.id
+                ));
+            }
+        }
+        None
     }
 
     fn replica_not_ready_reason(&self, shard: ShardId) -> Option<String> {

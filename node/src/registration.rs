@@ -1,7 +1,7 @@
-//! Decides how long a starting node waits for the coordinators, and reports its addresses later if it could not at once.
+//! Decides how long a starting node waits for the coordinators, and reports its addresses later if it has to.
 //!
-//! A member waits only briefly, so that shards stay available while the coordinators are down. A new node can do nothing
-//! without them and waits indefinitely: if it exited, its supervisor would restart it with ever longer pauses.
+//! A member waits only briefly, so that shards stay available while the coordinators are down. A new node can do
+//! nothing without them and waits indefinitely: if it exited, its supervisor would restart it with ever longer pauses.
 
 use crate::certificates::NodeCertificates;
 use crate::identity::NodeIdentity;
@@ -9,7 +9,7 @@ use crate::membership::{self, RemoteCoordinators, is_permanent_error};
 use crate::settings::NodeSettings;
 use docent_types::metadata::{ClusterMember, ClusterMetadata};
 use docent_types::pseudonym::DataKeyFingerprint;
-use docent_types::{Error, NodeId, Result};
+use docent_types::{Error, ErrorKind, NodeId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -65,7 +65,9 @@ impl NodeRegistration {
         let mut log = RetryLog::new("this node cannot join the cluster yet; retrying");
         loop {
             match self.try_join(ATTEMPT_TIMEOUT).await {
-                Err(error) if !is_permanent_error(error.kind) => log.record(&error),
+                Err(error) if !is_permanent_error(error.kind) || is_waiting_for_predecessor(&error) => {
+                    log.record(&error)
+                }
                 result => return result,
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -109,10 +111,16 @@ impl NodeRegistration {
     }
 }
 
+/// Returns true if the member that has this node's name cannot be replaced yet.
+fn is_waiting_for_predecessor(error: &Error) -> bool {
+    error.kind == ErrorKind::Conflict && error.field.as_deref() == Some("name")
+}
+
 fn matches_settings(member: &ClusterMember, settings: &NodeSettings) -> bool {
     member.internal_addr == settings.internal_addr()
         && member.query_addr == settings.query_addr()
         && member.zone == settings.zone
+        && member.name == settings.name
 }
 
 /// Logs the first failure of a repeated attempt as information, and later ones as warnings at intervals.

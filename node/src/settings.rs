@@ -3,6 +3,7 @@
 use docent_runtime::net::parse_host;
 use docent_runtime::threads::NICENESS_IDLE;
 use docent_storage::Location;
+use docent_types::admission::check_node_name;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -12,6 +13,9 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSettings {
+    /// A name that no other node has and that outlasts `data_dir`, such as that of a StatefulSet's pod. A node that
+    /// starts with an empty `data_dir` and a valid token replaces the member that has its name, once that is down.
+    pub name: Option<String>,
     /// Directory for all of this node's state; created with mode 0700.
     pub data_dir: PathBuf,
     /// A file with mode 0600 or 0440 outside `data_dir` that holds the data key from `docent data-key create`. It is
@@ -158,6 +162,7 @@ impl Default for NodeTrainSettings {
 impl Default for NodeSettings {
     fn default() -> Self {
         NodeSettings {
+            name: None,
             data_dir: PathBuf::from("docent-data"),
             data_key_file: None,
             internal_listen: "127.0.0.1:7601".to_owned(),
@@ -213,6 +218,9 @@ impl NodeSettings {
     /// # Errors
     /// Returns `Invalid` with the offending key as its field.
     pub fn validate(&self) -> Result<()> {
+        if let Some(name) = &self.name {
+            check_node_name(name)?;
+        }
         self.validate_addresses()?;
         if self.zone.is_empty() || self.zone.len() > 64 {
             return Err(Error::invalid("zone", "zone must have 1 to 64 bytes"));

@@ -702,6 +702,7 @@ impl NodeDependencies {
         let monitor = ReadinessMonitor {
             purge,
             node: shared.node_id,
+            name: self.settings.name.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             replicas: shared.replicas.clone(),
             staged,

@@ -4,6 +4,7 @@
 use crate::error::{Error, Result};
 use crate::health::{HealthProblem, HealthProblemKind};
 use crate::id::NodeId;
+use crate::limits::MAX_NAME_BYTES;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,6 +17,20 @@ impl NodeId {
     pub fn is_coordinator(self) -> bool {
         (1..=MAX_COORDINATOR_ID).contains(&self.0)
     }
+}
+
+/// Checks a node's setting `name`.
+///
+/// # Errors
+/// `Invalid` unless it has 1 to 64 letters, digits, dots, hyphens and underscores. This also rejects a reference to a
+/// variable that was not expanded, which would give all nodes the same name.
+pub fn check_node_name(name: &str) -> Result<()> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        let message = format!("name must have 1 to {MAX_NAME_BYTES} letters, digits, dots, hyphens and underscores");
+        return Err(Error::invalid("name", message));
+    }
+    Ok(())
 }
 
 /// The part of the cluster metadata that says who may join and who may no longer connect.

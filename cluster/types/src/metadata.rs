@@ -107,6 +107,8 @@ pub struct ClusterConfig {
 pub struct ClusterMember {
     /// The member's id, which is never reused.
     pub id: NodeId,
+    /// The node's setting `name`. Apart from removed nodes, no two have the same. It is `None` for a coordinator.
+    pub name: Option<String>,
     /// The address for traffic between members, as `host:port`.
     pub internal_addr: String,
     /// The address for clients. It is empty for a coordinator.

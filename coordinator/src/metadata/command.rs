@@ -236,6 +236,8 @@ pub struct JoinCommand {
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous_identity: Option<(ClusterId, NodeId)>,
+    /// The node's name, if it has one. A new node replaces the member that has the same.
+    pub name: Option<String>,
     /// The address at which other members reach the node.
     pub internal_addr: String,
     /// The address at which clients reach the node.

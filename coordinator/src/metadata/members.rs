@@ -2,9 +2,10 @@
 
 use super::placement::{REPLICA_ID_SHIFT, clear_cancelled_moves_to_dead_nodes};
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped};
+use crate::replacement;
 use docent_placement::initial::{CandidateNode, place_shards};
 use docent_types::admission::{JoinTokenClaims, MAX_COORDINATOR_ID};
-use docent_types::metadata::{ClusterConfig, ClusterMember, JobState};
+use docent_types::metadata::{ClusterConfig, ClusterMember, ClusterMetadata, JobState};
 use docent_types::placement::NodeState;
 use docent_types::{Error, ErrorKind, NodeId};
 
@@ -29,6 +30,7 @@ impl CoordinatorState {
             let old = registered.get(id);
             let member = ClusterMember {
                 id: *id,
+                name: None,
                 internal_addr: addr.clone(),
                 query_addr: String::new(),
                 zone: String::new(),
@@ -69,7 +71,7 @@ impl CoordinatorState {
             (None, Some(node)) => node,
             (None, None) => {
                 let token = self.check_token(join.token, join.now_ms)?;
-                return Ok(self.add_node(join, token, cluster_id));
+                return self.add_node(join, token, cluster_id);
             }
         };
         if self.metadata.admission.removed_nodes.contains(&id) {
@@ -90,12 +92,17 @@ impl CoordinatorState {
         }
     }
 
-    fn add_node(
-        &mut self,
-        join: JoinCommand,
-        token: JoinTokenClaims,
-        cluster: docent_types::ClusterId,
-    ) -> CommandEffect {
+    /// Admits a new node. If a member has its name, the same log entry removes that member.
+    fn add_node(&mut self, join: JoinCommand, token: JoinTokenClaims, cluster: docent_types::ClusterId) -> ApplyResult {
+        let mut state = NodeState::Active;
+        if let Some(predecessor) = find_by_name(&self.metadata, join.name.as_deref()) {
+            replacement::check_metadata(&self.metadata, predecessor)?;
+            // The operator's decision to drain the node outlasts its volume.
+            state = predecessor.state;
+            let predecessor_id = predecessor.id;
+            self.set_node_state(predecessor_id, NodeState::Removed)?;
+        }
+
         self.bookkeeping.last_node_id = (self.bookkeeping.last_node_id + 1).max(FIRST_NODE_ID);
         let id = NodeId(self.bookkeeping.last_node_id);
         let record = self.metadata_mut().admission.join_tokens.entry(token.id).or_default();
@@ -103,8 +110,8 @@ impl CoordinatorState {
         record.nodes.push(id);
         self.bookkeeping.node_nonces.insert(id, join.nonce);
         self.metadata_mut().data_key_fingerprint = Some(join.data_key_fingerprint);
-        self.metadata_mut().nodes.insert(id, member_from_join(id, join));
-        CommandEffect::Changed(CommandOutput::Joined { cluster, node: id })
+        self.metadata_mut().nodes.insert(id, ClusterMember { state, ..member_from_join(id, join) });
+        Ok(CommandEffect::Changed(CommandOutput::Joined { cluster, node: id }))
     }
 
     /// Handles the restart of a known node. Its addresses may have changed, and it has lost its staged versions and any
@@ -127,7 +134,12 @@ impl CoordinatorState {
         if is_unchanged {
             return Ok(CommandEffect::Unchanged(output));
         }
+        // A name follows the data directory, so volumes can be exchanged between nodes.
+        let previous_holder = find_by_name(&self.metadata, member.name.as_deref()).map(|holder| holder.id);
         let metadata = self.metadata_mut();
+        if let Some(holder) = previous_holder.and_then(|holder| metadata.nodes.get_mut(&holder)) {
+            holder.name = None;
+        }
         metadata.nodes.insert(id, member);
         // It may have returned to an older binary, so an upgrade cannot be finalized before its next heartbeat.
         metadata.upgrade.builds.remove(&id);
@@ -187,9 +199,16 @@ pub(super) fn node_removed_error(node: NodeId) -> Error {
     ))
 }
 
+/// Returns the node that has this name and has not been removed.
+fn find_by_name<'a>(metadata: &'a ClusterMetadata, name: Option<&str>) -> Option<&'a ClusterMember> {
+    let name = name?;
+    metadata.nodes.values().find(|node| node.name.as_deref() == Some(name) && node.state != NodeState::Removed)
+}
+
 fn member_from_join(id: NodeId, join: JoinCommand) -> ClusterMember {
     ClusterMember {
         id,
+        name: join.name,
         internal_addr: join.internal_addr,
         query_addr: join.query_addr,
         zone: join.zone,

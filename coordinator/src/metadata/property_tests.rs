@@ -33,6 +33,7 @@ pub(crate) fn join_command(token: u128, nonce: u128) -> JoinCommand {
         now_ms: 0,
         nonce,
         previous_identity: None,
+        name: None,
         internal_addr: format!("10.0.0.{}:7000", nonce % 250),
         query_addr: String::new(),
         zone: format!("z{}", nonce % 2),

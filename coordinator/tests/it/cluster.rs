@@ -182,6 +182,7 @@ impl CoordinatorTestCluster {
             token: self.secret.create_token(JoinTokenOptions::SINGLE_USE_WITHOUT_EXPIRY).unwrap().to_string(),
             nonce,
             previous: None,
+            name: None,
             internal_addr: format!("127.0.0.1:{}", 10_000 + nonce),
             query_addr: format!("127.0.0.1:{}", 20_000 + nonce),
             zone: String::new(),

@@ -111,6 +111,9 @@ pub struct JoinRequest {
     pub nonce: u128,
     /// The node's previous identity, read from its data directory.
     pub previous: Option<(ClusterId, NodeId)>,
+    /// The node's setting `name`. A new node replaces the member that has the same. While that would be unsafe, the
+    /// request fails with `Conflict` and the field `name`, and should be repeated.
+    pub name: Option<String>,
     /// The address at which other members reach the node.
     pub internal_addr: String,
     /// The address at which clients reach the node.

@@ -18,6 +18,7 @@ pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
         nodes.iter().map(|node| CandidateNode { node: *node, zone: String::new() }).collect();
     let member = |node: &NodeId| ClusterMember {
         id: *node,
+        name: None,
         internal_addr: format!("node-{node}:1"),
         query_addr: format!("node-{node}:2"),
         zone: String::new(),

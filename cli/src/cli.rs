@@ -10,6 +10,7 @@ use crate::commands::{
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
 use crate::help;
+use crate::member_settings::MemberArgs;
 use crate::output;
 use crate::path_arguments;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -39,9 +40,9 @@ enum CliCommand {
     /// Run an end-to-end demo: start a cluster, import, train, recommend, stop
     Demo(demo::DemoArgs),
     /// Run one coordinator
-    Coordinator(member::MemberArgs),
+    Coordinator(MemberArgs),
     /// Run one node
-    Node(member::MemberArgs),
+    Node(MemberArgs),
     /// Create or rotate the cluster secret, or print its CA certificate
     #[command(subcommand)]
     Secret(secret::SecretCommand),

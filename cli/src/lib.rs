@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`cli`], [`global_flags`], `help` | the dispatch of commands, the flags that all of them accept, and the help page |
 //! | `profiles` | the file that keeps the addresses, CA and key of each cluster |
+//! | [`member_settings`] | a member's settings from its file, the environment and flags |
 //! | [`commands`] | one file for each command |
 //! | [`export_manifest`] | the file in which a full export names its data key |
 //! | [`error`] | error messages, hints and exit codes |
@@ -45,6 +46,7 @@ pub mod json_lines;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod local;
+pub mod member_settings;
 mod model_summary;
 mod model_versions;
 pub mod omissions;

@@ -28,6 +28,9 @@ pub struct CoordinatorSettings {
     pub listen: String,
     /// The position of this coordinator in `coordinators`, from 1.
     pub id: u64,
+    /// The name of a StatefulSet's pod, which can be given instead of `id`. The id is then the ordinal at its end plus
+    /// one, so `docent-coordinator-0` is coordinator 1.
+    pub pod_name: Option<String>,
     /// The internal addresses of all coordinators, in the order of their ids; the same on each of them.
     pub coordinators: Vec<String>,
     /// The cluster's secret, mode 0600 or 0440; the same on each coordinator.
@@ -105,6 +108,7 @@ impl Default for CoordinatorSettings {
             data_dir: PathBuf::new(),
             listen: String::new(),
             id: 0,
+            pod_name: None,
             coordinators: Vec::new(),
             secret_file: PathBuf::new(),
             certificate_lifetime_s: 90 * SECONDS_PER_DAY,
@@ -134,6 +138,24 @@ impl Default for CoordinatorSettings {
 }
 
 impl CoordinatorSettings {
+    /// Sets `id` from `pod_name`, if that is given.
+    ///
+    /// # Errors
+    /// `Invalid` if the name does not end in an ordinal, or if `id` is given too and differs.
+    pub fn derive_id_from_pod_name(&mut self) -> Result<()> {
+        let Some(pod_name) = &self.pod_name else { return Ok(()) };
+        let ordinal = pod_name.rsplit_once('-').and_then(|(_, ordinal)| ordinal.parse::<u32>().ok());
+        let Some(ordinal) = ordinal else {
+            return reject_setting("pod_name", &format!("{pod_name:?} must end in an ordinal, as coordinator-0 does"));
+        };
+        let id = u64::from(ordinal) + 1;
+        if self.id != 0 && self.id != id {
+            return reject_setting("id", &format!("is {}, but pod_name {pod_name} gives {id}; set only one", self.id));
+        }
+        self.id = id;
+        Ok(())
+    }
+
     /// Checks everything that can be checked without touching the disk; the error names the key.
     pub fn validate(&self) -> Result<()> {
         for (key, path) in [("data_dir", &self.data_dir), ("secret_file", &self.secret_file)] {
@@ -184,7 +206,8 @@ impl CoordinatorSettings {
         }
         let last = self.coordinators.len() as u64;
         if !(1..=last.min(MAX_COORDINATOR_ID)).contains(&self.id) {
-            return reject_setting("id", &format!("must be 1 to {last}, the position in coordinators"));
+            let problem = format!("must be 1 to {last}, the position in coordinators (or pod_name's ordinal plus one)");
+            return reject_setting("id", &problem);
         }
         parse_host(&self.listen).ok_or_else(|| invalid_setting("listen", "must be host:port with a port above 0"))?;
         Ok(())
@@ -309,25 +332,22 @@ mod tests {
     }
 
     #[test]
+    fn the_id_is_the_ordinal_of_the_pod_plus_one() {
+        let derive_id = |id: u64, pod_name: &str| {
+            let mut settings = CoordinatorSettings { id, pod_name: Some(pod_name.to_owned()), ..settings() };
+            settings.derive_id_from_pod_name().ok().map(|()| settings.id)
+        };
+        assert_eq!(derive_id(0, "shop-2-coordinator-0"), Some(1));
+        assert_eq!(derive_id(2, "coordinator-1"), Some(2));
+        assert_eq!(derive_id(1, "coordinator-1"), None);
+        assert_eq!(derive_id(0, "coordinator-7d9f8-x2k4q"), None);
+    }
+
+    #[test]
     fn a_given_key_is_the_clusters_key() {
         let key = CoordinatorSettings { placement_key: Some("0102030405060708090a0b0c0d0e0f10".into()), ..settings() };
         let policy = key.planner_policy(ClusterId(1), [9; 16]).unwrap();
         assert_eq!(policy.bootstrap_config.placement_key[..3], [1, 2, 3]);
         assert_eq!(settings().planner_policy(ClusterId(1), [9; 16]).unwrap().bootstrap_config.placement_key, [9; 16]);
-    }
-
-    #[test]
-    fn a_settings_file_needs_only_what_has_no_default() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("coordinator.toml");
-        let text = "data_dir = '/d'\nsecret_file = '/s'\nlisten = '127.0.0.1:7000'\nid = 1\n\
-                    coordinators = ['127.0.0.1:7000', '127.0.0.1:7001']\n[raft]\nheartbeat_interval_ms = 200\n";
-        std::fs::write(&path, text).unwrap();
-        let read: CoordinatorSettings = docent_runtime::settings::load(&path).unwrap();
-        assert_eq!(read.raft.heartbeat_interval_ms, 200);
-        assert_eq!(CoordinatorSettings { raft: Default::default(), ..read }, settings());
-        std::fs::write(&path, "expect_node = 3").unwrap();
-        let error = docent_runtime::settings::load::<CoordinatorSettings>(&path).unwrap_err();
-        assert!(error.to_string().contains("expect_node"), "{error}");
     }
 }

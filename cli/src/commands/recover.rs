@@ -3,9 +3,10 @@
 use crate::commands::member;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
+use crate::member_settings::{self, MemberArgs};
 use crate::output;
 use docent_client::GrpcClient;
-use docent_coordinator::Coordinator;
+use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_proto::v1;
 use docent_runtime::{Platform, Supervisor};
 use serde_json::json;
@@ -29,9 +30,9 @@ pub struct RecoverArgs {
     #[arg(long)]
     accept_loss: bool,
     /// Settings file of the only coordinator that still has its data directory. Run the command on that machine while
-    /// the coordinator is stopped
+    /// the coordinator is stopped. Leave out FILE if its settings come from the environment
     #[arg(long, value_name = "FILE", requires = "accept_loss", conflicts_with = "shard")]
-    coordinator: Option<PathBuf>,
+    coordinator: Option<Option<PathBuf>>,
 }
 
 /// Recovers the coordinators or one shard if the flags ask for it, and otherwise lists the shards that need recovery.
@@ -59,8 +60,9 @@ async fn recover_shard(flags: &GlobalFlags, shard: String, node: u64, last_index
     Ok(())
 }
 
-async fn recover_coordinators(flags: &GlobalFlags, config: PathBuf) -> Result<()> {
-    let settings = member::coordinator_settings(config)?;
+async fn recover_coordinators(flags: &GlobalFlags, config: Option<PathBuf>) -> Result<()> {
+    let args = MemberArgs { config, set: Vec::new() };
+    let settings = member_settings::load::<CoordinatorSettings>(&args)?.settings;
     let id = settings.id;
     let index =
         Coordinator::recover(settings, Platform::real(), Supervisor::new()).await.map_err(member::startup_error)?;

@@ -1,4 +1,4 @@
-//! The foundation of every Docent process: supervised tasks, settings, telemetry, and the traits through which all I/O
+//! The foundation of every Docent process: supervised tasks, telemetry, and the traits through which all I/O
 //! goes, so that a simulation can replace it.
 //!
 //! | module | contents |
@@ -14,7 +14,6 @@
 //! | [`net`] | the network trait and its TCP implementation |
 //! | [`platform`] | the clock, disk, network, executor and storage engines that a member is started with |
 //! | [`recent_alerts`] | recently reached limits and undeclared event types, for `docent status` |
-//! | [`settings`] | loading a member's TOML settings file |
 //! | [`tasks`] | the supervisor that spawns, counts and shuts down all tasks |
 //! | [`telemetry`] | logs and metrics |
 //! | [`threads`] | running blocking work, and lowering a thread's priority |
@@ -31,7 +30,6 @@ pub mod listener;
 pub mod net;
 pub mod platform;
 pub mod recent_alerts;
-pub mod settings;
 pub mod tasks;
 pub mod telemetry;
 pub mod threads;

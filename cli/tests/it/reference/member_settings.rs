@@ -13,7 +13,8 @@ const NODE_INTRODUCTION: &str = "\
 # Node settings
 
 `docent node --config FILE` reads these settings from a TOML file, and rejects unknown keys. An environment variable
-overrides the file, and the flag `--set KEY=VALUE` overrides both. Units are part of the key names. The
+overrides the file, and the flag `--set KEY=VALUE` overrides both, so the file is [optional](../members.md#settings).
+Units are part of the key names. The
 [reference](../reference.md#bounds) describes what happens at each limit.
 ";
 
@@ -23,7 +24,9 @@ const COORDINATOR_INTRODUCTION: &str = "\
 `docent coordinator --config FILE` reads these settings from a TOML file, and rejects unknown keys. An environment
 variable overrides the file, and the flag `--set KEY=VALUE` overrides both. Units are part of the key names.
 
-`data_dir`, `listen`, `id`, `coordinators` and `secret_file` must be given. The keys from `expect_nodes` to
+The file is [optional](../members.md#settings).
+
+`data_dir`, `listen`, `id` or `pod_name`, `coordinators` and `secret_file` must be given. The keys from `expect_nodes` to
 `placement_key` apply only until the cluster is bootstrapped, and must be the same on all coordinators.
 ";
 

@@ -2,10 +2,10 @@
 
 use crate::build_info;
 use crate::commands::{
-    audience, backup, completions, connect, data_dir, data_key, data_quality, demo, evaluate, experiments, export,
-    features, generate, import, imports, items, jobs, keys, manpages, member, models, placement, profile, purge,
-    recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade, users,
-    verify,
+    audience, backup, completions, config, connect, data_dir, data_key, data_quality, demo, evaluate, experiments,
+    export, features, generate, import, imports, items, jobs, keys, manpages, member, models, placement, profile,
+    purge, recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade,
+    users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
@@ -43,6 +43,9 @@ enum CliCommand {
     Coordinator(MemberArgs),
     /// Run one node
     Node(MemberArgs),
+    /// Validate the settings of a node or a coordinator
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Create or rotate the cluster secret, or print its CA certificate
     #[command(subcommand)]
     Secret(secret::SecretCommand),
@@ -212,6 +215,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Demo(args) => demo::run(&args).await,
         CliCommand::Coordinator(args) => member::run_coordinator(&args).await,
         CliCommand::Node(args) => member::run_node(&args).await,
+        CliCommand::Config(command) => config::run(flags, &command),
         CliCommand::DataKey(command) => data_key::run(flags, &command),
         CliCommand::Secret(command) => secret::run_secret(flags, &command),
         CliCommand::Token(command) => secret::run_token(flags, &command).await,

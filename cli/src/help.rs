@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The headings of the help page, each with its commands in the order in which they are listed.
 const COMMAND_GROUPS: &[(&str, &[&str])] = &[
-    ("Run a cluster", &["demo", "up", "coordinator", "node", "secret", "data-key", "token"]),
+    ("Run a cluster", &["demo", "up", "coordinator", "node", "config", "secret", "data-key", "token"]),
     (
         "Manage data",
         &["import", "imports", "connect", "data-quality", "export", "schema", "users", "items", "generate"],

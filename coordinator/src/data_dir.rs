@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The file that holds the [`DataDirOwner`].
+const OWNER_FILE: &str = "coordinator.bin";
+
 /// An open data directory. Dropping it releases the lock.
 pub(crate) struct CoordinatorDataDir {
     path: PathBuf,
@@ -43,18 +46,21 @@ impl CoordinatorDataDir {
             _ => io_error(error),
         })?;
         let dir = CoordinatorDataDir { path: path.to_owned(), _lock: lock };
-        dir.claim(disk, DataDirOwner { cluster, coordinator })?;
+        if !CoordinatorDataDir::check_owner(disk, path, cluster, coordinator)? {
+            state_file::write(disk, &path.join(OWNER_FILE), &DataDirOwner { cluster, coordinator })?;
+        }
         Ok(dir)
     }
 
-    /// Records the owner of a new directory, or checks the owner of an existing one.
-    fn claim(&self, disk: &dyn Disk, expected: DataDirOwner) -> Result<()> {
-        let file = self.path.join("coordinator.bin");
-        let stored = state_file::read::<DataDirOwner>(disk, &file, "the data directory's owner")?;
-        let dir_name = self.path.display();
+    /// Checks that the directory belongs to no other cluster or coordinator, and returns whether it has an owner yet.
+    /// It writes nothing.
+    pub(crate) fn check_owner(disk: &dyn Disk, path: &Path, cluster: ClusterId, coordinator: u64) -> Result<bool> {
+        let expected = DataDirOwner { cluster, coordinator };
+        let stored = state_file::read::<DataDirOwner>(disk, &path.join(OWNER_FILE), "the data directory's owner")?;
+        let dir_name = path.display();
         match stored {
-            None => state_file::write(disk, &file, &expected),
-            Some(stored) if stored == expected => Ok(()),
+            None => Ok(false),
+            Some(stored) if stored == expected => Ok(true),
             Some(DataDirOwner { cluster, .. }) if cluster != expected.cluster => Err(data_dir_error(
                 ErrorKind::Conflict,
                 format!(

@@ -27,6 +27,7 @@
 //! | `secret_rotation` | deciding the next step of a rotation of the cluster secret (pure) |
 //! | `upgrades` | recording the members' binaries, and enforcing the cluster's format |
 //! | [`settings`] | a coordinator's settings |
+//! | `settings_check` | checking the settings and the files that they name, without starting |
 //! | `data_dir`, `state_file` | the data directory and its checksummed files |
 //! | [`coordinator`] | startup, shutdown and recovery |
 //!
@@ -54,6 +55,7 @@ mod reconciler;
 mod replacement;
 mod secret_rotation;
 pub mod settings;
+mod settings_check;
 mod splits;
 mod state_file;
 pub mod state_machine;
@@ -61,3 +63,4 @@ mod upgrades;
 
 pub use coordinator::Coordinator;
 pub use settings::CoordinatorSettings;
+pub use settings_check::find_settings_problems;

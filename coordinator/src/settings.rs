@@ -189,6 +189,7 @@ impl CoordinatorSettings {
         if !(4 << 10..=512 << 20).contains(&self.journal.segment_bytes_max) {
             return reject_setting("journal.segment_bytes_max", "must be 4 KiB to 512 MiB");
         }
+        self.telemetry.validate().map_err(|message| Error::invalid("telemetry", message))?;
         self.raft.validate().map_err(|error| Error::invalid("raft", error.to_string()))
     }
 

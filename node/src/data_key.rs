@@ -63,7 +63,8 @@ pub(crate) fn record(
     Ok(())
 }
 
-fn recorded_fingerprint(dir: &Path, disk: &dyn Disk) -> Result<Option<DataKeyFingerprint>> {
+/// Returns the key that the data directory records, or `None` if its node has never joined a cluster.
+pub(crate) fn recorded_fingerprint(dir: &Path, disk: &dyn Disk) -> Result<Option<DataKeyFingerprint>> {
     match disk.list(dir) {
         Ok(names) => Ok(names.iter().find_map(|name| name.strip_prefix(MARKER_PREFIX)?.parse().ok())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

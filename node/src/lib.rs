@@ -5,6 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`settings`] | the node's configuration file |
+//! | `settings_check` | checks the settings and the files that they name, without starting |
 //! | [`startup`] | startup and graceful shutdown |
 //! | [`identity`] | the node's id, stored in its data directory |
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
@@ -84,6 +85,7 @@ mod rejected_events;
 mod replica_blocks;
 mod replica_manager;
 pub mod settings;
+mod settings_check;
 pub mod shard_service;
 pub mod split;
 pub mod staging;
@@ -98,6 +100,7 @@ pub mod user_snapshots;
 
 pub use docent_shard::left_catalog_expiry_ms;
 pub use settings::NodeSettings;
+pub use settings_check::find_settings_problems;
 pub use startup::Node;
 
 /// Wraps a failure of a local component as an `Internal` error.

@@ -225,6 +225,13 @@ impl NodeSettings {
         if self.zone.is_empty() || self.zone.len() > 64 {
             return Err(Error::invalid("zone", "zone must have 1 to 64 bytes"));
         }
+        let intervals = [
+            ("heartbeat_interval_ms", self.heartbeat_interval_ms),
+            ("serving.popularity_interval_ms", self.serving.popularity_interval_ms),
+        ];
+        if let Some((key, _)) = intervals.into_iter().find(|(_, interval_ms)| *interval_ms == 0) {
+            return Err(Error::invalid(key, format!("{key} must be above 0")));
+        }
         if self.purge_wait_s > 604_800 {
             return Err(Error::invalid("purge_wait_s", "purge_wait_s must be at most 604800, which is a week"));
         }
@@ -237,6 +244,9 @@ impl NodeSettings {
         self.backup_location()?;
         self.gateway.validate(self.serving.refuse_after_ms)?;
         self.audit.validate()?;
+        self.telemetry.validate().map_err(|message| Error::invalid("telemetry", message))?;
+        self.store.validate().map_err(|error| Error::invalid("store", error.to_string()))?;
+        self.journal_options().validate().map_err(|error| Error::invalid("journal", error.to_string()))?;
         self.raft.validate().map_err(|error| Error::invalid("raft", error.to_string()))
     }
 
@@ -263,6 +273,15 @@ impl NodeSettings {
                 Err(Error::invalid("advertise_internal", message))
             }
             None => Ok(()),
+        }
+    }
+
+    pub(crate) fn journal_options(&self) -> docent_journal::JournalOptions {
+        docent_journal::JournalOptions {
+            dir: self.data_dir.join("journal"),
+            segment_bytes_max: self.journal.segment_bytes_max,
+            queue_records_max: self.journal.queue_records_max,
+            cache_bytes_max: self.journal.cache_bytes_max,
         }
     }
 

@@ -889,13 +889,7 @@ fn open_storage(
     reserve: DiskReserve,
 ) -> Result<NodeStorage> {
     let dir = &settings.data_dir;
-    let limits = &settings.journal;
-    let options = docent_journal::JournalOptions {
-        dir: dir.join("journal"),
-        segment_bytes_max: limits.segment_bytes_max,
-        queue_records_max: limits.queue_records_max,
-        cache_bytes_max: limits.cache_bytes_max,
-    };
+    let options = settings.journal_options();
     let journal = Journal::start(options, reserve.disk(), platform, supervisor).map_err(internal_error)?;
     let store = match platform.engine {
         StorageEngineKind::Embedded => StateStore::open(dir.join("state"), &settings.store),

@@ -3,6 +3,7 @@
 pub mod audience;
 pub mod backup;
 pub mod completions;
+pub mod config;
 pub mod connect;
 pub mod data_dir;
 pub mod data_key;

@@ -51,7 +51,11 @@ impl JournalOptions {
         }
     }
 
-    pub(crate) fn validate(&self) -> Result<(), JournalError> {
+    /// Checks the limits without touching the disk.
+    ///
+    /// # Errors
+    /// `InvalidSetting` with the name of the first field that is out of range.
+    pub fn validate(&self) -> Result<(), JournalError> {
         if !(MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&self.segment_bytes_max) {
             return Err(JournalError::InvalidSetting { name: "segment_bytes_max", requirement: "4 KiB to 512 MiB" });
         }

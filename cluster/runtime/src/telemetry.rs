@@ -56,6 +56,16 @@ impl Default for TelemetrySettings {
     }
 }
 
+impl TelemetrySettings {
+    /// Checks the settings without installing anything.
+    ///
+    /// # Errors
+    /// Returns a message that names the invalid setting.
+    pub fn validate(&self) -> Result<(), String> {
+        log_filter(&self.log).map(drop)
+    }
+}
+
 /// The default histogram buckets, in seconds, from 0.1 ms to 10 s.
 const LATENCY_BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];

@@ -46,6 +46,7 @@ mod importing;
 mod invalid_input;
 mod kafka;
 mod limits;
+mod lost_majority;
 mod malformed_requests;
 mod member_security;
 mod membership;

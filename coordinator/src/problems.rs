@@ -268,7 +268,7 @@ fn node_down_problem(
     let next_step = if time_until_repair.is_zero() {
         "its replicas are being rebuilt on other nodes where possible".to_owned()
     } else {
-        format!("its replicas will be rebuilt elsewhere in {} s", time_until_repair.as_secs())
+        format!("in {} s, its replicas will be rebuilt on other nodes where possible", time_until_repair.as_secs())
     };
     let message = format!("node {} {}; {next_step}", node.id, describe_down(node.id, liveness, now));
     HealthProblem { kind: HealthProblemKind::MemberDown, shard: None, member: Some(node.id), message }

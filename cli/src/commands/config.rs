@@ -3,7 +3,7 @@
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::member_settings::{self, LoadedSettings, MemberArgs, MemberSettings, values_by_key};
-use crate::output;
+use crate::{output, trace_export};
 use docent_coordinator::CoordinatorSettings;
 use docent_node::NodeSettings;
 use docent_runtime::Platform;
@@ -68,12 +68,14 @@ pub fn run(flags: &GlobalFlags, command: &ConfigCommand) -> Result<()> {
             let loaded = member_settings::load::<NodeSettings>(&args.member)?;
             let mut problems = docent_node::find_settings_problems(&loaded.settings, &platform);
             problems.extend(check_data_dir(&loaded.settings.data_dir).err());
+            problems.extend(trace_export::check(&loaded.settings.telemetry.traces).err());
             report(flags, args, &loaded, &problems)
         }
         MemberRole::Coordinator => {
             let loaded = member_settings::load::<CoordinatorSettings>(&args.member)?;
             let mut problems = docent_coordinator::find_settings_problems(&loaded.settings, &platform);
             problems.extend(check_data_dir(&loaded.settings.data_dir).err());
+            problems.extend(trace_export::check(&loaded.settings.telemetry.traces).err());
             report(flags, args, &loaded, &problems)
         }
     }

@@ -68,6 +68,17 @@ impl TraceExport {
     }
 }
 
+/// Validates the settings, the variables and the files that [`TraceExport::start`] would use.
+///
+/// # Errors
+/// `Invalid`, with the message that would end the member.
+pub(crate) fn check(settings: &TraceSettings) -> docent_types::Result<()> {
+    match ExportConfig::resolve(settings, &read_variable) {
+        Ok(_) => Ok(()),
+        Err(failure) => Err(docent_types::Error::invalid("telemetry.traces", failure.error.message.as_str())),
+    }
+}
+
 fn read_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

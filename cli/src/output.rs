@@ -4,6 +4,7 @@ use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Wi
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,6 +16,9 @@ const MAX_TEXT_WIDTH: usize = 114;
 const MAX_UNWRAPPED_CELL_WIDTH: usize = 22;
 /// The spaces on both sides of a cell, which count towards a column's width.
 const CELL_PADDING: usize = 2;
+
+/// See [`send_notes_to_log`].
+static ARE_NOTES_LOGGED: AtomicBool = AtomicBool::new(false);
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -32,8 +36,17 @@ pub fn print_line(text: impl AsRef<str>) {
     let _ = writeln!(out, "{}", text.as_ref());
 }
 
+/// Sets whether notes and progress go to the process's log. A running node needs this for its scheduled backups.
+pub fn send_notes_to_log(is_enabled: bool) {
+    ARE_NOTES_LOGGED.store(is_enabled, Ordering::Relaxed);
+}
+
 /// Writes a line to stderr, which carries progress, notes and errors.
 pub fn print_note(text: impl AsRef<str>) {
+    if ARE_NOTES_LOGGED.load(Ordering::Relaxed) {
+        tracing::info!("{}", text.as_ref().trim());
+        return;
+    }
     let _ = writeln!(std::io::stderr().lock(), "{}", text.as_ref());
 }
 
@@ -184,7 +197,7 @@ fn describe_progress(position: u64, total: u64, elapsed: Duration, message: &str
 impl ProgressReporter {
     /// Creates a reporter for work of `total` units, such as bytes or events. A `total` of 0 means that it is unknown.
     pub fn new(label: &str, total: u64) -> ProgressReporter {
-        let is_terminal = std::io::stderr().is_terminal();
+        let is_terminal = std::io::stderr().is_terminal() && !ARE_NOTES_LOGGED.load(Ordering::Relaxed);
         let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target((total > 0).then_some(total), target);
         let template = match total {

@@ -24,6 +24,15 @@ pub(crate) fn add_metadata(page: &mut GaugePage, policy: &PlannerPolicy, metadat
     add_jobs(page, metadata);
     add_schedules(page, metadata);
     add_purges(page, policy, metadata);
+    add_backups(page, metadata);
+}
+
+fn add_backups(page: &mut GaugePage, metadata: &ClusterMetadata) {
+    let activity = &metadata.backups.activity;
+    let finished_ms = activity.last_success.as_ref().map_or(0, |backup| backup.finished_ms);
+    let interval_s = activity.schedule.map_or(0, |schedule| schedule.interval_s);
+    page.set_timestamp("docent_backup_last_success_timestamp_seconds", &[], finished_ms);
+    page.set("docent_backup_interval_seconds", &[], interval_s as f64);
 }
 
 fn add_members(page: &mut GaugePage, metadata: &ClusterMetadata) {

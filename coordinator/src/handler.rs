@@ -24,6 +24,7 @@ use docent_runtime::{Clock, Deadline, traces};
 use docent_types::admission::{CertificateRequest, IssuedCertificates, check_node_name};
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS};
 use docent_types::backup::BackupReport;
+use docent_types::backup::schedule::BackupActivityChange;
 use docent_types::health::HealthReport;
 use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
@@ -171,11 +172,12 @@ impl CoordinatorHandler {
             CoordinatorRequest::StartPurge => {
                 self.propose_update(CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms() }, deadline).await
             }
-            CoordinatorRequest::ReportBackups(mut report) => {
-                if let BackupReport::ListFailed { message, .. } = &mut report {
-                    truncate_utf8(message, MAX_TEXT_BYTES);
-                }
+            CoordinatorRequest::ReportBackups(report) => {
+                let report = accept_backup_report(report, self.clock.now_ms())?;
                 self.propose_update(CoordinatorCommand::RecordBackupReport(report), deadline).await
+            }
+            CoordinatorRequest::RestoreServingRecord(record) => {
+                self.propose_update(CoordinatorCommand::RestoreServingRecord(record), deadline).await
             }
             CoordinatorRequest::ReportPurge { node, mut report } => {
                 if let PurgeReport::Progress(progress) = &mut report {
@@ -342,6 +344,7 @@ impl CoordinatorHandler {
             problems.extend(self.rotation.problem(state.metadata(), liveness));
             problems.extend(crate::purges::problems(state.metadata(), self.clock.now_ms()));
             problems.extend(crate::purges::erasure_list_problems(state.metadata()));
+            problems.extend(crate::backups::problems(state.metadata(), self.clock.now_ms()));
             problems.sort();
             HealthReport {
                 problems,
@@ -484,6 +487,28 @@ fn check_caller(caller: Caller, request: &CoordinatorRequest) -> Result<()> {
     }
     let message = format!("node {caller} sent a {} request in the name of another member", request_name(request));
     Err(Error::new(ErrorKind::PermissionDenied, message))
+}
+
+/// Shortens the texts of a node's report, and replaces its time with the leader's, by which backups become due.
+fn accept_backup_report(mut report: BackupReport, leader_now_ms: i64) -> Result<BackupReport> {
+    match &mut report {
+        BackupReport::ListFailed { message, .. } => truncate_utf8(message, MAX_TEXT_BYTES),
+        BackupReport::Activity(BackupActivityChange::FinishAttempt { error, now_ms, .. }) => {
+            *now_ms = leader_now_ms;
+            if let Some(message) = error {
+                truncate_utf8(message, MAX_TEXT_BYTES);
+            }
+        }
+        BackupReport::Activity(BackupActivityChange::RecordBackup(backup)) => {
+            backup.finished_ms = leader_now_ms;
+            truncate_utf8(&mut backup.location, MAX_TEXT_BYTES);
+        }
+        BackupReport::Activity(_) => {
+            return Err(Error::new(ErrorKind::PermissionDenied, "only the coordinators' leader schedules backups"));
+        }
+        BackupReport::Restoring { .. } | BackupReport::Configured { .. } | BackupReport::ListWritten { .. } => {}
+    }
+    Ok(report)
 }
 
 /// Hashes a node's nonce, so that a copy of the coordinators' state does not suffice to get the node's certificates.
@@ -709,6 +734,7 @@ request_names! {
     CoordinatorRequest::CreateApiKey(_) => "create_api_key",
     CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
     CoordinatorRequest::RecordImport(_) => "record_import",
+    CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //! | [`planner_policy`] | the timeouts and limits that planning uses |
 //! | `moves` | deciding which replica moves to start or cancel (pure) |
 //! | `replacement` | deciding whether a new node may replace the member that has its name (pure) |
+//! | `backups` | deciding when and on which node a backup is taken (pure) |
 //! | `problems` | detecting health problems for operators (pure) |
 //! | `cluster_gauges` | the gauges that describe the cluster's members, training and purges (pure) |
 //! | `monitoring` | a coordinator's counters and its metrics page |
@@ -33,6 +34,7 @@
 //!
 //! A coordinator's id is its position in the settings, from 1 to 99. Node ids count up from 101 and are never reused.
 
+mod backups;
 mod certificates;
 mod cluster_gauges;
 pub mod coordinator;

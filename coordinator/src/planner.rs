@@ -51,6 +51,7 @@ pub fn next_commands(
         due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
     }
     due.extend(crate::purges::due_command(policy, metadata, time.wall_ms));
+    due.extend(crate::backups::due_command(policy, metadata, time.wall_ms));
     due.extend(plan_scheduled_jobs(metadata, liveness, time.wall_ms));
     due.extend(plan_study_trials(metadata, time.wall_ms));
     due.extend(plan_job_assignment(policy, metadata, liveness, now));

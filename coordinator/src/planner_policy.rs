@@ -1,6 +1,7 @@
 //! The timeouts and limits by which the leading coordinator plans jobs, model versions and replica moves.
 
 use docent_types::NodeId;
+use docent_types::backup::schedule::BackupSchedule;
 use docent_types::metadata::ClusterConfig;
 use std::time::Duration;
 
@@ -37,4 +38,6 @@ pub struct PlannerPolicy {
     pub split_advice_items: u64,
     /// The time from one purge to the next, or `None` if purges run only on demand.
     pub purge_interval: Option<Duration>,
+    /// The schedule of backups, or `None` if they are taken only on demand.
+    pub backup_schedule: Option<BackupSchedule>,
 }

@@ -5,6 +5,7 @@ use docent_placement::initial::VIRTUAL_WORKERS;
 use docent_runtime::net::parse_host;
 use docent_runtime::telemetry;
 use docent_types::admission::MAX_COORDINATOR_ID;
+use docent_types::backup::schedule::BackupSchedule;
 use docent_types::metadata::ClusterConfig;
 use docent_types::{ClusterId, Error, NodeId, Result};
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,11 @@ pub struct CoordinatorSettings {
     /// The time from the start of one purge to the next; 0 purges only on demand. A purge removes erased and deleted
     /// personal data from the nodes' files.
     pub purge_interval_s: u64,
+    /// The time from the start of one scheduled backup to the next; 0 takes none. One of the nodes that have a
+    /// `backup_dir` writes each backup there.
+    pub backup_interval_s: u64,
+    /// The age at which a scheduled backup is removed. The newest intact one is always kept, and so are manual ones.
+    pub backup_retention_s: u64,
     /// The coordinators' raft group.
     pub raft: docent_raft::RaftOptions,
     /// The coordinator's journal.
@@ -130,6 +136,8 @@ impl Default for CoordinatorSettings {
             split_advice_events: 20_000_000,
             split_advice_items: 500_000,
             purge_interval_s: 86_400,
+            backup_interval_s: 0,
+            backup_retention_s: 604_800,
             raft: docent_raft::RaftOptions::default(),
             journal: CoordinatorJournalSettings::default(),
             telemetry: telemetry::TelemetrySettings::default(),
@@ -269,6 +277,8 @@ impl CoordinatorSettings {
             split_advice_events: self.split_advice_events,
             split_advice_items: self.split_advice_items,
             purge_interval: (self.purge_interval_s > 0).then_some(Duration::from_secs(self.purge_interval_s)),
+            backup_schedule: (self.backup_interval_s > 0)
+                .then_some(BackupSchedule { interval_s: self.backup_interval_s, retention_s: self.backup_retention_s }),
         })
     }
 }

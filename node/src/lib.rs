@@ -84,6 +84,7 @@ mod registration;
 mod rejected_events;
 mod replica_blocks;
 mod replica_manager;
+pub mod scheduled_backup;
 pub mod settings;
 mod settings_check;
 pub mod shard_service;

@@ -4,10 +4,10 @@
 use crate::internal_error;
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::parts::FetchPartRequest;
+use docent_proto::internal::parts::{FetchPartRequest, StorePartRequest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_rpc::{PeerClient, RpcHandler};
-use docent_runtime::disk::{Disk, atomic_file};
+use docent_runtime::disk::{Disk, DiskFile, atomic_file};
 use docent_runtime::{BlockingExecutor, Deadline, Platform};
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use futures::StreamExt;
@@ -35,6 +35,8 @@ pub struct PartStore {
     /// The arrival time of each part. Parts found at startup have no entry.
     received_at: Arc<Mutex<BTreeMap<String, Instant>>>,
     opened_at: Instant,
+    /// Held while a piece of a part from a backup is written.
+    upload_lock: Arc<Mutex<()>>,
 }
 
 impl std::fmt::Debug for PartStore {
@@ -57,6 +59,19 @@ fn is_temporary_file(name: &str) -> bool {
     name.contains('.')
 }
 
+/// Computes the BLAKE3 hash of a file, one chunk at a time.
+fn hash_file(file: &dyn DiskFile) -> std::io::Result<[u8; 32]> {
+    let mut hasher = blake3::Hasher::new();
+    let mut chunk = vec![0; CHUNK_BYTES];
+    loop {
+        let bytes_read = file.read_at(&mut chunk, hasher.count())?;
+        if bytes_read == 0 {
+            return Ok(hasher.finalize().into());
+        }
+        hasher.update(&chunk[..bytes_read]);
+    }
+}
+
 impl PartStore {
     /// Opens or creates the directory, and removes the leftovers of interrupted writes.
     pub fn open(platform: &Platform, dir: &Path) -> Result<PartStore> {
@@ -67,6 +82,7 @@ impl PartStore {
             dir: dir.to_owned(),
             received_at: Arc::default(),
             opened_at: Instant::now(),
+            upload_lock: Arc::default(),
         };
         for name in store.list()?.iter().filter(|name| is_temporary_file(name)) {
             store.remove_file(name)?;
@@ -110,6 +126,46 @@ impl PartStore {
             }
         }
         self.disk.sync_dir(&self.dir).map_err(|error| io_error("write", &self.dir, &error))
+    }
+
+    /// Writes one piece of a part from a backup, and returns the number of the part's bytes that are stored. The part
+    /// appears, durably, with its last piece. If the pieces before this one are missing, the result is 0.
+    ///
+    /// # Errors
+    /// `Invalid` if the piece lies outside the part or the part is too large; `Corrupt` if the complete part has
+    /// another hash.
+    fn put_piece(&self, piece: &StorePartRequest) -> Result<u64> {
+        let end = piece.offset.saturating_add(piece.content.len() as u64);
+        if end > piece.part_bytes || piece.part_bytes > MAX_PART_BYTES {
+            let message = format!("a page must lie within its model part, which has at most {MAX_PART_BYTES} bytes");
+            return Err(Error::invalid("part_bytes", message));
+        }
+        // A piece that is sent again after a timeout must not race with its first copy.
+        let _guard = self.upload_lock.lock();
+        if self.contains(&piece.hash) {
+            return Ok(piece.part_bytes);
+        }
+        let path = self.path(&piece.hash).with_extension("upload");
+        let write_error = |error: std::io::Error| io_error("write", &path, &error);
+        let file = self.disk.open(&path).or_else(|_| self.disk.create(&path)).map_err(write_error)?;
+        if file.size().map_err(write_error)? < piece.offset {
+            return Ok(0);
+        }
+        file.write_at(&piece.content, piece.offset).map_err(write_error)?;
+        if end < piece.part_bytes {
+            return Ok(end);
+        }
+
+        if hash_file(&*file).map_err(|error| io_error("read", &path, &error))? != piece.hash {
+            self.disk.remove(&path).map_err(write_error)?;
+            let message = format!("model part {} of the backup does not match its hash", part_file_name(&piece.hash));
+            return Err(Error::new(ErrorKind::Corrupt, message));
+        }
+        file.sync().map_err(write_error)?;
+        self.received_at.lock().insert(part_file_name(&piece.hash), Instant::now());
+        self.disk.rename(&path, &self.path(&piece.hash)).map_err(write_error)?;
+        self.disk.sync_dir(&self.dir).map_err(write_error)?;
+        Ok(end)
     }
 
     /// Reads a local part and verifies its hash.
@@ -230,11 +286,22 @@ impl PartStore {
     }
 }
 
-/// Streams this node's model parts to other nodes.
+/// Streams this node's model parts to other nodes, and receives those of a backup.
 #[derive(Debug)]
 pub struct PartsHandler(pub Arc<PartStore>);
 
 impl RpcHandler for PartsHandler {
+    fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let store = self.0.clone();
+        Box::pin(async move {
+            let piece: StorePartRequest = codec::decode("a piece of a model part", &body)?;
+            let threads = store.threads;
+            let stored_bytes =
+                threads.run_blocking(move || store.put_piece(&piece)).await.map_err(internal_error)??;
+            Ok(codec::encode(&stored_bytes))
+        })
+    }
+
     fn fetch(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<ChunkStream>> {
         let store = self.0.clone();
         Box::pin(async move {
@@ -279,6 +346,23 @@ mod tests {
         assert_eq!(parts.get(&hash).unwrap(), b"rows");
         parts.disk.open(&parts.path(&hash)).unwrap().write_at(b"r0ws", 0).unwrap();
         assert_eq!(parts.get(&hash).unwrap_err().kind, ErrorKind::Corrupt);
+    }
+
+    #[test]
+    fn an_uploaded_part_appears_only_complete_and_with_its_hash() {
+        let parts = in_memory_store();
+        let hash = *blake3::hash(b"rows").as_bytes();
+        let put = |offset, content: &[u8]| {
+            parts.put_piece(&StorePartRequest { hash, part_bytes: 4, offset, content: content.to_vec() })
+        };
+        assert_eq!(put(2, b"ws"), Ok(0), "a piece was accepted without those before it");
+        assert_eq!(put(0, b"r0"), Ok(2));
+        assert_eq!(put(2, b"ws").unwrap_err().kind, ErrorKind::Corrupt);
+        assert_eq!(put(0, b"ro"), Ok(2));
+        assert!(!parts.contains(&hash));
+        assert_eq!(put(2, b"ws"), Ok(4));
+        assert_eq!(parts.get(&hash).unwrap(), b"rows");
+        assert_eq!(put(0, b"ro"), Ok(4), "a complete part should not be sent again");
     }
 
     #[test]

@@ -12,12 +12,16 @@ use docent_types::{Keyspace, Result, ShardId, TenantId, codec};
 use futures::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Timeout for a user shard's response. A count that takes longer is picked up in the next round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between rounds while a local replica has no counts yet, and so cannot serve popular items.
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The complete rounds after which the counts include a restore. A shard that has no CPU budget for counting does so
+/// only at the second request that finds it unchanged.
+const ROUNDS_AFTER_RESTORE: u32 = 2;
 /// The maximum number of stubs that one round creates for each shard.
 const MAX_STUBS_PER_ROUND: usize = 10_000;
 /// Larger chunks are merged off the async threads, because merging them would delay requests.
@@ -53,14 +57,21 @@ pub(crate) struct PopularityRefresher {
     pub(crate) clock: Arc<dyn Clock>,
     /// Time between rounds.
     pub(crate) interval: Duration,
+    /// Set while a restored version is loading, once the counts include the restored events.
+    pub(crate) has_restored_counts: Arc<AtomicBool>,
 }
 
 impl PopularityRefresher {
     /// Refreshes the counts in rounds until the node stops.
     pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
+        let mut rounds_after_restore = 0;
         while !supervisor.is_cancelled() {
             self.release_unused_baselines();
-            self.refresh().await;
+            let is_after_restore = self.is_restored_version_waiting();
+            if self.refresh().await && is_after_restore {
+                rounds_after_restore += 1;
+                self.has_restored_counts.store(rounds_after_restore >= ROUNDS_AFTER_RESTORE, Ordering::Relaxed);
+            }
             tokio::select! {
                 () = tokio::time::sleep(self.interval) => {}
                 () = self.wait_for_replica_without_counts() => {}
@@ -80,10 +91,17 @@ impl PopularityRefresher {
         }
     }
 
-    async fn refresh(&self) {
+    /// Returns true if the staging of a restored version is waiting for counts. All shards are restored by then.
+    fn is_restored_version_waiting(&self) -> bool {
+        !self.has_restored_counts.load(Ordering::Relaxed)
+            && self.gateway.routing_metadata().loading_restored_model().is_some()
+    }
+
+    /// Runs one round, and returns true if every user shard has responded.
+    async fn refresh(&self) -> bool {
         let item_replicas = self.item_replicas();
         if item_replicas.is_empty() {
-            return;
+            return true;
         }
         let now_ms = self.clock.now_ms();
         let metadata = self.gateway.routing_metadata();
@@ -109,6 +127,7 @@ impl PopularityRefresher {
             serving.record_count_fetch_round(is_complete);
         }
         join_all(item_replicas.iter().map(create_orphan_stubs)).await;
+        is_complete
     }
 
     fn item_replicas(&self) -> Vec<LocalItemReplica> {
@@ -122,12 +141,13 @@ impl PopularityRefresher {
         item_replicas
     }
 
-    /// Returns once a local replica has no counts. A newly opened replica must not wait a full interval, because in a
-    /// new cluster no other replica can serve in its place.
+    /// Returns once a local replica has no counts, or lacks those of a restore. A newly opened replica must not wait a
+    /// full interval, because in a new cluster no other replica can serve in its place.
     async fn wait_for_replica_without_counts(&self) {
         loop {
             tokio::time::sleep(INITIAL_POLL_INTERVAL).await;
-            if self.item_replicas().iter().any(|local| !local.items.serving.has_popularity_counts()) {
+            let lacks_counts = self.item_replicas().iter().any(|local| !local.items.serving.has_popularity_counts());
+            if lacks_counts || self.is_restored_version_waiting() {
                 return;
             }
         }

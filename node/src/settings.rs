@@ -51,7 +51,8 @@ pub struct NodeSettings {
     /// week. After that, the jobs are cancelled and the others fail.
     pub purge_wait_s: u64,
     /// The existing directory that holds the cluster's backups, such as a mounted network volume, or their `s3://` URL.
-    /// At each purge, one of the nodes that have this setting writes the list of erasures and opt-outs there.
+    /// One of the nodes that have this setting writes each scheduled backup there, and at each purge the list of
+    /// erasures and opt-outs.
     pub backup_dir: Option<PathBuf>,
     /// Raft's timers and limits.
     pub raft: docent_raft::RaftOptions,

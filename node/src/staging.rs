@@ -1,6 +1,7 @@
 //! Stages model versions on this node: downloads and verifies their parts, builds and probes their indexes, and reports
 //! the result in heartbeats.
 
+use crate::backup::ensure_not_restoring;
 use crate::internal_error;
 use crate::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
 use crate::membership::StagedModels;
@@ -14,6 +15,7 @@ use docent_types::metadata::{ClusterMetadata, JobState, ModelPart, ModelState, R
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -41,6 +43,8 @@ pub struct ModelStager {
     pub node: NodeId,
     /// Threads for reading parts and building indexes.
     pub threads: BlockingExecutor,
+    /// Whether the popularity counts include the events of a restore. The popularity refresher sets it.
+    pub has_restored_counts: Arc<AtomicBool>,
 }
 
 impl ModelStager {
@@ -117,6 +121,9 @@ impl ModelStager {
     /// Loads a version's global part, builds any missing indexes, and publishes which shards are ready.
     async fn stage(&self, cluster_metadata: &ClusterMetadata, model: &RegisteredModel) -> Result<()> {
         let version = model.version;
+        if model.is_restored() && model.state == ModelState::Validated {
+            self.ensure_restore_has_arrived()?;
+        }
         if let Some(attribute) = &model.product_attribute {
             // Without the directory, the version could not read any history.
             self.product_directories.get(attribute)?;
@@ -147,6 +154,18 @@ impl ModelStager {
             let previous = staged.ready_shards.insert(version, ready.clone());
             previous != Some(ready)
         });
+        Ok(())
+    }
+
+    /// Fails until this node has all items and popularity counts of a restore. A restored version would otherwise go live
+    /// with other scores than it had.
+    fn ensure_restore_has_arrived(&self) -> Result<()> {
+        for replica in self.replicas.all() {
+            ensure_not_restoring(&replica)?;
+        }
+        if !self.has_restored_counts.load(Ordering::Relaxed) {
+            return Err(Error::new(ErrorKind::Unavailable, "the restored events have not been counted yet"));
+        }
         Ok(())
     }
 
@@ -207,7 +226,8 @@ impl ModelStager {
 
         // A running job writes its parts to this disk before its model appears in the cluster metadata.
         let is_training = cluster_metadata.jobs.values().any(|job| job.state == JobState::Running);
-        if is_training {
+        // The parts of a backup also arrive before their model.
+        if is_training || cluster_metadata.is_restore_pending() {
             return Ok(());
         }
         let referenced_parts: BTreeSet<String> = cluster_metadata

@@ -23,6 +23,7 @@ use crate::readiness::{self, ReadinessMonitor};
 use crate::recommendation_store::RecommendationExpiry;
 use crate::registration::{NodeRegistration, WARNING_INTERVAL};
 use crate::replica_manager::ReplicaManager;
+use crate::scheduled_backup::{BackupWriter, ScheduledBackupTask};
 use crate::settings::NodeSettings;
 use crate::shard_service::{ShardService, StalenessLimits};
 use crate::staging::ModelStager;
@@ -64,6 +65,7 @@ use docent_types::training::AlgorithmRegistry;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -91,6 +93,7 @@ pub struct Node {
     settings: Arc<NodeSettings>,
     supervisor: Supervisor,
     gateway: Gateway,
+    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     audit_writer: AuditWriter,
     replicas: Arc<LocalReplicas>,
     multi_raft: MultiRaft,
@@ -136,6 +139,8 @@ struct SharedComponents {
     product_directories: Arc<ProductDirectories>,
     part_store: Arc<PartStore>,
     training_snapshots: Arc<TrainingSnapshots>,
+    /// See [`ModelStager::has_restored_counts`].
+    has_restored_counts: Arc<AtomicBool>,
 }
 
 impl SharedComponents {
@@ -238,6 +243,25 @@ impl Node {
         dependencies.build_node(joined.node_id, storage, cluster_metadata, internal_listener, query_listener, metrics)
     }
 
+    /// Makes the node take the scheduled backups that are assigned to it, with `writer`. A node without a `backup_dir`
+    /// is assigned none.
+    ///
+    /// # Errors
+    /// `Invalid` if `backup_dir` is malformed.
+    pub fn take_scheduled_backups(&self, writer: BackupWriter) -> Result<()> {
+        let Some(backup_dir) = self.settings.backup_location()? else { return Ok(()) };
+        let task = ScheduledBackupTask {
+            node: self.id,
+            backup_dir,
+            writer,
+            cluster_metadata: self.cluster_metadata.clone(),
+            gateway: self.gateway.clone(),
+            supervisor: self.supervisor.clone(),
+        };
+        self.supervisor.spawn_cancellable("scheduled backups", OnExit::Fatal, task.run());
+        Ok(())
+    }
+
     /// Returns the Raft groups that are open on this node.
     #[must_use]
     pub fn groups(&self) -> Vec<docent_raft::RaftGroup> {
@@ -327,6 +351,7 @@ impl NodeDependencies {
             product_directories: Arc::default(),
             part_store: storage.part_store.clone(),
             training_snapshots: Arc::default(),
+            has_restored_counts: Arc::default(),
         };
         let multi_raft = self.build_multi_raft(&storage)?;
         multi_raft.set_disk_reserve(storage.reserve.clone());
@@ -385,6 +410,7 @@ impl NodeDependencies {
             supervisor: self.supervisor,
             gateway,
             audit_writer,
+            cluster_metadata: shared.cluster_metadata,
             replicas: shared.replicas,
             multi_raft,
             journal: storage.journal,
@@ -580,6 +606,7 @@ impl NodeDependencies {
             part_store: shared.part_store.clone(),
             peer_client: shared.peer_client.clone(),
             staged: staged_sender,
+            has_restored_counts: shared.has_restored_counts.clone(),
             node: shared.node_id,
             threads: self.platform.threads,
         };
@@ -720,6 +747,7 @@ impl NodeDependencies {
             gateway: gateway.clone(),
             clock: self.platform.clock.clone(),
             interval: Duration::from_millis(self.settings.serving.popularity_interval_ms),
+            has_restored_counts: shared.has_restored_counts.clone(),
         };
         supervisor.spawn_cancellable("popularity", OnExit::Fatal, refresher.run(supervisor.clone()));
 

@@ -209,6 +209,11 @@ const MATRIX: &str = "
     ExportErasureList                              | operate personal-data
     VerifyErasureList                              | operate
     RestoreErasureList                             | operate
+    BackupServingState                             | operate
+    BackupModelPart                                | operate
+    RestoreModelPart                               | operate
+    RestoreServingState                            | operate
+    RecordBackup                                   | operate
 
     GET /v1/cluster                                | operate
     GET /v1/overview                               | operate

@@ -1,14 +1,15 @@
 //! Creates a backup. Its files are written to a [`PendingBackup`], which is committed when they are complete.
 
-use crate::backup::manifest::{self, BackupManifest, ManifestHash, ManifestModel, ShardFile};
+use crate::backup::manifest::{self, BackupManifest, ManifestHash, ShardFile};
 use crate::backup::pending::PendingBackup;
 use crate::backup::settings::BackupSettings;
-use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, shard_file};
+use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, serving_state, shard_file};
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
+use crate::local::readiness::fetch_cluster_status;
 use crate::output::{self, ProgressReporter};
 use crate::snapshot::with_snapshot;
-use crate::{model_summary, omissions, scenarios, schedules, schema};
+use crate::{omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::entropy;
@@ -22,7 +23,7 @@ use std::time::Duration;
 /// The number of shards to download concurrently. A node serves up to four streams.
 const MAX_CONCURRENT_SHARDS: usize = 3;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Backs up the cluster into `dir/name`, writes its erasure list into `dir`, and returns the backup's location and
 /// manifest. A failure leaves no partial backup.
@@ -36,13 +37,15 @@ pub async fn create_backup(
     let id = u64::from_be_bytes(entropy::bytes().map_err(|error| CliError::failed(error.to_string()))?);
     let pending = PendingBackup::start(dir, name, id)?;
 
+    // The models come first, so that the backup has every item that they know.
+    let serving_state = serving_state::download(cluster, pending.files(), id).await?;
     let placement = cluster
         .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: true })
         .await?;
     let scenarios = scenarios::to_toml(&scenarios::fetch(cluster).await?)?;
     let schedules = schedules::fetch_text(cluster).await?;
     let schema = schema::fetch(cluster).await?;
-    let omissions = omissions::describe(cluster, &schema).await?;
+    let omissions = omissions::describe_backup(cluster, &schema, &serving_state.versions).await?;
 
     let shards = with_snapshot(cluster, async |snapshot| {
         let request = v1::BackupShardRequest { shard: String::new(), snapshot: Some(snapshot.clone()), backup_id: id };
@@ -52,8 +55,10 @@ pub async fn create_backup(
     // Read the import registry last. It then covers every import number in the backup's events, so none of them is
     // reused after a restore.
     let imports = registry::list_imports(cluster).await?.into_iter().map(Into::into).collect();
+    // An upgrade may have been finalized during the download, and no record has a newer format than this.
+    let format = fetch_cluster_status(cluster).await?.format;
     let manifest = BackupManifest {
-        format: manifest::BACKUP_FORMAT_VERSION,
+        format,
         id,
         name: name.to_owned(),
         cluster_id: placement.cluster_id,
@@ -62,7 +67,7 @@ pub async fn create_backup(
         sealed_placement_key: encode_hex(&placement.sealed_placement_key),
         placement_key_fingerprint: placement.placement_key_fingerprint,
         data_key_fingerprint: placement.data_key_fingerprint,
-        live_model: placement.live_model.map(to_manifest_model),
+        serving_state,
         omissions,
         shards,
     };
@@ -74,6 +79,22 @@ pub async fn create_backup(
     list.map_err(|failure| failure.with_hint("no backup was written; run the command again"))?;
     let target = pending.commit(&manifest, &manifest_text)?;
     Ok((target, manifest))
+}
+
+/// Returns the name of a backup that starts at `now_ms`, such as `2026-11-22T10-00-00Z`.
+pub fn default_name(now_ms: i64) -> String {
+    output::format_time(now_ms).replace(':', "-")
+}
+
+/// Tells the cluster that a backup is complete, for its status and its metrics.
+pub async fn record_backup(cluster: &ClusterClient, location: &Location, manifest: &BackupManifest) -> Result<()> {
+    let location = match location {
+        Location::Local(path) => std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string(),
+        Location::Bucket(_) => location.to_string(),
+    };
+    let request = v1::RecordBackupRequest { location, bytes: manifest.total_bytes() };
+    cluster.call_idempotent(GrpcClient::record_backup, request).await?;
+    Ok(())
 }
 
 /// Writes the file of every shard into `dir`. `template` is the request for each, apart from the shard's id.
@@ -113,16 +134,6 @@ fn check_name(name: &str) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-fn to_manifest_model(model: v1::Model) -> ManifestModel {
-    let parts: Vec<&v1::ModelPart> = model.parts.iter().chain(&model.global).collect();
-    ManifestModel {
-        version: model.version,
-        algorithm: model_summary::format_setting(model.settings.as_ref(), "algorithm"),
-        bytes: parts.iter().map(|part| part.bytes).sum(),
-        parts: parts.into_iter().map(|part| part.hash.clone()).collect(),
-    }
 }
 
 async fn write_settings_and_hashes(

@@ -1,7 +1,8 @@
 //! Chooses and removes the backups that have passed their retention period, and those that were never finished.
 
-use crate::backup::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE};
+use crate::backup::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE, StoredBackup};
 use crate::backup::pending::{self, IncompleteBackup};
+use crate::backup::scheduled::SCHEDULED_PREFIX;
 use crate::error::{CliError, Result};
 use docent_storage::Location;
 
@@ -30,9 +31,7 @@ pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
     for path in paths {
         match manifest::read(&path) {
             Ok(backup) => backups.push(backup),
-            Err(failure) => plan
-                .notes
-                .push(format!("keeping {path}, whose age is unknown; remove it yourself: {}", failure.error.message)),
+            Err(failure) => plan.notes.push(unknown_age_note(&path, &failure)),
         }
     }
     for incomplete in pending::find_incomplete_backups(location)? {
@@ -42,12 +41,39 @@ pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
             plan.notes.push(format!("keeping {}, an incomplete backup that may be running", incomplete.files));
         }
     }
-    backups.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.created_ms));
+    choose_expired(backups, cutoff_ms, &mut plan);
+    Ok(plan)
+}
 
+/// Like [`plan_expiry`], but only for the scheduled backups of the cluster that has just written `newest`. Manual
+/// backups and those of other clusters are left to the operator.
+pub fn plan_scheduled_expiry(location: &Location, cutoff_ms: i64, newest: &BackupManifest) -> Result<ExpiryPlan> {
+    let mut plan = ExpiryPlan::default();
+    let mut backups = Vec::new();
+    for path in manifest::list_backups(location)?.iter().filter(|path| path.name().starts_with(SCHEDULED_PREFIX)) {
+        match manifest::read(path) {
+            Ok(backup) if is_same_cluster(newest, &backup.manifest) => backups.push(backup),
+            Ok(_) => {}
+            Err(failure) => plan.notes.push(unknown_age_note(path, &failure)),
+        }
+    }
+    plan.abandoned = pending::find_incomplete_backups(location)?;
+    plan.abandoned.retain(|backup| backup.has_name_prefix(SCHEDULED_PREFIX) && backup.modified_ms < cutoff_ms);
+    choose_expired(backups, cutoff_ms, &mut plan);
+    Ok(plan)
+}
+
+fn unknown_age_note(backup: &Location, failure: &CliError) -> String {
+    format!("keeping {backup}, whose age is unknown; remove it yourself: {}", failure.error.message)
+}
+
+/// Adds those of `backups` to the plan that are older than `cutoff_ms` and that an intact one has replaced.
+fn choose_expired(mut backups: Vec<StoredBackup>, cutoff_ms: i64, plan: &mut ExpiryPlan) {
+    backups.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.created_ms));
     let mut intact: Vec<&BackupManifest> = Vec::new();
     for backup in &backups {
         let is_too_old = backup.manifest.created_ms < cutoff_ms;
-        if intact.iter().any(|newer| is_same_cluster(newer, &backup.manifest)) {
+        if intact.iter().any(|newer| replaces(newer, &backup.manifest)) {
             if is_too_old {
                 plan.expired.push(backup.location.clone());
             }
@@ -61,7 +87,14 @@ pub fn plan_expiry(location: &Location, cutoff_ms: i64) -> Result<ExpiryPlan> {
             plan.notes.push(format!("keeping {path}, because its cluster has no newer backup that is intact"));
         }
     }
-    Ok(plan)
+}
+
+/// Returns true if `newer` makes `older` unnecessary. A cluster that was created again from the same secret has the
+/// same id as its predecessor, but another placement key or a shorter log.
+fn replaces(newer: &BackupManifest, older: &BackupManifest) -> bool {
+    is_same_cluster(newer, older)
+        && newer.placement_key_fingerprint == older.placement_key_fingerprint
+        && newer.log_position() >= older.log_position()
 }
 
 fn is_same_cluster(newer: &BackupManifest, older: &BackupManifest) -> bool {
@@ -76,7 +109,8 @@ fn is_same_cluster(newer: &BackupManifest, older: &BackupManifest) -> bool {
 pub fn remove_backup(location: &Location) -> Result<()> {
     let backup = manifest::read(location)?;
     // The manifest cannot be read without the file of hashes, so that one stays until the manifest is gone.
-    let data_files = backup.manifest.file_names().filter(|name| *name != HASH_FILE).map(|name| backup.files.join(name));
+    let data_files =
+        backup.manifest.file_names().filter(|name| *name != HASH_FILE).map(|name| backup.files.join(&name));
     for file in data_files.chain([location.join(MANIFEST_FILE), backup.files.join(HASH_FILE)]) {
         file.remove_file().map_err(|error| CliError::storage("remove", &file, &error))?;
     }
@@ -124,6 +158,27 @@ mod tests {
         assert_eq!(plan.notes.len(), 2, "{plan:?}");
         remove_backup(&plan.expired[0]).unwrap();
         assert!(!plan.expired[0].is_folder().unwrap());
+    }
+
+    #[test]
+    fn the_retention_removes_only_scheduled_backups_that_a_newer_one_of_the_same_data_replaces() {
+        let dir = tempfile::tempdir().unwrap();
+        let newest = BackupManifest { created_ms: 9, ..sample_manifest() };
+        let other_cluster = BackupManifest { lineage: ClusterLineage::new(ClusterId(2)), ..sample_manifest() };
+        let mut predecessor = sample_manifest();
+        predecessor.shards[0].max_sequence += 1;
+        for (name, manifest) in [
+            ("scheduled-newest", newest.clone()),
+            ("scheduled-old", sample_manifest()),
+            ("scheduled-other", other_cluster),
+            ("scheduled-predecessor", predecessor),
+            ("manual", sample_manifest()),
+        ] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            write_backup(&dir.path().join(name), &manifest);
+        }
+        let location = Location::from(dir.path());
+        assert_eq!(plan_scheduled_expiry(&location, 100, &newest).unwrap().expired, [location.join("scheduled-old")]);
     }
 
     #[test]

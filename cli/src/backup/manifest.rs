@@ -1,13 +1,15 @@
 //! The manifest of a backup, and the functions that find, read and verify backups.
 
+use crate::backup::shard_file::ShardFileSummary;
 use crate::backup::{decode_hex, decode_hex_bytes, encode_hex, pending, shard_file};
 use crate::error::{CliError, Result};
+use crate::local::layout::RequestedTopology;
 use docent_placement::split::initial_shard_count;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
 use docent_storage::Location;
 use docent_types::backup::ClusterLineage;
-use docent_types::codec::{FORMAT_VERSION, unsupported_format_error};
+use docent_types::codec::{is_readable_format, unsupported_format_error};
 use docent_types::{Keyspace, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -17,10 +19,10 @@ use std::path::Path;
 pub const MANIFEST_FILE: &str = "manifest.json";
 /// The name of the file that holds the encrypted settings.
 pub const SETTINGS_FILE: &str = "settings.part";
+/// The name of the file that holds the encrypted records of the serving state.
+pub const SERVING_STATE_FILE: &str = "serving.part";
 /// The name of the file that holds the hashes of the manifest and of the settings, as `b3sum` prints them.
 pub const HASH_FILE: &str = "manifest.blake3";
-/// The format version of the manifest and of the records in the shard files.
-pub const BACKUP_FORMAT_VERSION: u32 = FORMAT_VERSION as u32;
 /// The size limit of the manifest and of the settings, which are read into memory.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
@@ -31,7 +33,7 @@ pub type ManifestHash = [u8; 32];
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupManifest {
-    /// The version of this layout.
+    /// The format that the cluster was writing. A restore needs a cluster with at least this format.
     pub format: u32,
     /// The random number to which the encrypted pages are bound.
     pub id: u64,
@@ -49,24 +51,55 @@ pub struct BackupManifest {
     pub placement_key_fingerprint: String,
     /// Names the data key under which the backup is encrypted. The key itself is in no backup.
     pub data_key_fingerprint: String,
-    /// The model that was live. Its parts are not in the backup: train after a restore.
-    pub live_model: Option<ManifestModel>,
+    /// The models, experiments and API keys.
+    pub serving_state: ServingStateManifest,
     /// The state that the backup does not include, as one sentence for each omission.
     pub omissions: Vec<String>,
     /// One file per shard.
     pub shards: Vec<ShardFile>,
 }
 
-/// Identifies the model that was live when the backup was taken.
+/// Describes the models, experiments and API keys of a backup, and lists their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ManifestModel {
-    pub version: u64,
-    pub algorithm: String,
-    /// The BLAKE3 hash of each model part, in hexadecimal. The last one is the global part.
-    pub parts: Vec<String>,
-    /// The total size of all parts.
+pub struct ServingStateManifest {
+    pub live_version: Option<u64>,
+    /// The live version, and those of the arms of running experiments.
+    pub versions: Vec<u64>,
+    /// The number of running and ended experiments.
+    pub experiments: u64,
+    /// The number of active API keys.
+    pub api_keys: u64,
+    /// The checksum of [`SERVING_STATE_FILE`].
+    pub records: FileChecksum,
+    /// The parts of `versions`, each once.
+    pub model_parts: Vec<ModelPartFile>,
+}
+
+/// The file of one model part. [`model_part_file_name`] gives its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ModelPartFile {
+    /// The BLAKE3 hash of the part before encryption, in hexadecimal.
+    pub hash: String,
+    /// The size of the part before encryption.
+    pub part_bytes: u64,
+    pub file: FileChecksum,
+}
+
+/// The length and the hash of a file as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileChecksum {
     pub bytes: u64,
+    /// The BLAKE3 hash, in hexadecimal.
+    pub blake3: String,
+}
+
+impl From<ShardFileSummary> for FileChecksum {
+    fn from(summary: ShardFileSummary) -> FileChecksum {
+        FileChecksum { bytes: summary.bytes, blake3: encode_hex(&summary.blake3) }
+    }
 }
 
 /// The file of one shard.
@@ -122,9 +155,21 @@ impl BackupManifest {
         (initial_count(Keyspace::Users), initial_count(Keyspace::Items))
     }
 
-    /// Returns the total size of the shard files.
+    /// Returns the name and the checksum of each file with records or a model part.
+    fn data_files(&self) -> Vec<(String, FileChecksum)> {
+        let mut files = vec![(SERVING_STATE_FILE.to_owned(), self.serving_state.records.clone())];
+        for shard in &self.shards {
+            files.push((shard.file.clone(), FileChecksum { bytes: shard.bytes, blake3: shard.blake3.clone() }));
+        }
+        for part in &self.serving_state.model_parts {
+            files.push((model_part_file_name(&part.hash), part.file.clone()));
+        }
+        files
+    }
+
+    /// Returns the total size of the files of the shards and the models.
     pub fn total_bytes(&self) -> u64 {
-        self.shards.iter().map(|file| file.bytes).sum()
+        self.data_files().iter().map(|(_, checksum)| checksum.bytes).fold(0, u64::saturating_add)
     }
 
     /// Returns the total number of records.
@@ -159,6 +204,20 @@ impl BackupManifest {
         Ok(encode_hex(&BackupKey::new(&data_key).open(PageContext::PlacementKey, &sealed)?))
     }
 
+    /// Gives a new local cluster the shards and the placement key of this backup, and makes it require its data key.
+    ///
+    /// # Errors
+    /// Fails if `key_file` is missing or holds another key.
+    pub fn configure_local_cluster(&self, requested: &mut RequestedTopology, key_file: &Path) -> Result<()> {
+        let (users, items) = self.shard_counts();
+        // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
+        requested.user_shards = u16::try_from(users).ok();
+        requested.item_shards = u16::try_from(items).ok();
+        requested.placement_key = Some(self.placement_key(key_file)?);
+        requested.data_key_fingerprint = Some(self.data_key_fingerprint.clone());
+        Ok(())
+    }
+
     /// Returns the text of `manifest.json` and its hash.
     pub fn encode(&self) -> Result<(String, ManifestHash)> {
         let text = serde_json::to_string_pretty(self).map_err(|error| CliError::failed(error.to_string()))?;
@@ -171,6 +230,10 @@ impl BackupManifest {
     fn validate(&self, path: &Location) -> Result<()> {
         if self.shards.is_empty() {
             return Err(corruption_error(path, "it lists no shards"));
+        }
+
+        if self.serving_state.model_parts.iter().any(|part| blake3::Hash::from_hex(&part.hash).is_err()) {
+            return Err(corruption_error(path, "the hash of a model part is not 64 hexadecimal digits"));
         }
 
         let mut shard_ids = BTreeSet::new();
@@ -189,8 +252,9 @@ impl BackupManifest {
     }
 
     /// Returns the names of the backup's files, apart from the manifest itself.
-    pub fn file_names(&self) -> impl Iterator<Item = &str> {
-        self.shards.iter().map(|shard| shard.file.as_str()).chain([SETTINGS_FILE, HASH_FILE])
+    pub fn file_names(&self) -> impl Iterator<Item = String> {
+        let data_files = self.data_files().into_iter().map(|(name, _)| name);
+        data_files.chain([SETTINGS_FILE.to_owned(), HASH_FILE.to_owned()])
     }
 }
 
@@ -211,8 +275,8 @@ impl StoredBackup {
     /// # Errors
     /// Names the first file that is missing or differs from the manifest.
     pub fn verify_files(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
-        for file in &self.manifest.shards {
-            shard_file::verify(&self.files.join(&file.file), file.bytes, &file.blake3, progress)?;
+        for (name, checksum) in self.manifest.data_files() {
+            shard_file::verify(&self.files.join(&name), checksum.bytes, &checksum.blake3, progress)?;
         }
         let settings = self.files.join(SETTINGS_FILE);
         check_hash(&self.files, &settings, &read_bounded(&settings)?)
@@ -228,6 +292,11 @@ pub fn slot_range(first: u32, end: u32) -> SlotRange {
 pub fn shard_file_name(shard: &str) -> Option<String> {
     let shard = docent_proto::convert::parse_shard_id(shard).ok()?;
     Some(format!("{}.part", shard.to_string().replace('/', "-")))
+}
+
+/// Returns the name of the file that holds the model part with this hexadecimal hash.
+pub fn model_part_file_name(hash: &str) -> String {
+    format!("model-{hash}.part")
 }
 
 fn corruption_error(file: &Location, reason: &str) -> CliError {
@@ -255,6 +324,16 @@ pub fn locate_backup(dir: &Location) -> Result<Location> {
             Err(CliError::usage(message).with_hint(format!("name one: {}", names.join(", "))))
         }
     }
+}
+
+/// Returns `dir` if it is a backup, or else the newest backup in it.
+///
+/// # Errors
+/// Fails if there is none, or if a manifest cannot be read, because that backup might be the newest.
+pub fn read_newest(dir: &Location) -> Result<StoredBackup> {
+    let backups: Vec<StoredBackup> = list_backups(dir)?.iter().map(read).collect::<Result<_>>()?;
+    let newest = backups.into_iter().max_by_key(|backup| backup.manifest.created_ms);
+    newest.ok_or_else(|| CliError::usage(format!("{dir} holds no backup (no {MANIFEST_FILE})")))
 }
 
 /// Lists the backups in `dir`, sorted by name. If `dir` is itself a backup, it is the only result.
@@ -292,7 +371,7 @@ pub fn read(location: &Location) -> Result<StoredBackup> {
     let files = if has_upload_folder { upload } else { location.clone() };
 
     check_hash(&files, &path, &bytes)?;
-    if !docent_types::codec::is_readable_format(header.format) {
+    if !is_readable_format(header.format) {
         return Err(CliError::usage(unsupported_format_error(&path.to_string(), header.format).message));
     }
     let manifest: BackupManifest =
@@ -330,6 +409,7 @@ fn read_error(file: &Location, error: &std::io::Error) -> CliError {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use docent_types::codec::FORMAT_VERSION;
 
     /// Returns the manifest of a backup with one empty shard.
     pub(crate) fn sample_manifest() -> BackupManifest {
@@ -347,7 +427,7 @@ pub(crate) mod tests {
             content: "0".repeat(64),
         };
         BackupManifest {
-            format: BACKUP_FORMAT_VERSION,
+            format: FORMAT_VERSION.into(),
             id: 1,
             name: "monday".into(),
             cluster_id: "c".into(),
@@ -356,7 +436,14 @@ pub(crate) mod tests {
             sealed_placement_key: "00".into(),
             placement_key_fingerprint: "p".into(),
             data_key_fingerprint: "0".repeat(16),
-            live_model: None,
+            serving_state: ServingStateManifest {
+                live_version: None,
+                versions: Vec::new(),
+                experiments: 0,
+                api_keys: 0,
+                records: FileChecksum { bytes: 0, blake3: blake3::hash(b"").to_string() },
+                model_parts: Vec::new(),
+            },
             omissions: Vec::new(),
             shards: vec![shard],
         }
@@ -369,6 +456,7 @@ pub(crate) mod tests {
         std::fs::write(dir.join(HASH_FILE), hashes).unwrap();
         std::fs::write(dir.join(MANIFEST_FILE), text).unwrap();
         std::fs::write(dir.join(SETTINGS_FILE), "").unwrap();
+        std::fs::write(dir.join(SERVING_STATE_FILE), "").unwrap();
         std::fs::write(dir.join("users-0.part"), "").unwrap();
         hash
     }
@@ -398,7 +486,7 @@ pub(crate) mod tests {
     #[test]
     fn a_manifest_in_another_format_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let format = BACKUP_FORMAT_VERSION + 1;
+        let format = u32::from(FORMAT_VERSION) + 1;
         write_backup(dir.path(), &BackupManifest { format, ..sample_manifest() });
         let error = read(&dir.path().into()).unwrap_err().to_string();
         assert!(error.contains(&format!("has format {format}")), "{error}");

@@ -5,6 +5,8 @@
 //! DIR/NAME/manifest.blake3   the hashes of manifest.json and settings.part
 //! DIR/NAME/settings.part     the encrypted schema, scenarios, schedules and imports
 //! DIR/NAME/users-0.part ...  the encrypted records of one shard
+//! DIR/NAME/serving.part      the encrypted records of the serving versions, the experiments and the API keys
+//! DIR/NAME/model-HASH.part   one encrypted part of a model version
 //! DIR/ID.erasures            the latest encrypted list of one cluster's erasures and opt-outs
 //! ```
 //!
@@ -19,11 +21,14 @@
 //! | [`manifest`] | the manifest, and the verification of the files against it |
 //! | [`shard_file`] | the format of one shard's file |
 //! | [`settings`] | the schema, scenarios, schedules and imports |
+//! | [`serving_state`] | the models, experiments and API keys |
 //! | [`erasure_list`] | writing the erasure list, and choosing the lists for a restore |
 //! | [`pending`] | making a backup appear at once, and finding incomplete ones |
 //! | [`create`] | backing up a cluster into a directory or a bucket |
 //! | [`restore`] | restoring a backup into an empty cluster |
 //! | [`expire`] | removing old backups |
+//! | [`scheduled`] | the backups that a node takes by itself |
+//! | [`verify`] | restoring a backup into a temporary cluster |
 
 pub mod create;
 pub mod erasure_list;
@@ -31,8 +36,11 @@ pub mod expire;
 pub mod manifest;
 pub mod pending;
 pub mod restore;
+pub mod scheduled;
+pub mod serving_state;
 pub mod settings;
 pub mod shard_file;
+pub mod verify;
 
 use std::time::Duration;
 

@@ -98,9 +98,9 @@ impl PendingBackup {
     fn check_files_exist(&self, manifest: &BackupManifest) -> Result<()> {
         let files = self.files.list_files().map_err(|error| CliError::storage("read", &self.files, &error))?;
         let names: Vec<String> = files.iter().map(|file| file.location.name()).collect();
-        match manifest.file_names().find(|needed| !names.iter().any(|name| name == needed)) {
+        match manifest.file_names().find(|needed| !names.contains(needed)) {
             None => Ok(()),
-            Some(missing) => Err(CliError::failed(format!("{} was removed meanwhile", self.files.join(missing)))
+            Some(missing) => Err(CliError::failed(format!("{} was removed meanwhile", self.files.join(&missing)))
                 .with_hint("no backup was written; give `docent backup expire` more time than a backup takes")),
         }
     }
@@ -138,6 +138,16 @@ pub struct IncompleteBackup {
     pub files: Location,
     /// When the newest of the files was written, in milliseconds since 1970.
     pub modified_ms: i64,
+}
+
+impl IncompleteBackup {
+    /// Returns true if the backup was to get a name that begins with `prefix`.
+    pub fn has_name_prefix(&self, prefix: &str) -> bool {
+        if is_upload_folder(&self.files) {
+            return self.files.parent().is_ok_and(|backup| backup.name().starts_with(prefix));
+        }
+        self.files.name().strip_prefix('.').is_some_and(|name| name.starts_with(prefix))
+    }
 }
 
 /// Finds the incomplete backups in a folder of backups.

@@ -4,9 +4,10 @@
 use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
 use crate::backup::manifest::{self, BackupManifest, ShardFile, StoredBackup};
 use crate::backup::settings::BackupSettings;
-use crate::backup::{decode_hex, shard_file};
+use crate::backup::{decode_hex, serving_state, shard_file};
 use crate::error::{CliError, Result, is_transient};
 use crate::import::registry;
+use crate::local::readiness::fetch_cluster_status;
 use crate::output::{self, ProgressReporter};
 use crate::{scenarios, schedules, schema, shard_splits};
 use docent_client::{ClusterClient, GrpcClient};
@@ -40,7 +41,7 @@ pub enum RestoreResult {
 }
 
 /// The restore status of each shard of the target cluster.
-type RestoreStatusByShard = BTreeMap<String, v1::RestoreStatus>;
+pub(super) type RestoreStatusByShard = BTreeMap<String, v1::RestoreStatus>;
 
 /// A restore in progress.
 struct BackupRestorer<'a> {
@@ -52,15 +53,15 @@ struct BackupRestorer<'a> {
     progress: Mutex<ByteProgress>,
 }
 
-/// A progress report that counts up to the backup's size.
+/// A progress report that counts bytes.
 struct ByteProgress {
     reporter: ProgressReporter,
     finished_bytes: u64,
 }
 
 impl ByteProgress {
-    fn new(label: &str, manifest: &BackupManifest) -> ByteProgress {
-        ByteProgress { reporter: ProgressReporter::new(label, manifest.total_bytes()), finished_bytes: 0 }
+    fn new(label: &str, total_bytes: u64) -> ByteProgress {
+        ByteProgress { reporter: ProgressReporter::new(label, total_bytes), finished_bytes: 0 }
     }
 
     fn add(&mut self, bytes: u64) {
@@ -69,20 +70,23 @@ impl ByteProgress {
     }
 }
 
-/// Restores a backup, or resumes an interrupted restore of the same backup.
+/// Restores a backup, or resumes an interrupted restore of the same backup. It returns once the backup's live version
+/// serves. The API keys are restored only if `with_api_keys` is set.
 ///
 /// # Errors
 /// Fails before sending anything if a file is not authentic, if there is no current erasure list, or if the cluster has
-/// other data, other shards or another placement key or data key.
+/// other data, other shards, an older format, or another placement key or data key.
 pub async fn restore_backup(
     cluster: &ClusterClient,
     backup: &StoredBackup,
     list_args: &ErasureListArgs,
+    with_api_keys: bool,
 ) -> Result<RestoreResult> {
     let StoredBackup { files: dir, manifest, .. } = backup;
-    let mut progress = ByteProgress::new("verifying", manifest);
+    let mut progress = ByteProgress::new("verifying", manifest.total_bytes());
     backup.verify_files(&mut |bytes| progress.add(bytes))?;
     drop(progress);
+    check_format(cluster, manifest).await?;
     let shards = check_target(cluster, manifest).await?;
     let settings = BackupSettings::read(cluster, dir, backup.manifest_hash).await?;
     let saved_schedules = schedules::parse(&dir.join(manifest::SETTINGS_FILE).to_path_buf(), &settings.schedules)?;
@@ -98,7 +102,12 @@ pub async fn restore_backup(
         restore_shards(cluster, dir, manifest, &settings, &lists).await?;
         RestoreResult::Restored(lists)
     };
-    // Do this even if the shards were already restored, because an earlier run may have stopped just before this step.
+    // Do the rest even if the shards were already restored, because an earlier run may have stopped just after them.
+    let request = v1::DescribePlacementRequest { with_key: false };
+    if cluster.call_idempotent(GrpcClient::describe_placement, request).await?.is_restoring {
+        serving_state::upload_model_parts(cluster, backup).await?;
+    }
+    serving_state::restore_records(cluster, backup, with_api_keys).await?;
     schedules::restore(cluster, saved_schedules).await?.iter().for_each(output::print_note);
     Ok(result)
 }
@@ -143,7 +152,7 @@ async fn restore_shards(
         registry::record_import(cluster, import.clone().into()).await?;
     }
 
-    let progress = Mutex::new(ByteProgress::new("restoring", manifest));
+    let progress = Mutex::new(ByteProgress::new("restoring", files.iter().map(|file| file.bytes).sum()));
     let restorer = BackupRestorer { cluster, dir, manifest, restore_id, progress };
     // Close every shard to clients before sending any record, so that no write is applied to a half-restored cluster.
     for file in &files {
@@ -181,6 +190,18 @@ fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspac
     can_reach_by_splits(&ranges, &manifest.slot_ranges(keyspace))
 }
 
+/// Checks that the cluster writes the backup's format or a newer one. Otherwise a member that goes back to its previous
+/// binary could not read the restored records.
+async fn check_format(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<()> {
+    let format = fetch_cluster_status(cluster).await?.format;
+    if format < manifest.format {
+        let message =
+            format!("the backup has format {}, but the cluster has format {format}; nothing was sent", manifest.format);
+        return Err(CliError::failed(message).with_hint("upgrade all members, and run `docent upgrade finalize`"));
+    }
+    Ok(())
+}
+
 /// Checks that the cluster has the backup's keys and suitable shards, and returns those shards.
 async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<Vec<v1::Shard>> {
     let target = cluster
@@ -215,7 +236,10 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
     Ok(target.shards)
 }
 
-async fn fetch_restore_statuses(cluster: &ClusterClient, shards: &[v1::Shard]) -> Result<RestoreStatusByShard> {
+pub(super) async fn fetch_restore_statuses(
+    cluster: &ClusterClient,
+    shards: &[v1::Shard],
+) -> Result<RestoreStatusByShard> {
     let mut statuses = RestoreStatusByShard::new();
     for shard in shards {
         let request = v1::GetRestoreStatusRequest { shard: shard.id.clone() };
@@ -290,19 +314,22 @@ impl BackupRestorer<'_> {
             records: records.into(),
             end,
         };
-        retry_step(async || self.cluster.call_idempotent(GrpcClient::restore_shard, request.clone()).await).await
+        retry_step(async || self.cluster.call_idempotent(GrpcClient::restore_shard, request.clone()).await).await?;
+        Ok(())
     }
 }
 
 /// Runs one idempotent step of a restore, and repeats it after transient errors.
-pub(super) async fn retry_step<T>(step: impl AsyncFn() -> Result<T, Error>) -> Result<()> {
+pub(super) async fn retry_step<T>(step: impl AsyncFn() -> Result<T, Error>) -> Result<T> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match step().await {
-            Ok(_) => return Ok(()),
+            Ok(response) => return Ok(response),
             Err(error) if is_transient(&error) && Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
-            // Resuming cannot help if the data is corrupt.
-            Err(error) if error.kind == ErrorKind::Corrupt => return Err(error.into()),
+            // Resuming cannot help if the data is corrupt, or without the permission.
+            Err(error) if matches!(error.kind, ErrorKind::Corrupt | ErrorKind::PermissionDenied) => {
+                return Err(error.into());
+            }
             Err(error) => {
                 return Err(CliError::from(error)
                     .with_hint("incomplete shards stay closed; run the same restore again to resume"));

@@ -1,24 +1,26 @@
-//! `docent backup create|list|show|restore|expire`.
+//! `docent backup create|list|show|verify|restore|expire`.
 
 use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
 use crate::backup::restore::RestoreResult;
-use crate::backup::{create, expire, manifest, restore};
+use crate::backup::verify::VerifyArgs;
+use crate::backup::{create, expire, manifest, restore, verify};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::output;
 use crate::path_arguments::LocationParser;
 use docent_api::keys::parse_lifetime_ms;
+use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
 use docent_types::ErrorKind;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// Subcommands of `docent backup`. Backups contain no models, so train after a restore.
+/// Subcommands of `docent backup`.
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
-    /// Back up every shard into DIR/NAME, encrypted under the data key, and update the list of erasures and opt-outs in
-    /// DIR
+    /// Back up the data, the live model, the experiments and the settings into DIR/NAME, encrypted under the data key,
+    /// and update the list of erasures and opt-outs in DIR
     Create {
         /// Directory or s3:// URL that holds backups; a directory is created with mode 0700
         #[arg(value_parser = LocationParser)]
@@ -45,14 +47,26 @@ pub enum BackupCommand {
         #[arg(long, value_name = "FILE", default_value = "docent-data.key")]
         data_key_file: PathBuf,
     },
+    /// Prove that a backup is restorable, by restoring it into a temporary cluster on this machine and querying that.
+    /// Exits with 1 if it is not, and with 3 if the verification could not finish
+    Verify {
+        /// Directory or s3:// URL of the backup, or one that holds backups, of which the newest is taken
+        #[arg(value_parser = LocationParser)]
+        dir: Location,
+        #[command(flatten)]
+        args: VerifyArgs,
+    },
     /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. It applies the
-    /// list of erasures and opt-outs first. If interrupted, run it again to resume
+    /// list of erasures and opt-outs first, and returns once the model serves. If interrupted, run it again to resume
     Restore {
         /// Directory or s3:// URL of the backup
         #[arg(value_parser = LocationParser)]
         dir: Location,
         #[command(flatten)]
         lists: ErasureListArgs,
+        /// Also restore the API keys that were active, even those that were revoked since. This needs an admin's key
+        #[arg(long)]
+        with_api_keys: bool,
     },
     /// Remove old and interrupted backups from DIR. A cluster's newest intact backup and the erasure lists are always
     /// kept
@@ -75,7 +89,8 @@ pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
         BackupCommand::Create { dir, name } => run_create(flags, dir, name.as_deref()).await,
         BackupCommand::List { dir } => run_list(flags, dir),
         BackupCommand::Show { dir, settings, data_key_file } => run_show(dir, *settings, data_key_file),
-        BackupCommand::Restore { dir, lists } => run_restore(flags, dir, lists).await,
+        BackupCommand::Verify { dir, args } => run_verify(flags, dir, args).await,
+        BackupCommand::Restore { dir, lists, with_api_keys } => run_restore(flags, dir, lists, *with_api_keys).await,
         BackupCommand::Expire { dir, older_than, dry_run } => run_expire(flags, dir, *older_than, *dry_run),
     }
 }
@@ -85,9 +100,16 @@ async fn run_create(flags: &GlobalFlags, dir: &Location, name: Option<&str>) -> 
     let now_ms = SystemClock::default().now_ms();
     let name = match name {
         Some(name) => name.to_owned(),
-        None => output::format_time(now_ms).replace(':', "-"),
+        None => create::default_name(now_ms),
     };
     let (path, manifest) = create::create_backup(&cluster, dir, &name, now_ms).await?;
+    // A backup needs no coordinator, and is most wanted when they are down.
+    if let Err(failure) = create::record_backup(&cluster, &path, &manifest).await {
+        output::print_note(format!(
+            "the backup is complete, but `docent status` will not show it: {}",
+            failure.error.message
+        ));
+    }
     if flags.is_json() {
         output::print_json(&backup_json(&path, &manifest, None));
     } else {
@@ -97,9 +119,50 @@ async fn run_create(flags: &GlobalFlags, dir: &Location, name: Option<&str>) -> 
             output::pluralize(manifest.shards.len() as u64, "shard"),
             output::format_bytes(manifest.total_bytes())
         ));
+        output::print_line(format!("it holds {}", describe_serving_state(&manifest)));
         manifest.omissions.iter().for_each(output::print_note);
     }
     Ok(())
+}
+
+/// Names the models and counts the experiments, as in `live model version 3, 1 more version and 1 experiment`.
+fn describe_serving_state(manifest: &manifest::BackupManifest) -> String {
+    let state = &manifest.serving_state;
+    let mut text = state.live_version.map_or("no live model".to_owned(), |live| format!("live model version {live}"));
+    let other_count = state.versions.iter().filter(|version| Some(**version) != state.live_version).count() as u64;
+    if other_count > 0 {
+        text += &format!(", {}", output::pluralize(other_count, "more version"));
+    }
+    format!("{text} and {}", output::pluralize(state.experiments, "experiment"))
+}
+
+/// Describes the schedule and the last backup in one line of `docent status`.
+pub fn describe_status(status: &v1::BackupStatus) -> String {
+    let mut text = match &status.last_success {
+        Some(last) => format!(
+            "last at {} into {} ({})",
+            output::format_time(last.finished_ms),
+            last.location,
+            output::format_bytes(last.bytes)
+        ),
+        None => "none yet".to_owned(),
+    };
+    if status.interval_s == 0 {
+        return format!("{text}; no schedule");
+    }
+    text += &format!("; every {}, kept for {}", format_seconds(status.interval_s), format_seconds(status.retention_s));
+    if let Some(node) = status.running_node {
+        text += &format!("; node {node} takes the next");
+    }
+    if let Some(failure) = &status.failure {
+        text += &format!("; an attempt failed at {}", output::format_time(failure.failed_ms));
+    }
+    text
+}
+
+/// Formats a duration in a form such as `1h 30m`.
+fn format_seconds(seconds: u64) -> String {
+    format!("{:#}", jiff::SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX)))
 }
 
 /// Describes a backup for `--output json`. `damage` is the error of its verification, if that failed.
@@ -113,7 +176,8 @@ fn backup_json(path: &Location, manifest: &manifest::BackupManifest, damage: Opt
     json!({
         "path": path.to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
         "created_ms": manifest.created_ms, "records": manifest.total_records(), "bytes": manifest.total_bytes(),
-        "live_model": manifest.live_model.as_ref().map(|model| model.version),
+        "live_model": manifest.serving_state.live_version, "model_versions": manifest.serving_state.versions,
+        "experiments": manifest.serving_state.experiments, "api_keys": manifest.serving_state.api_keys,
         "omissions": manifest.omissions, "data_key_fingerprint": manifest.data_key_fingerprint,
         "shards": shards.collect::<Vec<_>>(), "error": damage.map(ToString::to_string),
     })
@@ -207,12 +271,46 @@ fn run_show(dir: &Location, settings: bool, data_key_file: &Path) -> Result<()> 
     Ok(())
 }
 
-async fn run_restore(flags: &GlobalFlags, dir: &Location, list_args: &ErasureListArgs) -> Result<()> {
+async fn run_verify(flags: &GlobalFlags, dir: &Location, args: &VerifyArgs) -> Result<()> {
+    let backup = manifest::read_newest(dir).map_err(|failure| verify::classify_failure(&dir.to_string(), failure))?;
+    let sample = verify::verify_backup(&backup, args).await?;
+    if flags.is_json() {
+        let mut value = backup_json(&backup.location, &backup.manifest, None);
+        value["queried_users"] = Value::from(sample.users);
+        value["recommended_items"] = Value::from(sample.items);
+        output::print_json(&value);
+        return Ok(());
+    }
+    output::print_line(format!(
+        "{} is restorable: a temporary cluster restored {} with {}, and recommended {} to {}",
+        backup.location,
+        output::pluralize(backup.manifest.total_records(), "record"),
+        describe_serving_state(&backup.manifest),
+        output::pluralize(sample.items, "item"),
+        output::pluralize(sample.users, "user")
+    ));
+    Ok(())
+}
+
+async fn run_restore(
+    flags: &GlobalFlags,
+    dir: &Location,
+    list_args: &ErasureListArgs,
+    with_api_keys: bool,
+) -> Result<()> {
     let path = manifest::locate_backup(dir)?;
     let backup = manifest::read(&path)?;
     let manifest = &backup.manifest;
     let cluster = flags.cluster_client()?;
-    let result = restore::restore_backup(&cluster, &backup, list_args).await?;
+    let result = restore::restore_backup(&cluster, &backup, list_args, with_api_keys).await?;
+    if manifest.serving_state.api_keys > 0 {
+        let keys = output::pluralize(manifest.serving_state.api_keys, "API key");
+        output::print_note(if with_api_keys {
+            format!("restored {keys}; check `docent keys list`, and revoke any that was revoked after the backup")
+        } else {
+            format!("left out {keys}; an admin restores them by running this command again with --with-api-keys")
+        });
+    }
     if flags.is_json() {
         let mut value = backup_json(&path, manifest, None);
         value["restored"] = Value::from("before");
@@ -232,12 +330,18 @@ async fn run_restore(flags: &GlobalFlags, dir: &Location, list_args: &ErasureLis
     match result {
         RestoreResult::Restored(lists) => {
             output::print_line(format!("restored {contents} from {path}; every digest matches the backup"));
+            output::print_line(format!("the cluster serves with {}", describe_serving_state(manifest)));
             if let Some(newest) = lists.iter().max_by_key(|list| list.summary.created_ms) {
                 output::print_line(format!(
                     "left out the erased users and applied the opt-outs; repeat those made in the last {}, since {}",
                     newest.format_age(SystemClock::default().now_ms()),
                     output::format_time(newest.summary.created_ms)
                 ));
+            }
+            if manifest.serving_state.live_version.is_some() && lists.iter().any(|list| list.summary.erasures > 0) {
+                output::print_note(
+                    "the model may have learned from users who are erased; the next full training ends that",
+                );
             }
             manifest.omissions.iter().for_each(output::print_note);
         }

@@ -202,7 +202,7 @@ async fn write_file(
 async fn export_all(source: ExportSource<'_>, dir: &Location, format: NestedFormat) -> Result<()> {
     let cluster = source.cluster;
     let schema = schema::fetch(cluster).await?;
-    omissions::describe(cluster, &schema).await?.iter().for_each(output::print_note);
+    omissions::describe_export(cluster, &schema).await?.iter().for_each(output::print_note);
     let scenarios = scenarios::to_toml(&scenarios::fetch(cluster).await?)?;
     let schedules = schedules::fetch_text(cluster).await?;
 

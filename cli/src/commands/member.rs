@@ -1,8 +1,10 @@
 //! `docent coordinator` and `docent node`: run one member of a cluster until a signal or a fatal error stops it.
 
+use crate::backup::scheduled::write_scheduled_backup;
 use crate::build_info;
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::member_settings::{self, LoadedSettings, MemberArgs};
+use crate::output;
 use crate::trace_export::TraceExport;
 use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_node::{Node, NodeSettings};
@@ -57,7 +59,16 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
         Some(metrics),
         docent_console::files(),
     );
-    run_until_shutdown("node", start, supervisor, Node::shutdown).await?;
+    let start = async {
+        let node = start.await?;
+        node.take_scheduled_backups(write_scheduled_backup)?;
+        Ok(node)
+    };
+    output::send_notes_to_log(true);
+    let result = run_until_shutdown("node", start, supervisor, Node::shutdown).await;
+    // The error with which the process exits belongs on stderr, whatever the log's filter is.
+    output::send_notes_to_log(false);
+    result?;
     trace_export.flush();
     Ok(())
 }

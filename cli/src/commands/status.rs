@@ -80,6 +80,9 @@ fn print_status(state: &v1::Cluster) {
     if let Some(purge) = &state.purge {
         output::print_line(format!("purge    {}", super::purge::describe_purge(purge)));
     }
+    if let Some(backups) = &state.backups {
+        output::print_line(format!("backup   {}", super::backup::describe_status(backups)));
+    }
     output::print_line(format!("format   {}", state.format));
     output::print_line(format!("source   node {}, at metadata index {}\n", state.node, state.metadata_index));
     print_members(state);

@@ -71,14 +71,9 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
     };
     if let Some(dir) = &args.from_backup {
         let manifest = manifest::read(&manifest::locate_backup(dir)?)?.manifest;
-        let (users, items) = manifest.shard_counts();
-        // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
-        requested.user_shards = u16::try_from(users).ok();
-        requested.item_shards = u16::try_from(items).ok();
         let data_dir: PathBuf = args.data_dir.components().collect();
         let key_file = args.data_key_file.clone().unwrap_or_else(|| data_key::default_path(&data_dir));
-        requested.placement_key = Some(manifest.placement_key(&key_file)?);
-        requested.data_key_fingerprint = Some(manifest.data_key_fingerprint);
+        manifest.configure_local_cluster(&mut requested, &key_file)?;
     }
     let mut signals = ShutdownSignals::listen()?;
     let layout = LocalClusterLayout::prepare(&args.data_dir, &requested)?;

@@ -136,6 +136,14 @@ fn spawn_process(
     log: File,
 ) -> std::io::Result<tokio::process::Child> {
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
+    if layout.ignores_settings_in_environment {
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("DOCENT_NODE__") || text.starts_with("DOCENT_COORDINATOR__") {
+                command.env_remove(&name);
+            }
+        }
+    }
     if layout.credentials.is_some() {
         command.env("DOCENT_NODE__GATEWAY__TLS", "true").env("DOCENT_NODE__GATEWAY__REQUIRE_KEYS", "true");
     }

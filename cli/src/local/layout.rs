@@ -212,6 +212,9 @@ pub struct LocalClusterLayout {
     pub credentials: Option<LocalCredentials>,
     /// Whether this process created the cluster.
     pub is_new: bool,
+    /// If true, the members do not inherit this process's `DOCENT_NODE__*` and `DOCENT_COORDINATOR__*` variables, which
+    /// may be those of a real member with its data directory.
+    pub ignores_settings_in_environment: bool,
     /// Keeps a second `docent up` from using the directory.
     _lock: File,
 }
@@ -252,7 +255,15 @@ impl LocalClusterLayout {
             std::fs::remove_file(&file).map_err(|error| CliError::io("replace", &file, &error))?;
         }
         let data_key_file = data_key.path;
-        let mut layout = LocalClusterLayout { dir, topology, data_key_file, credentials: None, is_new, _lock: lock };
+        let mut layout = LocalClusterLayout {
+            dir,
+            topology,
+            data_key_file,
+            credentials: None,
+            is_new,
+            ignores_settings_in_environment: false,
+            _lock: lock,
+        };
         layout.write_missing_files()?;
         if requested.is_secure || layout.topology.is_secure {
             let secret = ClusterSecret::read(&layout.secret_file())?;
@@ -328,6 +339,11 @@ impl LocalClusterLayout {
 
     fn coordinator_addrs(&self) -> Value {
         Value::Array((1..=self.topology.coordinators).map(|n| Value::from(self.coordinator_addr(n))).collect())
+    }
+
+    /// Returns the ports of the first coordinator and the first node of a cluster with this base port.
+    pub fn first_member_ports(base_port: u16) -> [u16; 3] {
+        [base_port - PORT_STEP + 1, base_port + 1, base_port + PORT_STEP + 1]
     }
 
     fn coordinator_addr(&self, number: u16) -> String {

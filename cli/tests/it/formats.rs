@@ -88,6 +88,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(docent_types::query::WindowScore);
     inner!(docent_types::anonymity::SimilarityEvidence);
     inner!(docent_types::backup::BackupReport, docent_types::backup::ErasureListEntry);
+    inner!(docent_types::backup::schedule::BackupActivityChange, docent_types::backup::serving::ServingRecord);
     inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(
         coordinator::ReplicaCondition,
@@ -205,6 +206,11 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<(ScanFilter, PageCursor, shard::FoldInResponse, shard::RerankFeatures)>(),
         layout::<shard::ExportShardRequest>(),
         layout::<shard::ExportPage>(),
+        layout::<docent_proto::internal::parts::StorePartRequest>(),
+        // The encrypted pages of backups and erasure lists.
+        layout::<docent_types::backup::BackupRecords>(),
+        layout::<docent_types::backup::ErasureListEntry>(),
+        layout::<docent_types::backup::serving::ServingRecord>(),
     ];
     layouts.into_iter().flatten().collect()
 }

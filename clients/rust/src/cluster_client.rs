@@ -7,9 +7,11 @@ use crate::tls::{self, CONNECT_TIMEOUT, CaCertificates, TlsSetupError};
 use docent_proto::v1::docent_client::DocentClient;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind};
+use hyper_util::rt::TokioIo;
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::io::DuplexStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
 use tonic::service::interceptor::InterceptedService;
@@ -18,6 +20,8 @@ use tonic::{Response, Status};
 
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// Names the node of [`ClusterClient::from_connection`] in requests and errors. Nothing connects to it.
+const IN_PROCESS_URL: &str = "http://this-node:80";
 
 /// The generated gRPC client for one node. It has one method for each RPC of `docent.v1`.
 pub type GrpcClient = DocentClient<InterceptedService<Channel, KeyInterceptor>>;
@@ -69,6 +73,27 @@ impl ClusterClient {
         let nodes = addresses.into_iter().map(|address| NodeConnection::new(address, tls.as_ref(), &options));
         let nodes = nodes.collect::<Result<_, _>>()?;
         Ok(ClusterClient { nodes, preferred_index: AtomicUsize::new(0), timeout: options.timeout })
+    }
+
+    /// Creates a client for the one node at the other end of `connection`, which is open already and is never reopened.
+    /// A node uses this to call itself.
+    ///
+    /// # Errors
+    /// `Unavailable` if the HTTP/2 handshake fails.
+    pub async fn from_connection(connection: DuplexStream, timeout: Duration) -> Result<ClusterClient, Error> {
+        let unavailable = |cause: String| Error::new(ErrorKind::Unavailable, format!("cannot call this node: {cause}"));
+        let address = NodeAddress::parse(IN_PROCESS_URL, false).map_err(|error| unavailable(error.to_string()))?;
+        let node = NodeConnection::new(address, None, &ClientOptions::new(timeout));
+        let node = node.map_err(|error| unavailable(error.to_string()))?;
+
+        let mut connection = Some(TokioIo::new(connection));
+        let connect = tower::service_fn(move |_: Uri| {
+            std::future::ready(connection.take().ok_or_else(|| std::io::Error::other("the connection is closed")))
+        });
+        let channel = node.endpoint.connect_with_connector(connect).await;
+        let client = node.client_for(channel.map_err(|error| unavailable(error.to_string()))?);
+        let nodes = vec![NodeConnection { client: OnceCell::from(client), ..node }];
+        Ok(ClusterClient { nodes, preferred_index: AtomicUsize::new(0), timeout })
     }
 
     /// Returns the number of nodes that the client was given.
@@ -251,10 +276,14 @@ impl NodeConnection {
             }
             None => self.endpoint.clone().connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect().await?,
         };
+        Ok(self.client_for(channel))
+    }
+
+    fn client_for(&self, channel: Channel) -> GrpcClient {
         // Pages of exports can exceed tonic's default limit of 4 MiB.
-        Ok(DocentClient::with_interceptor(channel, self.interceptor.clone())
+        DocentClient::with_interceptor(channel, self.interceptor.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES))
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The state of the cluster (members, shards, replica moves, health problems) and changes of the placement.
 
+use crate::backups::BackupStatus;
 use crate::external_schemas;
 use crate::purges::PurgeStatus;
 use docent_types::health::{self, HealthProblemKind};
@@ -36,6 +37,9 @@ pub struct Cluster {
     /// The latest purge. Absent before the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge: Option<PurgeStatus>,
+    /// The schedule of backups and their latest outcomes. Absent without a schedule and before the first backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupStatus>,
 }
 
 /// A problem that needs an operator's attention.

@@ -25,6 +25,7 @@
 //! | [`keys`] | API keys, and the caller of a request |
 //! | `permission` | the roles that may use an operation, and whether it is audited |
 //! | [`purges`] | purges, and the receipts of erasures |
+//! | [`backups`] | the schedule and the outcomes of backups |
 //! | [`errors`] | the error body and HTTP statuses |
 //! | `request_options` | the fields and parameters that are derived from the table of request options |
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
@@ -38,6 +39,7 @@
 
 pub mod attributes;
 pub mod audience;
+pub mod backups;
 mod batch_entries;
 pub mod cluster;
 pub mod collector;

@@ -27,6 +27,10 @@ pub enum PageContext {
     ErasureList { list_id: u64, page: u64 },
     /// The empty page that authenticates the summary of an erasure list.
     ErasureListSummary { summary_hash: [u8; 32] },
+    /// A record of a backup's models, experiments and API keys.
+    ServingState { backup_id: u64, page: u64 },
+    /// The bytes from `offset` on of the model part with this hash.
+    ModelPart { hash: [u8; 32], offset: u64 },
 }
 
 impl PageContext {
@@ -47,6 +51,10 @@ impl PageContext {
                 [&[5][..], &list_id.to_be_bytes(), &page.to_be_bytes()].concat()
             }
             PageContext::ErasureListSummary { summary_hash } => [&[6][..], &summary_hash].concat(),
+            PageContext::ServingState { backup_id, page } => {
+                [&[7][..], &backup_id.to_be_bytes(), &page.to_be_bytes()].concat()
+            }
+            PageContext::ModelPart { hash, offset } => [&[8][..], &hash, &offset.to_be_bytes()].concat(),
         }
     }
 
@@ -57,6 +65,8 @@ impl PageContext {
             PageContext::PlacementKey => "the backup's placement key".to_owned(),
             PageContext::ErasureList { page, .. } => format!("page {page} of the erasure list"),
             PageContext::ErasureListSummary { .. } => "the erasure list".to_owned(),
+            PageContext::ServingState { page, .. } => format!("page {page} of the backup's serving state"),
+            PageContext::ModelPart { offset, .. } => format!("the page at byte {offset} of a model part"),
         }
     }
 }

@@ -1,10 +1,16 @@
 //! The contents of backups, and the *erasure list*, which names everybody who was erased or has opted out, so that a
 //! restore does not bring their data back (decision 0068).
+//!
+//! [`serving`] has the models and experiments of a backup, and [`schedule`] the backups that a cluster takes by itself.
+
+pub mod schedule;
+pub mod serving;
 
 use crate::id::{ClusterId, NodeId, UserId};
 use crate::merge::ErasureMark;
 use crate::shard::Slot;
 use crate::user::Consent;
+use schedule::{BackupActivity, BackupActivityChange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -113,6 +119,10 @@ pub struct BackupState {
     pub list_writers: BTreeMap<NodeId, Option<String>>,
     /// The number of the latest purge for which a node has written the erasure list, or 0.
     pub list_written_for_purge: u64,
+    /// True from the start of a restore until its serving state has been applied.
+    pub is_restoring: bool,
+    /// The schedule of backups, and their latest outcomes.
+    pub activity: BackupActivity,
 }
 
 impl BackupState {
@@ -136,6 +146,8 @@ pub enum BackupReport {
     ListWritten { purge: u64 },
     /// A node could not write the erasure list for this purge.
     ListFailed { node: NodeId, purge: u64, message: String },
+    /// The schedule has changed, or a backup has begun or ended.
+    Activity(BackupActivityChange),
 }
 
 impl BackupReport {
@@ -147,7 +159,11 @@ impl BackupReport {
     /// Applies the report. One that is late or repeated has no effect.
     pub fn apply_to(self, state: &mut BackupState) {
         match self {
-            BackupReport::Restoring { lineage } => state.restored_lineage = lineage,
+            BackupReport::Restoring { lineage } => {
+                state.restored_lineage = lineage;
+                state.is_restoring = true;
+            }
+            BackupReport::Activity(change) => state.activity.apply(change),
             BackupReport::Configured { node, has_backup_dir: true } => {
                 state.list_writers.entry(node).or_default();
             }

@@ -33,6 +33,10 @@ pub enum HealthProblemKind {
     PurgeStalled,
     /// The erasure list of the latest purge could not be written to the backup location.
     ErasureListOutdated,
+    /// The latest scheduled backup has failed.
+    BackupFailed,
+    /// No backup has succeeded for two intervals of the schedule.
+    BackupOverdue,
     /// A node cannot serve the live model version.
     ModelLoadFailed,
     /// A model version that was meant to go live is held back.
@@ -67,6 +71,8 @@ impl HealthProblemKind {
             HealthProblemKind::SplitStalled => "split_stalled",
             HealthProblemKind::PurgeStalled => "purge_stalled",
             HealthProblemKind::ErasureListOutdated => "erasure_list_outdated",
+            HealthProblemKind::BackupFailed => "backup_failed",
+            HealthProblemKind::BackupOverdue => "backup_overdue",
             HealthProblemKind::ModelLoadFailed => "model_load_failed",
             HealthProblemKind::HeldBack => "held_back",
             HealthProblemKind::AtLimit => "at_limit",
@@ -108,6 +114,12 @@ impl HealthProblemKind {
                 "Start the node or free its disk space. The purge then continues by itself."
             }
             HealthProblemKind::ErasureListOutdated => "Make `backup_dir` writable on a node. The nodes keep trying.",
+            HealthProblemKind::BackupFailed => {
+                "Check that `backup_dir` is writable and has space, and read that node's log. The nodes keep trying."
+            }
+            HealthProblemKind::BackupOverdue => {
+                "Make sure that a node that is up has a writable `backup_dir`, or run `docent backup create DIR`."
+            }
             HealthProblemKind::ModelLoadFailed => {
                 "Check that node's memory, disk and log, or return to the previous version with `docent models rollback`."
             }

@@ -81,7 +81,7 @@ pub struct ClusterMetadata {
     pub retired_shards: BTreeMap<ShardId, SlotRange>,
     /// The latest purge, and how far each replica is purged.
     pub purges: PurgeState,
-    /// The backups from which this cluster descends, and the nodes that write its erasure list.
+    /// The backups from which this cluster descends, the nodes that write its erasure list, and its own backups.
     pub backups: BackupState,
 }
 
@@ -177,7 +177,7 @@ pub struct RegisteredModel {
     /// Increases by one with each registered model.
     pub version: u64,
     pub state: ModelState,
-    /// The job that trained the model.
+    /// The job that trained the model, or 0 if it was restored from a backup.
     pub job: u64,
     pub settings: TrainSettings,
     /// See [`TrainingJob::requested_algorithm`]. The full run that replaces this version uses it.

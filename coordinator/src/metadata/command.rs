@@ -7,6 +7,7 @@ use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::admission::{CaFingerprint, JoinTokenClaims, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
+use docent_types::backup::serving::ServingRecord;
 use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
@@ -209,7 +210,7 @@ pub enum CoordinatorCommand {
     StartPurge { now_ms: i64 },
     /// Records a node's progress in a purge, or that it has finished one.
     RecordPurgeReport { node: NodeId, report: PurgeReport },
-    /// Records the start of a restore, or a report on the writing of the erasure list.
+    /// Records the start of a restore, or a report on a backup or on the writing of the erasure list.
     RecordBackupReport(BackupReport),
     /// Queues the split of one shard, or of all shards of a keyspace.
     QueueSplits(SplitTarget),
@@ -222,6 +223,8 @@ pub enum CoordinatorCommand {
     FinishSplit { parent: ShardId, split: SplitId },
     /// Records that a parent has given up a cancelled split, as one of its replicas reported it.
     AbandonSplit { parent: ShardId, split: SplitId },
+    /// Applies one record of a backup's serving state.
+    RestoreServingRecord(ServingRecord),
 }
 
 /// See [`CoordinatorCommand::Join`]. The proposer has verified the token.

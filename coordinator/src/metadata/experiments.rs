@@ -87,6 +87,19 @@ impl CoordinatorState {
         CHANGED
     }
 
+    /// Checks that a running experiment of a backup has its scenarios and versions here, and overlaps no other.
+    pub(super) fn check_experiment_can_continue(&self, experiment: &ExperimentState) -> Result<()> {
+        self.check_room_for(&experiment.definition)?;
+        self.check_scenario_exists(experiment.definition.scenario.as_deref())?;
+        for (arm, state) in experiment.definition.arms.iter().zip(&experiment.arms) {
+            self.check_scenario_exists(arm.scenario.as_deref())?;
+            if let Some(version) = state.version.filter(|_| state.stop.is_none()) {
+                self.check_version_is_loaded(version)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the limits, and that no request would take part in two experiments.
     fn check_room_for(&self, definition: &ExperimentDefinition) -> Result<()> {
         if self.metadata.experiments.len() >= MAX_EXPERIMENTS {
@@ -284,7 +297,7 @@ impl CoordinatorState {
     }
 
     /// Session tokens carry the activation epoch, so a lagging node waits for the change before it serves their users.
-    fn advance_activation_epoch(&mut self) {
+    pub(super) fn advance_activation_epoch(&mut self) {
         if let Some(live) = &mut self.metadata_mut().live {
             live.epoch += 1;
         }

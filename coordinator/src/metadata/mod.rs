@@ -12,6 +12,7 @@
 //! | `jobs` | the lifecycle of a training job |
 //! | `continuation` | the version from which a job continues, and the full runs in between |
 //! | `purges` | purges, and how far each replica is purged |
+//! | `restore` | the models and experiments of a backup |
 //! | `imports` | the import registry |
 //! | `api_keys` | the keys with which clients authenticate |
 //! | `schema` | the schema of events and attributes |
@@ -34,6 +35,7 @@ mod placement;
 #[cfg(test)]
 pub(crate) mod property_tests;
 mod purges;
+mod restore;
 mod scenarios;
 mod schedules;
 mod schema;
@@ -184,6 +186,7 @@ impl CoordinatorState {
             CoordinatorCommand::StartPurge { now_ms } => self.start_purge(now_ms),
             CoordinatorCommand::RecordPurgeReport { node, report } => self.record_purge_report(node, report),
             CoordinatorCommand::RecordBackupReport(report) => Ok(self.record_backup_report(report)),
+            CoordinatorCommand::RestoreServingRecord(record) => self.restore_serving_record(record),
             CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
             CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
             CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {

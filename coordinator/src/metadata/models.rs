@@ -288,6 +288,10 @@ fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u3
 pub(crate) fn expired_versions(metadata: &ClusterMetadata, staged_max: u32, records_max: u32) -> ExpiredVersions {
     let mut protected = metadata.experiment_versions();
     protected.extend(metadata.live.and_then(|live| live.previous));
+    if metadata.is_restore_pending() {
+        // The experiments that need these versions have not been restored yet.
+        protected.extend(metadata.models.values().filter(|model| model.is_restored()).map(|model| model.version));
+    }
     let mut staged = Vec::new();
     let mut to_remove = Vec::new();
     for model in metadata.models.values().filter(|model| !protected.contains(&model.version)) {

@@ -22,6 +22,7 @@ pub(crate) fn policy() -> PlannerPolicy {
         split_advice_events: 1_000,
         split_advice_items: 100,
         purge_interval: None,
+        backup_schedule: None,
         repair_after: MS(10_000),
         auto_balance: true,
     }

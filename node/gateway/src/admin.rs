@@ -14,6 +14,7 @@
 //! | [`schema`], [`scenarios`] | the schema, and stored business rules |
 //! | [`keys`] | API keys |
 //! | [`backup`] | backup and restore of entire shards |
+//! | [`serving_state`] | backup and restore of models, experiments and API keys |
 //! | [`purges`] | purges, and the receipts of erasures |
 //! | [`erasure_list`] | the list of erasures and opt-outs that a restore applies |
 //! | [`verify`] | comparison of a shard's replicas by digest |
@@ -31,5 +32,6 @@ pub mod purges;
 pub mod recovery;
 pub mod scenarios;
 pub mod schema;
+pub mod serving_state;
 pub mod training;
 pub mod verify;

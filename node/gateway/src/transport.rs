@@ -18,6 +18,7 @@
 //! | [`decoded_size`] | reserves the memory of a request before it is decoded |
 //! | `http`, `grpc` | decode a request, call the gateway and encode the response |
 //! | `health`, `reflection` | the standard gRPC services |
+//! | `in_process` | serves gRPC to the node's own scheduled backups, past all of the above |
 
 mod access;
 mod collector;
@@ -29,6 +30,7 @@ mod grpc;
 mod gzip;
 pub(crate) mod health;
 pub(crate) mod http;
+mod in_process;
 mod large_body_queue;
 pub(crate) mod memory_budget;
 mod origin;

@@ -4,10 +4,10 @@
 //!
 //! - The **state** digest is the BLAKE3 hash of every record as stored. Replicas at the same log index must agree on
 //!   it.
-//! - The **content** digest covers only the data that clients wrote: users, block lists, events, items, undo logs and
-//!   tombstones. It omits whatever depends on the log that carried the data, such as the sequence numbers of events and
-//!   the restore lineage. It is a hash chain in key order, `next = blake3(previous, key length, key, value)`, so that a
-//!   restore can compute it one chunk at a time.
+//! - The **content** digest covers only the data that clients wrote: users, block lists, events, enrollments, items,
+//!   undo logs and tombstones. It omits whatever depends on the log that carried the data, such as the sequence numbers
+//!   of events and the restore lineage. It is a hash chain in key order,
+//!   `next = blake3(previous, key length, key, value)`, so that a restore can compute it one chunk at a time.
 
 use crate::key::{self, RecordKind};
 use crate::record::{EventSequence, corruption_error, skip_first_field};
@@ -43,6 +43,7 @@ impl ContentHashChain {
         match parsed_key.kind {
             RecordKind::User
             | RecordKind::Blocks
+            | RecordKind::Enrollments
             | RecordKind::Item
             | RecordKind::Erased
             | RecordKind::Deleted
@@ -60,7 +61,6 @@ impl ContentHashChain {
             | RecordKind::ItemSplit
             | RecordKind::StoredRecommendation
             | RecordKind::RecommendationWindow
-            | RecordKind::Enrollments
             | RecordKind::IngestCount
             | RecordKind::Purge
             | RecordKind::Receipt

@@ -14,6 +14,7 @@ use docent_placement::SlotHasher;
 use docent_types::backup::{RestoreId, restored_backup_id};
 use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
+use docent_types::experiment::Enrollment;
 use docent_types::{EventId, ItemId, Keyspace, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
@@ -129,11 +130,11 @@ pub fn read_backup_page(
 fn is_excluded_from_backup(kind: RecordKind) -> bool {
     use RecordKind::*;
     match kind {
-        // Stored recommendations are not backed up. They must not outlive their retention period, and they refer to
+        // Stored recommendations are not backed up. They must not outlive their retention period, and most refer to
         // model versions that a backup lacks.
         StoredRecommendation | RecommendationWindow => true,
-        // Enrollments refer to experiments, which a backup lacks.
-        Enrollments => true,
+        // A restored experiment counts its results from the enrollments.
+        Enrollments => false,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
         // Purges and receipts describe the disks of this cluster.
@@ -330,6 +331,7 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         RecordKind::Erased | RecordKind::ImportedErasure => {
             decode::<ErasedRecord>("mark of an erased user", value).is_ok()
         }
+        RecordKind::Enrollments => decode::<Vec<Enrollment>>("list of enrollments", value).is_ok(),
         RecordKind::ImportedErasureKeys => decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok(),
         RecordKind::MergeActivity
         | RecordKind::PendingErasures
@@ -339,7 +341,6 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         | RecordKind::ItemSplit
         | RecordKind::StoredRecommendation
         | RecordKind::RecommendationWindow
-        | RecordKind::Enrollments
         | RecordKind::IngestCount
         | RecordKind::Purge
         | RecordKind::Receipt

@@ -4,6 +4,7 @@
 use docent_types::admission::{CertificateRequest, CertificateStatus, IssuedCertificates, JoinTokenId};
 use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::backup::BackupReport;
+use docent_types::backup::serving::ServingRecord;
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
@@ -82,7 +83,7 @@ pub enum CoordinatorRequest {
         node: NodeId,
         report: PurgeReport,
     },
-    /// Records the start of a restore, or reports on the writing of the erasure list.
+    /// Records the start of a restore, or reports on a backup or on the writing of the erasure list.
     ReportBackups(BackupReport),
     /// Replaces the schema. The given revision must be that of the schema being replaced.
     SetSchema(Schema),
@@ -99,6 +100,8 @@ pub enum CoordinatorRequest {
     ChangeExperiment(ExperimentChange),
     /// Raises the cluster's format to the newest one among the members, provided that all of them support it.
     FinalizeUpgrade,
+    /// Applies one record of a backup's serving state. Repeating it changes nothing.
+    RestoreServingRecord(ServingRecord),
 }
 
 /// See [`CoordinatorRequest::Join`].

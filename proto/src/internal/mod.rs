@@ -32,7 +32,7 @@ pub enum ServiceId {
     Shard = 2,
     /// Handles `docent_train`'s requests.
     Train = 3,
-    /// Streams a model part for a [`parts::FetchPartRequest`].
+    /// Streams a model part for a [`parts::FetchPartRequest`], and handles [`parts::StorePartRequest`].
     Parts = 4,
     /// Streams the cluster metadata for a [`coordinator::WatchRequest`].
     MetadataWatch = 5,

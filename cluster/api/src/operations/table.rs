@@ -1121,6 +1121,24 @@ operations! {
             permission: read(&[Operate]).audit_admin(),
             rpcs: ["OpenBackupSettings"],
         }
+        /// Streams the encrypted records of the serving versions, the experiments and the API keys.
+        BackupServingState {
+            name: "backup_serving_state",
+            permission: stream(&[Operate]).audit_admin(),
+            rpcs: ["BackupServingState"],
+        }
+        /// Streams one part of a model version, encrypted.
+        BackupModelPart { name: "backup_model_part", permission: stream(&[Operate]), rpcs: ["BackupModelPart"], }
+        /// Stores one page of a model part during a restore.
+        RestoreModelPart { name: "restore_model_part", permission: write(&[Operate]), rpcs: ["RestoreModelPart"], }
+        /// Restores one model version, experiment or API key. A key also needs the permission to create keys.
+        RestoreServingState {
+            name: "restore_serving_state",
+            permission: write(&[Operate]).audit_admin(),
+            rpcs: ["RestoreServingState"],
+        }
+        /// Records that a backup is complete.
+        RecordBackup { name: "record_backup", permission: write(&[Operate]).audit_admin(), rpcs: ["RecordBackup"], }
         /// Streams the encrypted list of all erasures and opt-outs.
         ExportErasureList {
             name: "export_erasure_list",

@@ -23,6 +23,8 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
         "Audit records that were only counted, by the file that lacks them.",
     ),
     ("docent_audit_write_errors_total", Counter, "Failed attempts to write the audit log."),
+    ("docent_backup_interval_seconds", Gauge, "Time between scheduled backups; 0 without a schedule."),
+    ("docent_backup_last_success_timestamp_seconds", Gauge, "End of the last backup of any kind; 0 before it."),
     ("docent_build_info", Gauge, "Always 1. The labels give this member's version, commit and newest format."),
     ("docent_certificate_expiry_timestamp_seconds", Gauge, "Unix time at which this member's certificates expire."),
     ("docent_certificate_renewals_total", Counter, "Attempts of this node to renew its certificates, by outcome."),

@@ -7,6 +7,7 @@ mod error_kind_header;
 mod experiments;
 mod keys;
 mod purges;
+mod serving_state;
 
 pub(crate) use error_kind_header::add_error_kind;
 
@@ -700,6 +701,41 @@ impl Docent for GrpcService {
         request: Request<v1::BackupSettingsPage>,
     ) -> GrpcResult<v1::BackupSettingsPage> {
         backup::open_backup_settings(&self.gateway, request.into_inner()).await
+    }
+
+    type BackupServingStateStream = GrpcStream<v1::ServingStatePage>;
+    async fn backup_serving_state(
+        &self,
+        request: Request<v1::BackupServingStateRequest>,
+    ) -> GrpcResult<Self::BackupServingStateStream> {
+        serving_state::backup_serving_state(&self.gateway, request.into_inner()).await
+    }
+
+    type BackupModelPartStream = GrpcStream<v1::BackupPage>;
+    async fn backup_model_part(
+        &self,
+        request: Request<v1::BackupModelPartRequest>,
+    ) -> GrpcResult<Self::BackupModelPartStream> {
+        serving_state::backup_model_part(&self.gateway, request.into_inner()).await
+    }
+
+    async fn restore_model_part(
+        &self,
+        request: Request<v1::RestoreModelPartRequest>,
+    ) -> GrpcResult<v1::RestoreModelPartResponse> {
+        serving_state::restore_model_part(&self.gateway, request.into_inner()).await
+    }
+
+    async fn restore_serving_state(
+        &self,
+        request: Request<v1::RestoreServingStateRequest>,
+    ) -> GrpcResult<v1::RestoreServingStateResponse> {
+        serving_state::restore_serving_state(&self.gateway, request.into_inner()).await
+    }
+
+    async fn record_backup(&self, request: Request<v1::RecordBackupRequest>) -> GrpcResult<v1::RecordBackupResponse> {
+        let v1::RecordBackupRequest { location, bytes } = request.into_inner();
+        to_grpc_response(self.gateway.record_backup(location, bytes).await, |()| v1::RecordBackupResponse {})
     }
 
     type ExportErasureListStream = GrpcStream<v1::ErasureListPart>;

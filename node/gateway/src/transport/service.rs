@@ -99,11 +99,15 @@ async fn serve_grpc(mut request: Request) -> Response {
         Ok(gateway) => gateway,
         Err(error) => return to_status(error).into_http(),
     };
-    let server = DocentServer::new(GrpcService { gateway })
-        .max_decoding_message_size(MAX_REQUEST_BYTES)
-        .max_encoding_message_size(MAX_RESPONSE_BYTES);
-    let Ok(response) = server.oneshot(request).await;
+    let Ok(response) = grpc_server(gateway).oneshot(request).await;
     response.map(Body::new)
+}
+
+/// Returns the service `docent.v1.Docent`, which acts for the principal of `gateway`.
+pub(super) fn grpc_server(gateway: Gateway) -> DocentServer<GrpcService> {
+    DocentServer::new(GrpcService { gateway })
+        .max_decoding_message_size(MAX_REQUEST_BYTES)
+        .max_encoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 /// Returns the limits of a query port that can afford at most `connections_max` connections.

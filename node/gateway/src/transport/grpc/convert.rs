@@ -8,6 +8,7 @@ use crate::admin::schema::SchemaChangeResult;
 use crate::admin::training::JobStatus;
 use crate::data::events::{EventResult, IngestResponse};
 use crate::data::export::{RecommendationPage, VectorPage};
+use docent_api::backups::BackupStatus;
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
 use docent_api::purges::PurgeStatus;
 use docent_proto::convert::error::to_status;
@@ -107,6 +108,7 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: cluster_metadata.format().into(),
         purge: PurgeStatus::from_metadata(cluster_metadata).map(super::purges::encode_purge_status),
+        backups: BackupStatus::from_metadata(cluster_metadata).map(super::serving_state::encode_backup_status),
         problems: status.problems.iter().map(encode_health_problem).collect(),
     }
 }

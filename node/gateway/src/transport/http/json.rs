@@ -78,6 +78,7 @@ impl From<ClusterStatus> for Cluster {
             metadata_index: metadata.index,
             format: metadata.format().into(),
             purge: docent_api::purges::PurgeStatus::from_metadata(metadata),
+            backups: docent_api::backups::BackupStatus::from_metadata(metadata),
             coordinators: metadata.coordinators.values().map(|member| to_member(member, &status)).collect(),
             nodes: metadata.nodes.values().map(|member| to_member(member, &status)).collect(),
             shards: shards

@@ -40,6 +40,8 @@ const KINDS: Record<ProblemKind, KindDescription> = {
   split_stalled: { title: "A shard split is stalled", severity: "warning" },
   purge_stalled: { title: "Erased data is not being purged", severity: "warning" },
   erasure_list_outdated: { title: "The backups' erasure list is out of date", severity: "warning" },
+  backup_failed: { title: "The last scheduled backup failed", severity: "warning" },
+  backup_overdue: { title: "A backup is overdue", severity: "warning" },
   model_load_failed: { title: "A node cannot serve the live model", severity: "danger", link: MODELS_LINK },
   held_back: { title: "A new model was held back", severity: "accent", link: MODELS_LINK },
   at_limit: { title: "A node has reached a limit", severity: "warning" },

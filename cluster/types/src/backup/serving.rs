@@ -1,0 +1,77 @@
+//! The *serving state* of a backup: the models, experiments and API keys with which a restored cluster responds as the
+//! original did (decision 0089).
+
+use crate::api_key::{ApiKey, ApiKeyId, ApiKeyState};
+use crate::experiment::{ExperimentId, ExperimentState};
+use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
+use crate::schema::Schema;
+use serde::{Deserialize, Serialize};
+
+/// The [`RegisteredModel::job`] of a version that was restored from a backup. The ids of jobs start at 1.
+pub const RESTORED_MODEL_JOB: u64 = 0;
+
+/// One record of the serving state. A restore applies the records in the order of these variants, one log entry each.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ServingRecord {
+    /// The live version, or that of an experiment's arm.
+    Model {
+        model: Box<RegisteredModel>,
+        /// The schema with which it was trained, if the cluster still had that revision.
+        schema: Option<Box<Schema>>,
+    },
+    /// A running or ended experiment, with its results.
+    Experiment(Box<ExperimentState>),
+    /// Makes the live version live again, which completes the restore.
+    Activation {
+        live_version: Option<u64>,
+        /// The highest version so far. The restored cluster continues after it.
+        last_version: u64,
+        last_experiment_id: ExperimentId,
+    },
+    /// A key that was active.
+    ApiKey(Box<ApiKey>),
+}
+
+impl RegisteredModel {
+    /// Returns true if the version came from a backup, and not from a job of this cluster.
+    pub fn is_restored(&self) -> bool {
+        self.job == RESTORED_MODEL_JOB
+    }
+}
+
+impl ClusterMetadata {
+    /// Returns the serving state at `now_ms`, in the order in which it must be restored.
+    pub fn serving_records(&self, now_ms: i64) -> Vec<ServingRecord> {
+        let mut records = Vec::new();
+        for model in self.serving_versions().filter_map(|version| self.models.get(&version)) {
+            let schema = self.schema_at_revision(model.schema_revision).map(|schema| Box::new(Schema::clone(schema)));
+            records.push(ServingRecord::Model { model: Box::new(model.clone()), schema });
+        }
+        for experiment in self.experiments.values() {
+            records.push(ServingRecord::Experiment(Box::new(ExperimentState::clone(experiment))));
+        }
+        records.push(ServingRecord::Activation {
+            live_version: self.live.map(|live| live.version),
+            last_version: self.models.keys().next_back().copied().unwrap_or(0),
+            last_experiment_id: self.last_experiment_id,
+        });
+        for key in self.api_keys.values() {
+            // Each cluster derives the bootstrap key from its own secret.
+            if key.id != ApiKeyId::BOOTSTRAP && key.state(now_ms) == ApiKeyState::Active {
+                records.push(ServingRecord::ApiKey(Box::new(ApiKey::clone(key))));
+            }
+        }
+        records
+    }
+
+    /// Returns true from the start of a restore until its last step, unless a version has gone live by other means.
+    /// Meanwhile, nodes keep all model parts, no restored version is retired, and no backup is taken.
+    pub fn is_restore_pending(&self) -> bool {
+        self.backups.is_restoring && self.live.is_none()
+    }
+
+    /// Returns a restored version that the nodes are still loading, if there is one.
+    pub fn loading_restored_model(&self) -> Option<&RegisteredModel> {
+        self.models.values().find(|model| model.is_restored() && model.state == ModelState::Validated)
+    }
+}

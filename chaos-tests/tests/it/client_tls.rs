@@ -166,6 +166,10 @@ fn given_certificates_are_reloaded_and_a_mismatched_pair_keeps_the_previous_one(
     let connected = new_client_trusting("first");
     eventually("the node serves the given certificate", || connected.is_ready());
 
+    // The library's default validity ends in the year 4096.
+    let expiry = || connected.metric("docent_query_certificate_expiry_timestamp_seconds").unwrap();
+    eventually("the certificate's expiry is reported", || expiry() == 67_090_118_400.0);
+
     switch_link(&dir, "mismatched");
     let is_failing = || connected.metric("docent_query_certificate_reload_failing").unwrap() == 1.0;
     eventually("the pair is reported", is_failing);

@@ -233,6 +233,15 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 test-s3: test-binary ## Imports, exports and backups against a real S3 server. S3_SERVER=PATH of minio or weed; otherwise it needs micromamba
 	.ci/with-s3 cargo test --locked --workspace --test cluster -- object_storage:: --include-ignored --test-threads 2
 
+PROMETHEUS_DIR ?= target/prometheus/usr/bin
+.PHONY: test-monitoring
+test-monitoring: test-binary ## The alert rules and the board with a real Prometheus, against six faults: 15 minutes. ARGS=--help
+	[ -x "$(PROMETHEUS_DIR)/prometheus" ] || .ci/prometheus target/prometheus
+	[ -d target/pyyaml ] || .ci/pip target/pyyaml pyyaml==6.0.2
+	# The namespaces give the test free ports, and let it mount a small file system to fill.
+	PYTHONPATH=target/pyyaml PATH="$$PATH:/usr/sbin" unshare --map-root-user --net --mount sh -ec 'ip link set lo up; exec "$$@"' - \
+	  python3 -B chaos-tests/monitoring/check_alerts.py target/debug/docent "$(PROMETHEUS_DIR)" target/monitoring $(ARGS)
+
 .PHONY: console
 console: ## Check the web console and rebuild its bundle, node/console/dist, which is committed. Needs Node.js 20.19 or later
 	cd node/console

@@ -31,6 +31,8 @@ pub struct MemberProcess {
     pub name: String,
     pub(super) kind: &'static str,
     pub(super) config: PathBuf,
+    /// Whether to pass the settings file at the next start. Without it, `environment` must hold the settings.
+    pub uses_settings_file: bool,
     pub(super) log: PathBuf,
     pub(super) child: Option<Child>,
     /// Arguments that follow the path of the settings file.
@@ -70,6 +72,7 @@ impl MemberProcess {
             name,
             kind,
             config,
+            uses_settings_file: true,
             log,
             child: None,
             arguments: Vec::new(),
@@ -89,7 +92,10 @@ impl MemberProcess {
             self.sandbox.namespace.as_ref().map(NetworkNamespace::command_prefix).unwrap_or_default();
         command_line.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
         let mut command = Command::new(&command_line[0]);
-        command.args(&command_line[1..]).arg(self.kind).arg("--config").arg(&self.config).stdin(Stdio::null());
+        command.args(&command_line[1..]).arg(self.kind).stdin(Stdio::null());
+        if self.uses_settings_file {
+            command.arg("--config").arg(&self.config);
+        }
         command.args(&self.arguments).envs(self.environment.iter().cloned());
         command.stdout(log.try_clone()?).stderr(log).env("DOCENT_PARENT_PID", std::process::id().to_string());
         if let Some(shim) = &self.sandbox.shim {
@@ -197,6 +203,11 @@ impl MemberProcess {
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self.pid().context("not running")?;
         Ok(kill(Pid::from_raw(pid), signal)?)
+    }
+
+    /// Reads the member's settings file.
+    pub fn settings(&self) -> Result<toml::Table> {
+        Ok(std::fs::read_to_string(&self.config)?.parse()?)
     }
 
     pub fn log_path(&self) -> &Path {

@@ -92,6 +92,8 @@ pub struct TestClusterOptions {
     pub facilities: FaultFacilities,
     /// The zones, assigned to nodes round-robin. If empty, all nodes share one zone.
     pub zones: Vec<String>,
+    /// Whether each node has the setting `name`, so that it replaces itself after a wipe.
+    pub has_node_names: bool,
     /// Whether to put a [`duplicating_proxy`] in front of every node. This works only on loopback.
     pub should_duplicate_requests: bool,
     /// Whether the query ports require TLS and keys on loopback, as they always do in a network namespace. The
@@ -120,6 +122,7 @@ impl Default for TestClusterOptions {
             cli_binary: None,
             facilities: FaultFacilities::default(),
             zones: Vec::new(),
+            has_node_names: false,
             should_duplicate_requests: false,
             is_secure: false,
             require_keys: false,
@@ -187,12 +190,23 @@ fn run_docent(binary: &Path, arguments: &[&str]) -> Result<String> {
 impl TestCluster {
     /// Starts a cluster and waits until every shard has a leader.
     pub fn start(options: &TestClusterOptions) -> Result<TestCluster> {
-        TestCluster::build(options, None)
+        TestCluster::create(options)?.start_members()
     }
 
     /// Starts another cluster, which shares this one's machine lock instead of waiting for it.
     pub fn start_another(&self, options: &TestClusterOptions) -> Result<TestCluster> {
-        TestCluster::build(options, self.machine_lock.clone())
+        TestCluster::build(options, self.machine_lock.clone())?.start_members()
+    }
+
+    /// Writes the files of a cluster without starting any member.
+    pub fn create(options: &TestClusterOptions) -> Result<TestCluster> {
+        TestCluster::build(options, None)
+    }
+
+    fn start_members(mut self) -> Result<TestCluster> {
+        self.members().try_for_each(MemberProcess::start)?;
+        self.wait_ready(Duration::from_secs(90))?;
+        Ok(self)
     }
 
     fn build(options: &TestClusterOptions, mut machine_lock: Option<Arc<Flock<File>>>) -> Result<TestCluster> {
@@ -216,10 +230,6 @@ impl TestCluster {
             machine_lock,
         };
         cluster.prepare()?;
-        for member in cluster.coordinators.iter_mut().chain(&mut cluster.nodes) {
-            member.start()?;
-        }
-        cluster.wait_ready(Duration::from_secs(90))?;
         Ok(cluster)
     }
 
@@ -373,6 +383,9 @@ impl TestCluster {
             MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };
         let mut node = MemberProcess::create(self.dir.path(), spec)?;
         node.environment = self.options.node_environment.clone();
+        if self.options.has_node_names {
+            node.environment.push(("DOCENT_NODE__NAME".to_owned(), node.name.clone()));
+        }
         // These are not in the settings file, where they would clash with a `[gateway]` table in `node_settings`.
         if self.options.is_secure {
             node.arguments.extend(["--set", "gateway.tls=true"]);
@@ -393,12 +406,17 @@ impl TestCluster {
 
     /// Starts one more node without waiting for it. If `zone` is `None`, the next configured zone is used.
     pub fn launch_node(&mut self, zone: Option<&str>) -> Result<()> {
+        self.create_node(zone)?;
+        self.nodes.iter_mut().last().context("no node was added")?.start()
+    }
+
+    /// Like [`TestCluster::launch_node`], but does not start the node.
+    pub fn create_node(&mut self, zone: Option<&str>) -> Result<()> {
         let ports = match self.network {
             Some(_) => [INTERNAL_PORT, QUERY_PORT],
             None => [self.ports.reserve()?, self.ports.reserve()?],
         };
-        self.write_node(ports, zone)?;
-        self.nodes.iter_mut().last().context("no node was added")?.start()
+        self.write_node(ports, zone)
     }
 
     /// Deletes a stopped node's data and gives it a new join token, so that it joins as a new node when restarted.

@@ -23,6 +23,7 @@ mod collector;
 mod collector_sdks;
 mod concurrent_updates;
 mod console_api;
+mod containers;
 mod default_model;
 mod deletions;
 mod drills;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod api_compatibility;
+mod config_check;
 mod formats;
 mod reference;
 

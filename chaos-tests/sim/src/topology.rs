@@ -279,6 +279,7 @@ pub fn node_settings(
         zone => zone,
     };
     let settings = json!({
+        "name": member.to_string(),
         "data_dir": format!("/sim/{member}"),
         "data_key_file": credentials.data_key_path(),
         "zone": zone,

@@ -86,6 +86,7 @@ impl LocalBackend {
             zones: requirements.zones.clone(),
             is_secure: true,
             // Frequent purges make them coincide with the faults and with the workload's erasures.
+            has_node_names: true,
             coordinator_settings: format!(
                 "repair_after_ms = {}\npurge_interval_s = 20\n",
                 requirements.repair_after_ms

@@ -57,6 +57,7 @@ pub const MATRIX: &[MatrixRow] = &[
     row("join", "a node joins under load", ALL_BACKENDS),
     row("drain", "a node is drained under load", ALL_BACKENDS),
     row("replace", "a dead node is replaced", SIM_AND_LOCAL),
+    row("self-replace", "a node restarts with an empty volume and replaces itself", SIM_AND_LOCAL),
     row("shard-move-and-return", "a shard moves from A to B and back to A", SIM_AND_LOCAL),
     row("shard-splits", "shards are split while their leaders die", SIM_AND_LOCAL),
     row("move-kill-begun-coordinator", "the coordinator leader dies when a move begins", SIM_AND_LOCAL),

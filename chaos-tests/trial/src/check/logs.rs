@@ -85,6 +85,9 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("copying the cluster metadata from the other coordinators", STALE_DATA_FAULTS),
     ("this coordinator's directory is empty", STALE_DATA_FAULTS),
     ("the coordinators have no leader; unreachable", ANY_FAULT),
+    ("lost its data directory and has replaced itself", LogLineCause::Kinds(&[FaultKind::Wipe])),
+    ("this node cannot join the cluster yet", ANY_FAULT),
+    ("no coordinator has sent the cluster metadata yet", ANY_FAULT),
 ];
 
 /// Returns true if a fault that began by `at_us` explains the line. The fault's target is ignored, because a fault on

@@ -69,6 +69,7 @@ mod readme;
 mod recovery;
 mod reported_problems;
 mod reranking;
+mod restored_service;
 mod retention;
 mod round_trip;
 mod schedule;

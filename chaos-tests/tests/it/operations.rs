@@ -24,22 +24,14 @@ const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("replace", &["users/0"]),
     ("ready", &["(ready)"]),
     ("retention", &["keep_days"]),
-    ("backup", &["nightly", "placement_key = ", "user_shards = 8", "erasure list", "no backup has expired"]),
     ("carry", &["events.jsonl", "users.jsonl", "duplicate"]),
     ("recover", &["nothing to recover"]),
 ];
 /// Commands that are not run here, and why.
-const SKIPPED: &[(&str, &str)] = &[
-    (
-        "docent recover --coordinator coordinator.toml --accept-loss",
-        "needs two lost coordinators; coordinator/tests/it/replaced.rs tests that recovery",
-    ),
-    (
-        "docent up --from-backup backups/nightly --data-key-file data.key",
-        "starts a second cluster; backup.rs tests restoring",
-    ),
-    ("docent backup restore backups/nightly", "tests/it/backup.rs restores into one and five nodes"),
-];
+const SKIPPED: &[(&str, &str)] = &[(
+    "docent recover --coordinator coordinator.toml --accept-loss",
+    "needs two lost coordinators; coordinator/tests/it/replaced.rs tests that recovery",
+)];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
@@ -110,7 +102,6 @@ fn the_operations_guide_works_as_written() {
     TrafficGenerator::new("seed", &GatewayPool::new(&[]), load).seed_histories(&cluster.client(0), 5).unwrap();
     cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    std::fs::copy(cluster.data_key_file(), dir.path().join("data.key")).unwrap();
     for (name, expected) in GUIDE_STEPS {
         match *name {
             "remove" => {

@@ -175,6 +175,7 @@ fn backup_json(path: &Location, manifest: &manifest::BackupManifest, damage: Opt
     });
     json!({
         "path": path.to_string(), "name": manifest.name, "cluster_id": manifest.cluster_id,
+        "format": manifest.format,
         "created_ms": manifest.created_ms, "records": manifest.total_records(), "bytes": manifest.total_bytes(),
         "live_model": manifest.serving_state.live_version, "model_versions": manifest.serving_state.versions,
         "experiments": manifest.serving_state.experiments, "api_keys": manifest.serving_state.api_keys,

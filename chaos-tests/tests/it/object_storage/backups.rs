@@ -2,8 +2,11 @@
 
 use super::{TestBucket, copy_folder, list_recursively, random_bytes, small_cluster_options, start_small_cluster};
 use crate::backup::digests;
+use crate::experiments::poll_until;
 use crate::support::must;
 use base64::Engine;
+use docent_chaos::client::NodeClient;
+use docent_chaos::jobs;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use docent_storage::Location;
 use serde_json::{Value, json};
@@ -68,7 +71,7 @@ fn only_a_complete_upload_is_a_backup_and_its_restore_has_equal_digests() {
     assert_eq!(list_recursively(&folder).len(), file_count, "an upload that may be running was removed");
     assert_eq!(expire_everything(&bucket, &source, &url), interruptions.len());
     let files = list_recursively(&folder);
-    assert_eq!(files.len(), 7, "the list, three shards, the settings, the hashes and the manifest: {files:?}");
+    assert_eq!(files.len(), 8, "the list, three shards, serving state, settings, hashes and manifest: {files:?}");
     assert_eq!(listed_backups(&bucket, &source, &url), ["monday"]);
 
     let restored = restore_into_new_cluster(&bucket, &url);
@@ -108,6 +111,40 @@ fn a_restore_applies_the_erasures_that_a_node_wrote_to_the_bucket_after_the_back
     let files = list_recursively(&bucket.root().join("backups"));
     assert!(!files.iter().any(|path| path.starts_with("monday/") || path.starts_with("tuesday/")), "{files:?}");
     assert_eq!(files.iter().filter(|path| path.ends_with(".erasures")).count(), 1, "{files:?}");
+}
+
+#[test]
+fn another_node_takes_the_scheduled_backup_of_one_that_dies_during_it() {
+    let bucket = TestBucket::create();
+    let url = bucket.url("backups");
+    let mut cluster = TestCluster::start(&TestClusterOptions {
+        nodes: 3,
+        replication: 3,
+        coordinator_settings: "backup_interval_s = 2\nbackup_retention_s = 0\n".to_owned(),
+        node_settings: format!("backup_dir = {url:?}\n"),
+        node_environment: bucket.variables(),
+        ..small_cluster_options()
+    })
+    .unwrap();
+    let read_backups = |client: &NodeClient| must(client.get("/v1/cluster"))["backups"].take();
+    poll_until(|| read_backups(&cluster.client(0)), |backups| backups["running_node"].is_u64());
+    assert_eq!(list_recursively(&bucket.root()), [""; 0], "an empty cluster was backed up");
+
+    let held = bucket.proxy.hold_requests(&["PUT ", "items-0.part"]);
+    import_generated(&cluster, "1000");
+    held.wait();
+    let writer = read_backups(&cluster.client(0))["running_node"].as_u64().unwrap();
+    let index = jobs::node_index(&cluster, &cluster.client(0), writer).unwrap();
+    cluster.nodes[index].kill().unwrap();
+    bucket.proxy.forward_all();
+
+    let survivor = cluster.client((index + 1) % 3);
+    poll_until(
+        || read_backups(&survivor),
+        |backups| backups["last_success"].is_object() && backups["failure"].is_null(),
+    );
+    // The retention leaves one backup of seven files and the erasure list, and nothing of the interrupted one.
+    poll_until(|| list_recursively(&bucket.root()), |files| files.len() == 8);
 }
 
 /// Imports items whose descriptions make the item shard larger than two parts of an upload.

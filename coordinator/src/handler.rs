@@ -34,6 +34,7 @@ use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The longest address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
@@ -335,9 +336,17 @@ impl CoordinatorHandler {
         Ok(CoordinatorResponse::ClusterFormat(format))
     }
 
-    /// Returns the problems that `docent status` and the metrics show. It fails unless this coordinator is the leader.
+    /// Returns the problems that `docent status` and the metrics show. It fails unless this coordinator is the leader
+    /// and a majority follows it.
     pub(crate) fn health_report(&self) -> Result<HealthReport> {
         self.proposer.check_leader()?;
+        // A leader that has lost the others goes on believing that it leads. It cannot mark anybody as down, so it
+        // would report a healthy cluster.
+        let contact_age = self.proposer.group().millis_since_leader_contact().map(Duration::from_millis);
+        if contact_age.is_none_or(|age| age > self.policy.node_timeout) {
+            return Err(Error::new(ErrorKind::Unavailable, "the leading coordinator cannot reach a majority"));
+        }
+
         let now = self.clock.monotonic();
         let report = self.leader_view.with_state_and_liveness(|state, liveness| {
             let mut problems = problems::detect(&self.policy, state, liveness, now);

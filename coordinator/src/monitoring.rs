@@ -29,10 +29,7 @@ pub(crate) fn render_gauges(cluster: ClusterId, handler: &CoordinatorHandler) ->
     let mut page = GaugePage::new(cluster);
     page.set("docent_member_info", &[("member", &policy.local_id.to_string()), ("role", "coordinator")], 1.0);
 
-    // A leader that is cut off from the others may go on believing that it leads.
-    let contact_age = handler.proposer.group().millis_since_leader_contact().map(Duration::from_millis);
-    let has_quorum = contact_age.is_some_and(|age| age <= policy.node_timeout);
-    let report = if has_quorum { handler.health_report().ok() } else { None };
+    let report = handler.health_report().ok();
     page.set_flag("docent_coordinator_is_leader", &[], report.is_some());
     let Some(report) = report else { return page.render() };
 

@@ -169,6 +169,9 @@ fn danger_is_reported_with_and_without_a_leader_and_an_isolated_leader_reports_n
         let page = coordinator_page(&cluster, leader);
         !is_leader(&page) && !page.contains("docent_health_problems") && !page.contains("docent_cluster_nodes_alive")
     });
+    eventually("the status no longer repeats the former leader's view", || {
+        survivor.get("/v1/cluster").unwrap().1["problems"][0]["kind"] == "coordinators_unreachable"
+    });
     eventually("the last node reports the danger by itself", || {
         let page = survivor.metrics().unwrap();
         sample(&page, "docent_node_leaderless_replicas", "") == Some(2.0)

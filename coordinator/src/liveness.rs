@@ -124,6 +124,11 @@ impl LivenessTracker {
         self.limits_reached.iter().map(|(node, limits)| (*node, limits.as_slice()))
     }
 
+    /// Returns true if the node's disk was full within the last minute.
+    pub(crate) fn has_full_disk(&self, node: NodeId) -> bool {
+        self.limits_reached.get(&node).is_some_and(|limits| limits.iter().any(|limit| limit == "disk_reserve_bytes"))
+    }
+
     /// Records the undeclared event types that a node received.
     pub fn record_undeclared_types(&mut self, node: NodeId, types: Vec<String>) {
         self.undeclared_types.insert(node, types);

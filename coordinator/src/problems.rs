@@ -93,7 +93,7 @@ fn unhealthy_reason(
     } else if liveness.is_lost(replica.id) {
         Some("is rebuilding its replica")
     } else if liveness.time_lagging(replica.id, now).is_some_and(|lag| lag > policy.node_timeout) {
-        Some("is lagging")
+        Some(if liveness.has_full_disk(replica.node) { "has a full disk" } else { "is lagging" })
     } else {
         None
     }
@@ -121,7 +121,13 @@ fn write_availability_problem(
     let problem = |kind, message| Some(HealthProblem { kind, shard: Some(id), member: None, message });
 
     if healthy < majority {
-        let message = format!("shard {id} cannot accept writes: no quorum ({causes_text}); restart the affected nodes");
+        let has_full_disk = shard.replicas.iter().any(|replica| liveness.has_full_disk(replica.node));
+        let advice = if has_full_disk {
+            "free disk space, and restart any node that is down"
+        } else {
+            "restart the affected nodes"
+        };
+        let message = format!("shard {id} cannot accept writes: no quorum ({causes_text}); {advice}");
         return problem(HealthProblemKind::NoWrites, message);
     }
     if liveness.reported_membership(id).is_none() {

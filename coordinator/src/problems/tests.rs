@@ -84,6 +84,19 @@ fn one_failure_under_replicates_the_shards_and_a_second_stops_writes() {
 }
 
 #[test]
+fn a_quorum_that_is_lost_to_full_disks_names_them_as_the_cause() {
+    let mut fixture = ProblemsFixture::placed();
+    let applied_index_with_103_behind = |node| if node == NodeId(103) { 60 } else { 100 };
+    fixture.log.expect_ok(CoordinatorCommand::SetAlive(vec![(NodeId(102), false)]));
+    fixture.report(1_000, applied_index_with_103_behind);
+    fixture.report(9_000, applied_index_with_103_behind);
+    fixture.liveness.record_limits_reached(NodeId(103), vec!["disk_reserve_bytes".to_owned()]);
+    let problems = fixture.problems(9_000);
+    let names_the_disk = |why: &str| why.contains("node 103 has a full disk") && why.contains("free disk space");
+    assert!(problems.iter().any(|(_, why)| names_the_disk(why)), "{problems:?}");
+}
+
+#[test]
 fn lasting_lag_is_reported_and_brief_lag_is_not() {
     let mut fixture = ProblemsFixture::placed();
     let applied_index_with_103_behind = |node| if node == NodeId(103) { 60 } else { 100 };

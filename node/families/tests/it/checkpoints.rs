@@ -110,7 +110,7 @@ fn assert_same_result(expected: &JobResult, outcome: &JobResult) {
     assert_eq!(expected.counts, outcome.counts);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_attempt_resumes_at_the_step_where_a_worker_died() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
@@ -132,7 +132,7 @@ async fn a_new_attempt_resumes_at_the_step_where_a_worker_died() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_finished_evaluation_is_not_repeated() {
     let data = TestDataset::planted(200, 60);
     for plan in PLANS {
@@ -154,7 +154,7 @@ async fn a_finished_evaluation_is_not_repeated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hybrid_has_the_same_bytes_whether_a_worker_dies_before_or_after_the_ranker() {
     let data = TestDataset::planted(600, 120).cyclic();
     let expected = train_on_one_node(&data, hybrid_plan).await;
@@ -169,7 +169,7 @@ async fn a_hybrid_has_the_same_bytes_whether_a_worker_dies_before_or_after_the_r
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_blend_resumes_the_model_that_was_in_progress() {
     let data = TestDataset::planted(200, 60);
     let expected = train_on_one_node(&data, blend_plan).await;
@@ -194,7 +194,7 @@ async fn a_blend_resumes_the_model_that_was_in_progress() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn checkpoints_of_another_input_and_lost_checkpoints_are_not_resumed() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
@@ -219,7 +219,7 @@ async fn checkpoints_of_another_input_and_lost_checkpoints_are_not_resumed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn evaluation_results_survive_the_loss_of_checkpoint_states() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {

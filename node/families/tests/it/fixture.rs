@@ -6,6 +6,7 @@ pub(crate) use plans::*;
 
 use bytes::Bytes;
 pub(crate) use docent_families::presets::ALGORITHMS;
+use docent_runtime::BlockingExecutor;
 use docent_shard::context_features;
 use docent_train::{
     BlobStream, CheckpointStore, ItemInfo, ItemInput, ItemInterner, JobPlan, JobResult, NodeMemory, PartRef, PartSink,
@@ -515,7 +516,20 @@ pub(crate) struct TrainingFixture {
 }
 
 impl TrainingFixture {
+    /// Returns workers that compute on threads of their own, as those of a node do.
+    pub(crate) fn healthy(nodes: u64, data: &Arc<TestDataset>) -> Self {
+        Self::build(nodes, data, Box::new(|_, _| false), BlockingExecutor::Os)
+    }
+
+    /// Returns workers whose responses may be lost.
+    ///
+    /// They compute on the test's thread, so that the test can pause tokio's clock. The delay before a retry then takes
+    /// no time, and still ends only after all other work is done.
     pub(crate) fn new(nodes: u64, data: &Arc<TestDataset>, drops_response: ResponseDropper) -> Self {
+        Self::build(nodes, data, drops_response, BlockingExecutor::Inline)
+    }
+
+    fn build(nodes: u64, data: &Arc<TestDataset>, drops_response: ResponseDropper, compute: BlockingExecutor) -> Self {
         let network = Arc::new(FakeTransport {
             workers: OnceLock::new(),
             drops_response,
@@ -536,8 +550,7 @@ impl TrainingFixture {
                 is_reversed: node.is_multiple_of(2),
                 parts: parts.clone(),
             });
-            let compute = docent_runtime::BlockingExecutor::Os;
-            let threads = 1 + node as usize % 2;
+            let threads = if node.is_multiple_of(2) { 2 } else { 1 };
             let options = WorkerOptions {
                 node,
                 threads,
@@ -562,10 +575,6 @@ impl TrainingFixture {
         };
         let _ = network.workers.set((1..=nodes).map(worker).collect());
         Self { states, network, parts, served, checkpoint_stores, memories }
-    }
-
-    pub(crate) fn healthy(nodes: u64, data: &Arc<TestDataset>) -> Self {
-        Self::new(nodes, data, Box::new(|_, _| false))
     }
 
     /// Delivers every request twice, and asserts that both responses are equal.
@@ -630,7 +639,8 @@ pub(crate) async fn train_on_one_node(
     data: &Arc<TestDataset>,
     plan: impl Fn(WorkerAssignment) -> JobPlan,
 ) -> JobResult {
-    TrainingFixture::healthy(1, data).run(plan(WorkerAssignment::single_node(1))).await.unwrap()
+    let cluster = TrainingFixture::build(1, data, Box::new(|_, _| false), BlockingExecutor::Inline);
+    cluster.run(plan(WorkerAssignment::single_node(1))).await.unwrap()
 }
 
 /// A request to read a blob.

@@ -65,7 +65,7 @@ fn graph_edges(cluster: &TrainingFixture, outcome: &JobResult) -> BTreeMap<(u64,
     edges
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_incremental_version_has_the_same_bytes_on_any_workers_and_after_a_worker_died() {
     let data = TestDataset::planted(200, 120).cyclic();
     let earlier = before_newest_likes(&data, 4);

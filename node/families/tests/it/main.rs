@@ -193,7 +193,7 @@ async fn check_evaluation(plan: fn(WorkerAssignment) -> JobPlan) {
     assert_ne!(hashes(&unevaluated), hashes(&without_refit));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_responses_and_broken_streams_change_nothing() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {
@@ -222,7 +222,7 @@ async fn lost_responses_and_broken_streams_change_nothing() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unresponsive_worker_fails_the_job_and_a_new_attempt_gives_the_same_bytes() {
     let data = TestDataset::planted(150, 60);
     for plan in PLANS {

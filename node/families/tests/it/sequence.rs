@@ -78,7 +78,7 @@ fn sequence_parts(cluster: &TrainingFixture, outcome: &JobResult) -> Vec<Bytes> 
 /// The evaluation run of a hybrid's sequence channel.
 const SEQUENCE_RUN: u8 = 3;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and_in_an_incremental_job() {
     // Most pairs of items from consecutive groups never occur, so counting transitions is not enough.
     let data = TestDataset::walks(600, 12, 20);

@@ -72,7 +72,7 @@ async fn the_evaluation_run_does_not_use_the_warm_start() {
     assert_eq!(hashes(&warm), hashes(&run(warm_started(&warm_start, plan(random_assignment(3, 0)))).await));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_warm_start_resumes_to_the_same_bytes_after_losing_a_worker() {
     let data = TestDataset::planted(400, 120);
     let (files, warm_start) = train_earlier_version(&data, 3).await;

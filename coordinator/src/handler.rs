@@ -34,7 +34,6 @@ use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The longest address: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 259;
@@ -342,8 +341,7 @@ impl CoordinatorHandler {
         self.proposer.check_leader()?;
         // A leader that has lost the others goes on believing that it leads. It cannot mark anybody as down, so it
         // would report a healthy cluster.
-        let contact_age = self.proposer.group().millis_since_leader_contact().map(Duration::from_millis);
-        if contact_age.is_none_or(|age| age > self.policy.node_timeout) {
+        if !self.proposer.has_contact_with_majority(self.policy.node_timeout) {
             return Err(Error::new(ErrorKind::Unavailable, "the leading coordinator cannot reach a majority"));
         }
 

@@ -8,6 +8,7 @@ use crate::handler::{CoordinatorHandler, REQUEST_NAMES};
 use crate::problems;
 use docent_runtime::Platform;
 use docent_runtime::telemetry::{GaugePage, outcome_labels, register_counter};
+use docent_types::health::HealthProblemKind;
 use docent_types::{ClusterId, Result};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,7 +32,12 @@ pub(crate) fn render_gauges(cluster: ClusterId, handler: &CoordinatorHandler) ->
 
     let report = handler.health_report().ok();
     page.set_flag("docent_coordinator_is_leader", &[], report.is_some());
-    let Some(report) = report else { return page.render() };
+    let Some(report) = report else {
+        let is_cut_off = !handler.proposer.has_contact_with_majority(policy.node_timeout);
+        let kind = HealthProblemKind::CoordinatorsUnreachable;
+        page.set_flag("docent_health_problems", &[("kind", kind.name())], is_cut_off);
+        return page.render();
+    };
 
     cluster_gauges::add_problems(&mut page, &report.problems);
     let now = handler.clock.monotonic();

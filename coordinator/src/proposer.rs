@@ -38,6 +38,11 @@ impl CommandProposer {
         if status.is_leader() { Ok(()) } else { Err(not_leader(status.leader)) }
     }
 
+    /// Returns true if this coordinator has heard from a leader or, as the leader, from a majority within `max_age`.
+    pub(crate) fn has_contact_with_majority(&self, max_age: Duration) -> bool {
+        self.group.millis_since_leader_contact().is_some_and(|age_ms| Duration::from_millis(age_ms) <= max_age)
+    }
+
     /// Waits until this coordinator has confirmed that it leads, and has applied everything that is committed.
     pub(crate) async fn wait_until_current(&self, timeout: Duration) -> Result<()> {
         let confirmed = self.group.read_barrier(timeout).await;

@@ -167,11 +167,16 @@ fn danger_is_reported_with_and_without_a_leader_and_an_isolated_leader_reports_n
     cluster.nodes[1].kill().unwrap();
     eventually("the former leader stops describing the cluster", || {
         let page = coordinator_page(&cluster, leader);
-        !is_leader(&page) && !page.contains("docent_health_problems") && !page.contains("docent_cluster_nodes_alive")
+        !is_leader(&page)
+            && problem_count(&page, CoordinatorsUnreachable) == Some(1.0)
+            && problem_count(&page, MemberDown).is_none()
+            && !page.contains("docent_cluster_nodes_alive")
     });
     eventually("the status no longer repeats the former leader's view", || {
         survivor.get("/v1/cluster").unwrap().1["problems"][0]["kind"] == "coordinators_unreachable"
     });
+
+    cluster.coordinators[leader].kill().unwrap();
     eventually("the last node reports the danger by itself", || {
         let page = survivor.metrics().unwrap();
         sample(&page, "docent_node_leaderless_replicas", "") == Some(2.0)

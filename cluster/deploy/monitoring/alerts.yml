@@ -115,7 +115,7 @@ groups:
           severity: warning
           problem: coordinators_unreachable
         annotations:
-          summary: The node at {{ $labels.instance }} cannot reach the coordinators' leader.
+          summary: The member at {{ $labels.instance }} cannot reach the coordinators' leader.
           runbook_url: docs/runbooks.md#docentcoordinatorsunreachable
 
       - alert: DocentReplicaLagging

@@ -242,6 +242,12 @@ test-monitoring: test-binary ## The alert rules and the board with a real Promet
 	PYTHONPATH=target/pyyaml PATH="$$PATH:/usr/sbin" unshare --map-root-user --net --mount sh -ec 'ip link set lo up; exec "$$@"' - \
 	  python3 -B chaos-tests/monitoring/check_alerts.py target/debug/docent "$(PROMETHEUS_DIR)" target/monitoring $(ARGS)
 
+.PHONY: test-deploy
+test-deploy: test-binary ## The image, the Compose file, and the chart on a real control plane; needs micromamba, and root or sudo. ARGS="-k NAME"
+	@.ci/setup test-deploy
+	sudo=$$([ "$$(id -u)" -eq 0 ] || echo sudo --preserve-env)
+	$$sudo env PATH="$$PATH" chaos-tests/deploy/run target/debug $(ARGS)
+
 .PHONY: console
 console: ## Check the web console and rebuild its bundle, node/console/dist, which is committed. Needs Node.js 20.19 or later
 	cd node/console

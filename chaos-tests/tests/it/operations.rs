@@ -1,7 +1,7 @@
 //! Runs every command of `docs/operations.md` against a cluster of four nodes, in the document's order.
 
 use docent_chaos::credentials;
-use docent_chaos::docs::{code_block, code_blocks};
+use docent_chaos::docs::{code_block, code_blocks, workspace_root};
 use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
@@ -41,6 +41,18 @@ fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
     assert_eq!(run, INSTALLATION.iter().copied().chain(GUIDE_STEPS.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
     let skipped: Vec<&str> = blocks.iter().filter(|block| block.name == "skip").flat_map(|b| b.text.lines()).collect();
     assert_eq!(skipped, SKIPPED.iter().map(|(command, _)| *command).collect::<Vec<_>>());
+}
+
+#[test]
+fn every_alert_that_the_operations_guide_names_exists() {
+    let guide = std::fs::read_to_string(workspace_root().join(DOCUMENT)).unwrap();
+    let rules = std::fs::read_to_string(workspace_root().join("cluster/deploy/monitoring/alerts.yml")).unwrap();
+    let words = guide.split(|character: char| !character.is_ascii_alphanumeric());
+    let alerts: Vec<&str> = words.filter(|word| word.starts_with("Docent") && *word != "Docent").collect();
+    assert!(!alerts.is_empty());
+    for alert in alerts {
+        assert!(rules.contains(&format!("alert: {alert}\n")), "there is no alert {alert}");
+    }
 }
 
 /// Runs a code block as in an operator's shell, and returns its output with whitespace normalized.

@@ -20,9 +20,7 @@ use docent_rpc::{
     GrpcPeerClient, HttpEndpoints, MetricsEndpoint, ProcessIdentity, RaftTransport, RpcServer, admission,
 };
 use docent_runtime::telemetry::MetricsExporter;
-use docent_runtime::{
-    BackgroundRuntime, BlockingExecutor, Clock, LimitedListener, OnExit, Platform, Supervisor, entropy,
-};
+use docent_runtime::{BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, Supervisor, entropy};
 use docent_security::api_key::authorize_metrics;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, Result};

@@ -157,8 +157,8 @@ impl ModelStager {
         Ok(())
     }
 
-    /// Fails until this node has all items and popularity counts of a restore. A restored version would otherwise go live
-    /// with other scores than it had.
+    /// Fails until this node has all items and popularity counts of a restore. A restored version would otherwise go
+    /// live with other scores than it had.
     fn ensure_restore_has_arrived(&self) -> Result<()> {
         for replica in self.replicas.all() {
             ensure_not_restoring(&replica)?;

@@ -152,8 +152,8 @@ impl Gateway {
         self.admit(Operation::RestoreModelPart, work).await
     }
 
-    /// Decrypts a record of the serving state and applies it. If the record has to wait for a version that the nodes are
-    /// still loading, that version is returned instead. An API key is skipped unless `with_api_keys` is set.
+    /// Decrypts a record of the serving state and applies it. If the record has to wait for a version that the nodes
+    /// are still loading, that version is returned instead. An API key is skipped unless `with_api_keys` is set.
     ///
     /// # Errors
     /// `Corrupt` if the record is not authentic; `Conflict` if a restored version has failed to load;

@@ -17,6 +17,7 @@ import traceback
 
 from cluster import Cluster
 from prometheus import Prometheus
+from rule_cases import check_rule_cases
 from scenarios import SCENARIOS
 
 
@@ -50,6 +51,9 @@ def main():
     data_directory.mkdir(parents=True)
     # On the machine's own disk, the alerts about free space would depend on how full that is.
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8g", "tmpfs", data_directory], check=True)
+
+    case_count = check_rule_cases(arguments.prometheus / "promtool", log_directory)
+    print(f"All {case_count} cases with made-up series passed.", flush=True)
 
     with contextlib.ExitStack() as cleanup:
         scenarios = []

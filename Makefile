@@ -3,6 +3,11 @@ SHELL := /bin/bash
 .ONESHELL:
 .SHELLFLAGS := -euo pipefail -c
 
+# A parallel sub-make must not offer its job server to cargo, which could not use it and would warn.
+ifneq ($(MAKELEVEL),0)
+unexport MAKEFLAGS MFLAGS
+endif
+
 DATA ?=
 KEEP ?=
 # A directory with docent and docent-chaos, which `make dist` then packs instead of building them.
@@ -10,6 +15,10 @@ BINARIES ?=
 # The build that `make sabotage` uses. `dev` shares most of its dependencies with `make test`.
 PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+
+NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
+# npm writes this file at the end of an installation.
+NPM_PACKAGES := node_modules/.package-lock.json
 
 .PHONY: help setup build programs demo test-unit test quality bench bench-scale bench-training bench-failover bench-drain soak test-upgrade check
 
@@ -46,7 +55,7 @@ demo: ## Start six processes, import, train, recommend from every node. DATA=DIR
 	cargo build --profile demo --locked -p docent --no-default-features --features faiss
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
-# Runs the tests of the targets $(1) on $(2) threads with the further arguments $(3), and then the doctests.
+# Runs the tests of the targets $(1) on $(2) threads with the further arguments $(3).
 # Always with --workspace: cargo unifies features over the selected packages, so another selection would rebuild dependencies.
 define run-tests
 if cargo nextest --version >/dev/null 2>&1; then
@@ -54,8 +63,8 @@ if cargo nextest --version >/dev/null 2>&1; then
 else
   cargo test --locked --workspace --no-fail-fast $(1) -- --test-threads $(2) $(3)
 fi
-cargo test --locked --workspace --doc --quiet
 endef
+RUN_DOCTESTS := cargo test --locked --workspace --doc --quiet
 
 # In-process tests that take several seconds each. They are left to `make test`.
 SLOW_TESTS := \
@@ -68,15 +77,26 @@ SLOW_TESTS := \
 # More threads than cores, because many of these tests wait for timers.
 test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout test; no cluster of processes
 	$(call run-tests,--lib --test it --test tidy,6,$(addprefix --skip ,$(SLOW_TESTS)))
+	$(RUN_DOCTESTS)
 
 # For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
 TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || echo 2)
+# Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
+test: export MIMALLOC_ALLOW_THP := 0
 test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=N for a larger machine
+	$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
 	$(call run-tests,--tests,$(TEST_THREADS))
-	$(MAKE) --no-print-directory test-openapi-boundaries
-	$(MAKE) --no-print-directory test-web
+	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
 
-.PHONY: setup-web test-binary test-web console-screenshots typescript-examples typescript-types
+.PHONY: test-doc test-tools setup-web test-binary console-screenshots typescript-examples typescript-types
+test-doc: test-binary
+	$(RUN_DOCTESTS)
+
+# What the tests would otherwise download when they need it. `make test` does this during the build.
+test-tools: setup-web clients/typescript/$(NPM_PACKAGES) node/console/e2e/$(NPM_PACKAGES)
+	.ci/grpcio target/grpcio
+	.ci/python-client test target/python-client >/dev/null
+
 setup-web: # Only the targets below need Node.js and Chromium.
 	@.ci/setup web
 
@@ -84,23 +104,31 @@ setup-web: # Only the targets below need Node.js and Chromium.
 test-binary: setup
 	cargo test --locked --workspace --tests --no-run --quiet
 
-NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
+%/$(NPM_PACKAGES): %/package-lock.json | setup-web
+	(cd $* && $(NPM_INSTALL))
 
-typescript-examples: setup-web ## Pack the TypeScript client, install it into its examples, and compile those with tsc --strict
-	(cd clients/typescript && $(NPM_INSTALL) && npm run install-examples)
+typescript-examples: clients/typescript/$(NPM_PACKAGES) ## Pack the TypeScript client, install it into its examples, and compile those with tsc --strict
+	(cd clients/typescript && npm run install-examples)
 
 test-clients: typescript-examples
 
-test-web: typescript-examples test-binary ## The last part of `make test`: the TypeScript client, and the console in Chromium
+.PHONY: test-web test-console test-console-code test-typescript
+test-web: test-console test-typescript test-console-code ## A part of `make test`: the TypeScript client, and the console in Chromium
+
+test-console: node/console/e2e/$(NPM_PACKAGES) test-binary
+	(cd node/console/e2e && npm test)
+
+test-typescript: typescript-examples test-binary
 	(cd clients/typescript && npm test)
 	cargo test --locked --workspace --test cluster -- --ignored typescript_client::a_restart
-	# The console's build tools need a newer Node.js than Debian 12 has, and its end-to-end test does not.
+
+# The console's build tools need a newer Node.js than Debian 12 has, and its end-to-end test does not.
+test-console-code: setup-web
 	if printf 'v20.19.0\n%s\n' "$$(node --version)" | sort --check=quiet --version-sort; then
 	  (cd node/console && $(NPM_INSTALL) && npm run check)
 	else
 	  echo "Skipping the console's type check and unit tests, which need Node.js 20.19 or later." >&2
 	fi
-	(cd node/console/e2e && $(NPM_INSTALL) && npm test)
 
 .PHONY: test-collector
 COLLECTOR_SDKS := chaos-tests/clients/collector

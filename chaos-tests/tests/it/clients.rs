@@ -29,6 +29,8 @@ const UNREAD_RESPONSES: usize = 20;
 /// The number of items. Each has so much text that a response with all of them is 30 MB.
 const ITEMS: usize = 300;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// When a listener's queue is full, an attacker tries again after this time. The kernel would wait for a second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(150);
 /// The minimum time for which well-behaved clients are measured during an attack.
 const MIN_MEASUREMENT: Duration = Duration::from_secs(2);
 /// Bytes per second that a slow client reads or sends.
@@ -83,9 +85,10 @@ fn reset_peak_memory(member: &MemberProcess) {
 }
 
 fn connect(addr: &str) -> TcpStream {
+    let socket_addr = addr.parse().unwrap();
     let start = Instant::now();
     loop {
-        match TcpStream::connect(addr) {
+        match TcpStream::connect_timeout(&socket_addr, CONNECT_TIMEOUT) {
             Ok(socket) => return socket,
             Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{addr} does not accept connections: {error}"),
         }
@@ -222,6 +225,8 @@ fn abusive_clients_crash_no_process_and_do_not_disturb_other_clients() {
     let options = TestClusterOptions {
         coordinators: 1,
         node_settings,
+        // `make test` turns huge pages off, but the bound on memory must hold with them.
+        node_environment: vec![("MIMALLOC_ALLOW_THP".to_owned(), "1".to_owned())],
         binary: Some(write_limited_wrapper(&dir)),
         ..TestClusterOptions::default()
     };

@@ -350,15 +350,9 @@ fn duplicating_every_training_request_does_not_change_the_model() {
         r#"{ "algorithm": "softmax", "dim": 16, "epochs": 2, "batch": 4096, "negatives": 128, "holdout": 0.1 }"#,
         r#"{ "algorithm": "sequence", "dim": 16, "epochs": 2, "batch": 4096, "negatives": 128, "holdout": 0.1 }"#,
         r#"{ "algorithm": "softmax", "dim": 16, "epochs": 2, "batch": 4096, "staleness": 2, "holdout": 0.1 }"#,
-        r#"{ "dim": 16, "epochs": 4, "min_positives": 20, "items_max": 100, "holdout": 0.1 }"#,
+        r#"{ "algorithm": "ials", "dim": 16, "epochs": 4, "min_positives": 20, "items_max": 100, "holdout": 0.1 }"#,
     ];
-    let parts = |duplicates_requests: bool| -> Vec<_> {
-        let cluster = TestCluster::start(&TestClusterOptions {
-            coordinators: 1,
-            should_duplicate_requests: duplicates_requests,
-            ..TestClusterOptions::default()
-        })
-        .unwrap();
+    let parts = |cluster: TestCluster| -> Vec<_> {
         cluster
             .run_cli(&["import", "generated", "--users", "400", "--items", "200", "--events", "8000", "--seed", "5"])
             .unwrap();
@@ -375,7 +369,11 @@ fn duplicating_every_training_request_does_not_change_the_model() {
         });
         hashes.into()
     };
-    assert_eq!(parts(false), parts(true));
+    // The model does not depend on the number of nodes, and a single one trains it fastest.
+    let expected = parts(start_single_node());
+    let options =
+        TestClusterOptions { coordinators: 1, should_duplicate_requests: true, ..TestClusterOptions::default() };
+    assert_eq!(parts(TestCluster::start(&options).unwrap()), expected);
 }
 
 #[test]
@@ -399,7 +397,10 @@ fn a_job_that_exceeds_the_memory_budget_fails_at_once_and_a_smaller_one_succeeds
 /// An item with very few likes is excluded from the model, and is served like a new item.
 #[test]
 fn items_excluded_from_the_model_are_still_recommended() {
-    let cluster = start_with_data();
+    let cluster = start_cluster();
+    cluster
+        .run_cli(&["import", "generated", "--users", "300", "--items", "500", "--events", "6000", "--seed", "5"])
+        .unwrap();
     let client = cluster.client(0);
     let train = |flags: &[&str]| -> Value {
         let all =

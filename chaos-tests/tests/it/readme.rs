@@ -97,7 +97,7 @@ const SKIPPED: &[(&str, &str)] = &[
     ("make bench-failover", "uses all cores for several minutes"),
     ("make bench-drain", "uses all cores for several minutes"),
     ("make soak", "uses all cores for half an hour"),
-    ("make test-upgrade PREV=HEAD~1", "builds another commit, and then runs the rolling upgrade test in upgrade.rs"),
+    ("make test-upgrade", "builds the last release, and then runs the rolling upgrade test in upgrade.rs"),
     (
         "DOCENT_OUTAGE_S=60 cargo test --release -p docent-chaos --test cluster quorum::",
         "a longer run of tests that this suite already runs in a short form",
@@ -341,7 +341,7 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
         shell.run(&["bash", "-euo", "pipefail", "-c"], &script).unwrap()
     };
     let printed = run_block("connect");
-    for part in ["(ready)", "127.0.0.11:7501", "127.0.0.12:7501", "127.0.0.13:7501", "rack-3 ┆ up"] {
+    for part in ["(ready)", "127.0.0.11:7501", "127.0.0.12:7501", "127.0.0.13:7501", "┆ rack-3 ┆", "┆ up ┆"] {
         assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
     let printed = run_block("first-call");

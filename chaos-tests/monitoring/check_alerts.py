@@ -2,7 +2,8 @@
 
 `make test-monitoring` runs this in a network and a mount namespace of its own. Each scenario has its own cluster, and
 one Prometheus watches them all at once, so a rule that confused two clusters would fail the test. The rules keep their
-waiting times, which makes a run take about a quarter of an hour.
+waiting times, which makes a run take about a quarter of an hour. On an overloaded machine the clusters really are
+unhealthy, and the test fails.
 """
 
 import argparse
@@ -28,6 +29,7 @@ def parse_arguments():
     parser.add_argument("output", type=pathlib.Path, help="a directory that is replaced by one with the logs")
     names = [scenario.name for scenario in SCENARIOS]
     parser.add_argument("--only", nargs="+", choices=names, default=names, help="the scenarios to run")
+    parser.add_argument("--skip-rule-cases", action="store_true", help="leave out the cases with made-up series")
     return parser.parse_args()
 
 
@@ -52,8 +54,9 @@ def main():
     # On the machine's own disk, the alerts about free space would depend on how full that is.
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8g", "tmpfs", data_directory], check=True)
 
-    case_count = check_rule_cases(arguments.prometheus / "promtool", log_directory)
-    print(f"All {case_count} cases with made-up series passed.", flush=True)
+    if not arguments.skip_rule_cases:
+        case_count = check_rule_cases(arguments.prometheus / "promtool", log_directory)
+        print(f"All {case_count} cases with made-up series passed.", flush=True)
 
     with contextlib.ExitStack() as cleanup:
         scenarios = []

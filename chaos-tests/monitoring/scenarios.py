@@ -259,4 +259,5 @@ class QuietTime(Scenario):
         self.report(f"all {query_count} queries of the board returned data")
 
 
-SCENARIOS = [DeadNode, LostQuorum, FullDisk, FailedTraining, OverdueBackup, ExpiringCertificate, QuietTime]
+# The quiet cluster comes first, so that its first training has the processors to itself.
+SCENARIOS = [QuietTime, DeadNode, LostQuorum, FullDisk, FailedTraining, OverdueBackup, ExpiringCertificate]

@@ -355,9 +355,7 @@ fn start_until_stable(cluster: &mut TestCluster) -> usize {
 #[test]
 fn damaged_files_are_found_and_rebuilt_without_an_operator() {
     let coordinator_settings = "moves_in_flight_max = 6".to_owned();
-    // Two of the cases recreate the node's replicas, which takes time for every shard.
-    let options = TestClusterOptions { coordinator_settings, user_shards: 4, item_shards: 2, ..options(SMALL_FILES) };
-    let mut cluster = TestCluster::start(&options).unwrap();
+    let mut cluster = TestCluster::start(&TestClusterOptions { coordinator_settings, ..options(SMALL_FILES) }).unwrap();
     seed(&cluster);
     for CorruptionCase { name, corrupt, expected_log, loses_replicas } in &CORRUPTION_CASES {
         let before = victim_replicas(&cluster).expect("expected a replica move in progress");

@@ -352,7 +352,13 @@ fn duplicating_every_training_request_does_not_change_the_model() {
         r#"{ "algorithm": "softmax", "dim": 16, "epochs": 2, "batch": 4096, "staleness": 2, "holdout": 0.1 }"#,
         r#"{ "algorithm": "ials", "dim": 16, "epochs": 4, "min_positives": 20, "items_max": 100, "holdout": 0.1 }"#,
     ];
-    let parts = |cluster: TestCluster| -> Vec<_> {
+    let parts = |duplicates_requests: bool| -> Vec<_> {
+        let cluster = TestCluster::start(&TestClusterOptions {
+            coordinators: 1,
+            should_duplicate_requests: duplicates_requests,
+            ..TestClusterOptions::default()
+        })
+        .unwrap();
         cluster
             .run_cli(&["import", "generated", "--users", "400", "--items", "200", "--events", "8000", "--seed", "5"])
             .unwrap();
@@ -369,11 +375,7 @@ fn duplicating_every_training_request_does_not_change_the_model() {
         });
         hashes.into()
     };
-    // The model does not depend on the number of nodes, and a single one trains it fastest.
-    let expected = parts(start_single_node());
-    let options =
-        TestClusterOptions { coordinators: 1, should_duplicate_requests: true, ..TestClusterOptions::default() };
-    assert_eq!(parts(TestCluster::start(&options).unwrap()), expected);
+    assert_eq!(parts(false), parts(true));
 }
 
 #[test]

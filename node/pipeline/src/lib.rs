@@ -18,8 +18,8 @@
 //! `docent-serving`), so that only its best candidates cross the network.
 //!
 //! A stage reads the immutable [`QueryContext`] and the outputs of earlier stages, and returns its own output.
-//! Warnings, shard coverage and timings go into a `QueryReport`. Each stage has a tracing span at debug level, without
-//! fields, so that no user id reaches a log. All access to the cluster goes through a [`PipelineBackend`].
+//! Warnings, shard coverage and timings go into a `QueryReport`. In a sampled trace, each stage runs in a span of its
+//! own (`docent_runtime::traces`). All access to the cluster goes through a [`PipelineBackend`].
 //!
 //! | module | contents |
 //! |---|---|

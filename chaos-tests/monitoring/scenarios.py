@@ -223,13 +223,17 @@ class QuietTime(Scenario):
         self.send_traffic(QUIET_SECONDS / 2)
         self.cluster.call("purge")
         self.send_traffic(QUIET_SECONDS / 2)
+        # Training yields to other processes, so on a busy machine the quiet time is extended until a job has finished.
+        wait_until("the schedule has trained a model", self.serve_and_look_for_new_model, ALERT_TIMEOUT_SECONDS)
 
-        models = self.prometheus.query(f'docent_cluster_models{{cluster_id="{self.cluster.id}"}} > 1')
-        assert models, "the schedule has trained no model"
         # Most alerts wait for longer than this test runs, so none may be on its way either.
         pending = self.prometheus.pending_so_far(self.cluster)
         assert not pending, f"these alerts would fire in a longer run: {sorted(pending)}"
         self.check_board()
+
+    def serve_and_look_for_new_model(self):
+        self.send_traffic(5)
+        return bool(self.prometheus.query(f'docent_cluster_models{{cluster_id="{self.cluster.id}"}} > 1'))
 
     def send_traffic(self, seconds):
         deadline = time.monotonic() + seconds

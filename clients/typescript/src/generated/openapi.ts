@@ -1313,6 +1313,26 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/upgrade:finalize": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Finalize an upgrade
+     * @description Afterwards no member can return to a binary with an older format. It does nothing if the cluster already writes the newest format that a member supports.
+     */
+    post: operations["finalize_upgrade"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/users": {
     parameters: {
       query?: never;
@@ -1708,6 +1728,38 @@ export interface components {
       /** @description Why the result is incomplete or empty. */
       warnings: string[];
     };
+    /** @description A scheduled backup that has failed. */
+    BackupFailure: {
+      /** @description Time of the failure. */
+      failed_at: components["schemas"]["Timestamp"];
+      /** @description Why it failed. */
+      message: string;
+      /**
+       * Format: int64
+       * @description Id of the node that was taking it.
+       */
+      node: number;
+    };
+    /** @description The schedule of backups and their latest outcomes. */
+    BackupStatus: {
+      failure?: null | components["schemas"]["BackupFailure"];
+      /**
+       * Format: int64
+       * @description Seconds between scheduled backups, or 0 without a schedule.
+       */
+      interval_s: number;
+      last_success?: null | components["schemas"]["CompletedBackup"];
+      /**
+       * Format: int64
+       * @description Age in seconds at which scheduled backups are removed, or 0 without a schedule.
+       */
+      retention_s: number;
+      /**
+       * Format: int64
+       * @description Id of the node that is taking a scheduled backup.
+       */
+      running_node?: number | null;
+    };
     /** @description An event of an anonymous session. */
     BasketEvent: {
       /** @description Id of the item. */
@@ -2090,12 +2142,13 @@ export interface components {
     };
     /** @description The state of the cluster, as the responding node knows it. */
     Cluster: {
+      backups?: null | components["schemas"]["BackupStatus"];
       /** @description Id of the cluster, 32 hexadecimal digits; `null` until the cluster is bootstrapped. */
       cluster_id?: string | null;
       coordinators: components["schemas"]["Member"][];
       /**
        * Format: int32
-       * @description Format version of stored records and of messages between members.
+       * @description Format in which the cluster writes records and messages. Finalizing an upgrade raises it.
        */
       format: number;
       /** @description Whether that node is ready, as `/readyz` reports, and every shard accepts writes. */
@@ -2229,6 +2282,18 @@ export interface components {
      * @enum {string}
      */
     ColumnUsage: "field" | "attribute" | "context" | "ignored";
+    /** @description A backup that is complete. */
+    CompletedBackup: {
+      /**
+       * Format: int64
+       * @description Total size of its files.
+       */
+      bytes: number;
+      /** @description Time of its completion. */
+      finished_at: components["schemas"]["Timestamp"];
+      /** @description Its directory or URL. */
+      location: string;
+    };
     /** @description The ends of a confidence interval. */
     ConfidenceInterval: {
       /**
@@ -2875,6 +2940,14 @@ export interface components {
        */
       value: number;
     };
+    /** @description The result of finalizing an upgrade. */
+    FinalizeUpgradeResponse: {
+      /**
+       * Format: int32
+       * @description Format in which the cluster writes from now on.
+       */
+      format: number;
+    };
     /** @description A problem that needs an operator's attention. */
     HealthProblem: {
       /** @description What to do about it. Commands are in backticks. */
@@ -2895,7 +2968,7 @@ export interface components {
      * @description Kind of a problem.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */
@@ -3396,6 +3469,7 @@ export interface components {
     };
     /** @description A coordinator or a node. */
     Member: {
+      build?: null | components["schemas"]["MemberBuild"];
       /**
        * Format: int64
        * @description Id of the member. Ids are never reused.
@@ -3415,6 +3489,18 @@ export interface components {
       state?: null | components["schemas"]["NodeState"];
       /** @description Failure zone. The replicas of a shard are spread across zones. */
       zone: string;
+    };
+    /** @description The binary that a member runs. */
+    MemberBuild: {
+      /** @description Abbreviated hash of the Git commit, or `unknown`. */
+      commit: string;
+      /**
+       * Format: int32
+       * @description Newest format that the binary reads and writes.
+       */
+      format: number;
+      /** @description The release, such as `0.1.0`. */
+      version: string;
     };
     /**
      * @description Body of `POST /v1/users/{id}/merge`.
@@ -5110,6 +5196,8 @@ export type AttributeValue = components['schemas']['AttributeValue'];
 export type AttributedEvent = components['schemas']['AttributedEvent'];
 export type AudienceMember = components['schemas']['AudienceMember'];
 export type AudienceResponse = components['schemas']['AudienceResponse'];
+export type BackupFailure = components['schemas']['BackupFailure'];
+export type BackupStatus = components['schemas']['BackupStatus'];
 export type BasketEvent = components['schemas']['BasketEvent'];
 export type BatchBasketEvent = components['schemas']['BatchBasketEvent'];
 export type BatchBoost = components['schemas']['BatchBoost'];
@@ -5140,6 +5228,7 @@ export type CollectorMapping = components['schemas']['CollectorMapping'];
 export type CollectorMessage = components['schemas']['CollectorMessage'];
 export type CollectorResponse = components['schemas']['CollectorResponse'];
 export type ColumnUsage = components['schemas']['ColumnUsage'];
+export type CompletedBackup = components['schemas']['CompletedBackup'];
 export type ConfidenceInterval = components['schemas']['ConfidenceInterval'];
 export type Consent = components['schemas']['Consent'];
 export type ConsentChange = components['schemas']['ConsentChange'];
@@ -5184,6 +5273,7 @@ export type ExportedEnrollment = components['schemas']['ExportedEnrollment'];
 export type ExportedErasure = components['schemas']['ExportedErasure'];
 export type ExportedMerge = components['schemas']['ExportedMerge'];
 export type Feature = components['schemas']['Feature'];
+export type FinalizeUpgradeResponse = components['schemas']['FinalizeUpgradeResponse'];
 export type HealthProblem = components['schemas']['HealthProblem'];
 export type HealthProblemKind = components['schemas']['HealthProblemKind'];
 export type Id = components['schemas']['Id'];
@@ -5218,6 +5308,7 @@ export type ListStudiesResponse = components['schemas']['ListStudiesResponse'];
 export type ListUserEventsResponse = components['schemas']['ListUserEventsResponse'];
 export type ListUsersResponse = components['schemas']['ListUsersResponse'];
 export type Member = components['schemas']['Member'];
+export type MemberBuild = components['schemas']['MemberBuild'];
 export type MergeUserRequest = components['schemas']['MergeUserRequest'];
 export type MergeUserResponse = components['schemas']['MergeUserResponse'];
 export type MetricDifference = components['schemas']['MetricDifference'];
@@ -8581,6 +8672,26 @@ export interface operations {
            *     }
            */
           "application/json": components["schemas"]["RecommendResponse"];
+        };
+      };
+    };
+  };
+  finalize_upgrade: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The cluster writes this format */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["FinalizeUpgradeResponse"];
         };
       };
     };

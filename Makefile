@@ -16,6 +16,17 @@ BINARIES ?=
 PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 
+# An incremental build splits each crate into 256 units, between which small functions stay calls. Building crates as
+# a whole gives faster tests (decision 0053), but slow rebuilds. So `make test-unit` and `make check` are incremental,
+# and so is every target once they or a plain cargo command have left incremental state behind.
+ifeq ($(filter test-unit check,$(MAKECMDGOALS))$(wildcard $(or $(CARGO_TARGET_DIR),target)/debug/incremental/*),)
+export CARGO_PROFILE_DEV_INCREMENTAL := false
+export CARGO_PROFILE_DEV_CODEGEN_UNITS := 1
+endif
+
+# Shortens a build of the tests. Cargo does not notice these variables, so calls without them reuse the results.
+QUICK_BUILD := MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/.ci/unoptimised-tests)"
+
 NPM_INSTALL := npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 # npm writes this file at the end of an installation.
 NPM_PACKAGES := node_modules/.package-lock.json
@@ -76,6 +87,7 @@ SLOW_TESTS := \
 
 # More threads than cores, because many of these tests wait for timers.
 test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout test; no cluster of processes
+	export $(QUICK_BUILD)
 	$(call run-tests,--lib --test it --test tidy,6,$(addprefix --skip ,$(SLOW_TESTS)))
 	$(RUN_DOCTESTS)
 
@@ -102,7 +114,7 @@ setup-web: # Only the targets below need Node.js and Chromium.
 
 # Builds target/debug/docent with the features that the tests unify, so that nothing is built twice.
 test-binary: setup
-	cargo test --locked --workspace --tests --no-run --quiet
+	$(QUICK_BUILD) cargo test --locked --workspace --tests --no-run --quiet
 
 %/$(NPM_PACKAGES): %/package-lock.json | setup-web
 	(cd $* && $(NPM_INSTALL))

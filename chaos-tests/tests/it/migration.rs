@@ -130,6 +130,7 @@ fn an_item_that_was_taken_down_stays_so_after_export_items_and_import_items() {
     let cluster = TestCluster::start(&options).unwrap();
     must(cluster.client(0).put("/v1/items/lamp", &json!({ "title": "Lamp" })));
     must(cluster.client(0).post("/v1/items/lamp:take-down", &json!({})));
+    assert!(must(cluster.client(0).get("/v1/items/lamp"))["taken_down_at"].is_string());
     let file = cluster.dir().join("items.jsonl");
     std::fs::write(&file, cluster.run_cli(&["export", "items"]).unwrap()).unwrap();
     let next = cluster.start_another(&options).unwrap();

@@ -136,6 +136,9 @@ async fn print_item(flags: &GlobalFlags, cluster: &ClusterClient, item: &v1::Ite
         vec!["events".to_owned(), output::format_count(item.events)],
         vec!["taken down".to_owned(), output::yes_no(item.is_taken_down)],
     ];
+    if let Some(taken_down_ms) = item.taken_down_ms {
+        rows.push(vec!["taken down at".to_owned(), output::format_time(taken_down_ms)]);
+    }
     rows.extend(item.attributes.iter().map(|(name, value)| vec![name.clone(), value.clone()]));
     output::print_table(&["field", "value"], &[], rows);
     Ok(())

@@ -30,7 +30,8 @@ pub fn event(event: &v1::Event) -> Event {
 
 /// Converts an item, including whether it is taken down and its number of events.
 pub fn item(item: &v1::Item, types: &AttributeTypes) -> Item {
-    Item { is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..item_metadata(item, types) }
+    let metadata = item_metadata(item, types).with_take_down_time(item.taken_down_ms);
+    Item { is_taken_down: Some(item.is_taken_down), events: Some(item.events), ..metadata }
 }
 
 /// Converts only the fields of an item that a client writes.
@@ -45,6 +46,7 @@ pub(super) fn item_metadata(item: &v1::Item, types: &AttributeTypes) -> Item {
         expires_at: item.expires_ms.map(Timestamp),
         attributes: Attributes::new(item.attributes.clone(), types),
         is_taken_down: None,
+        taken_down_at: None,
         events: None,
     }
 }

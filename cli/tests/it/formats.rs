@@ -180,6 +180,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<UserRecord>(),
         layout::<EventRecord<'static>>(),
         layout::<ItemRecord>(),
+        layout::<(ItemRecord, i64)>(),
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),

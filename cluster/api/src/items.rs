@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// An item. `GET` returns all stored fields. `PUT` replaces the metadata, and ignores `is_taken_down` and `events`.
+/// An item. `GET` returns all stored fields. `PUT` replaces the metadata, and ignores the read-only fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({
@@ -51,6 +51,11 @@ pub struct Item {
     #[serde(default, deserialize_with = "read_only::flag", skip_serializing_if = "Option::is_none")]
     #[schema(read_only)]
     pub is_taken_down: Option<bool>,
+    /// Time of the take-down, in RFC 3339 format. Only a read of a single item has it, and only if a take-down call hid
+    /// the item, not an import.
+    #[serde(default, deserialize_with = "read_only::text", skip_serializing_if = "Option::is_none")]
+    #[schema(read_only)]
+    pub taken_down_at: Option<String>,
     /// Number of stored events for the item, as last counted.
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     #[schema(read_only)]
@@ -104,6 +109,7 @@ impl Item {
             expires_at,
             attributes: Attributes::new(item.attributes, types),
             is_taken_down: None,
+            taken_down_at: None,
             events: None,
         }
     }
@@ -112,6 +118,13 @@ impl Item {
     pub fn from_state(state: docent_types::item::ItemState, types: &AttributeTypes) -> Item {
         let metadata = Item::from_metadata(state.item, types);
         Item { is_taken_down: Some(state.is_taken_down), events: Some(state.events), ..metadata }
+    }
+
+    /// Adds the time of the take-down, which is given in milliseconds since 1970.
+    #[must_use]
+    pub fn with_take_down_time(self, taken_down_ms: Option<i64>) -> Item {
+        let time = taken_down_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        Item { taken_down_at: time.map(|time| time.to_string()), ..self }
     }
 }
 

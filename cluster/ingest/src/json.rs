@@ -284,7 +284,8 @@ pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
     Ok(event)
 }
 
-/// Reads an item in the format of an export. Only `item_id` is required, and the `events` count is ignored.
+/// Reads an item in the format of an export. Only `item_id` is required, and the read-only `events` and
+/// `taken_down_at` are ignored.
 pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
     let mut fields = FieldReader(object);
     let item = v1::Item {
@@ -297,9 +298,11 @@ pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
         expires_ms: fields.time_with_alias("expires_ms", "expires_at")?,
         attributes: fields.string_map("attributes")?,
         is_taken_down: fields.flag("is_taken_down")?.unwrap_or(false),
+        taken_down_ms: None,
         events: 0,
     };
     fields.take("events");
+    fields.take("taken_down_at");
     fields.reject_unknown_fields(
         "item_id, title, categories, description, published_ms, available_from_ms, expires_ms, attributes, is_taken_down",
     )?;

@@ -13,8 +13,8 @@ use docent_proto::v1::{Event, Item, User};
 use serde_json::{Value, json};
 
 /// The keys of exported items and users that are taken as fields under their own names.
-pub(crate) const ITEM_EXPORT_KEYS: [&str; 6] =
-    ["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "events", "attributes"];
+pub(crate) const ITEM_EXPORT_KEYS: [&str; 7] =
+    ["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "taken_down_at", "events", "attributes"];
 pub(crate) const USER_EXPORT_KEYS: [&str; 7] =
     ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"];
 

@@ -11,7 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The newest format that this binary reads and writes.
-pub const FORMAT_VERSION: u8 = 33;
+pub const FORMAT_VERSION: u8 = TAKE_DOWN_TIME_FORMAT;
+
+/// The format that records when an item was taken down.
+pub const TAKE_DOWN_TIME_FORMAT: u8 = 34;
 
 /// The format of the first release, and the oldest that this binary reads.
 ///

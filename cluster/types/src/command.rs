@@ -272,6 +272,14 @@ pub enum ItemCommand {
     },
     /// A command of a shard split.
     Split(SplitCommand),
+    /// Takes an item down like `SetTakenDown`, and records the time unless the item is taken down already. It needs
+    /// [`TAKE_DOWN_TIME_FORMAT`](crate::codec::TAKE_DOWN_TIME_FORMAT).
+    TakeDownAt {
+        tenant: TenantId,
+        item_id: ItemId,
+        /// The proposer's wall-clock time, in milliseconds since 1970.
+        now_ms: i64,
+    },
 }
 
 /// The result of applying an [`ItemCommand`].

@@ -101,7 +101,10 @@ impl ItemShard {
                 self.undo_import(tx, tenant, import, slots, is_dry_run)
             }
             ItemCommand::SetTakenDown { tenant, item_id, is_taken_down } => {
-                self.set_taken_down(tx, tenant, item_id, is_taken_down)
+                self.set_taken_down(tx, tenant, item_id, is_taken_down, None)
+            }
+            ItemCommand::TakeDownAt { tenant, item_id, now_ms } => {
+                self.set_taken_down(tx, tenant, item_id, true, Some(now_ms))
             }
             ItemCommand::Delete { tenant, item_id } => self.delete(tx, tenant, item_id),
             ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
@@ -150,6 +153,11 @@ impl ItemShard {
         Ok(Some(to_item_state(record)))
     }
 
+    /// Returns when an item was taken down, in milliseconds since 1970, or `None` if no such time is recorded.
+    pub fn take_down_time(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<Option<i64>> {
+        Ok(self.item_record(view, tenant, item_id)?.and_then(|record| record.taken_down_ms))
+    }
+
     /// Creates a record without metadata for each item that is neither stored nor deleted.
     fn create_stubs(
         &self,
@@ -191,8 +199,8 @@ impl ItemShard {
     }
 
     fn put_stub(&self, tx: &mut Transaction<'_>, effects: &mut ApplyEffects, item_id: ItemId) {
-        let record = ItemRecord { is_taken_down: false, item: Item::stub(item_id) };
-        tx.put(self.key(&effects.tenant, RecordKind::Item, &record.item.item_id), encode(&record));
+        let record = ItemRecord::new(Item::stub(item_id), false);
+        tx.put(self.key(&effects.tenant, RecordKind::Item, &record.item.item_id), record.encode());
         effects.items_upserted.push(to_item_state(record));
     }
 
@@ -209,7 +217,8 @@ impl ItemShard {
         let mut skipped = Vec::new();
         for (index, (item, take_down)) in (0..).zip(items) {
             let tenant = &effects.tenant;
-            let stored_take_down = self.item_record(tx, tenant, &item.item_id)?.map(|record| record.is_taken_down);
+            let stored = self.item_record(tx, tenant, &item.item_id)?;
+            let stored_take_down = stored.as_ref().map(|record| record.is_taken_down);
             let tombstone = if stored_take_down.is_none() { self.tombstone(tx, tenant, &item.item_id)? } else { None };
             if tombstone.is_some_and(|tombstone| !tombstone.is_undone_import) && !restore_deleted {
                 skipped.push(index);
@@ -223,8 +232,9 @@ impl ItemShard {
             }
             let was_taken_down = stored_take_down.or(tombstone.map(|tombstone| tombstone.is_taken_down));
             let is_taken_down = take_down || was_taken_down.unwrap_or(false);
-            let record = ItemRecord { is_taken_down, item };
-            tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), encode(&record));
+            let taken_down_ms = stored.and_then(|record| record.taken_down_ms);
+            let record = ItemRecord { is_taken_down, item, taken_down_ms };
+            tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), record.encode());
             effects.items_upserted.push(to_item_state(record));
         }
         let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
@@ -259,7 +269,7 @@ impl ItemShard {
                         return Ok((ItemOutcome::Rejected(index, error), effects));
                     }
                     bytes_read += bytes.len();
-                    decode("item", &bytes)?
+                    ItemRecord::decode(&bytes)?
                 }
             };
             change.apply_to(&mut record.item);
@@ -274,7 +284,7 @@ impl ItemShard {
         }
 
         for (item_id, ChangedItem { record, .. }) in changed {
-            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
+            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), record.encode());
             effects.items_upserted.push(to_item_state(record));
         }
         let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
@@ -287,6 +297,7 @@ impl ItemShard {
         tenant: TenantId,
         item_id: ItemId,
         is_taken_down: bool,
+        taken_down_ms: Option<i64>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut effects = ApplyEffects::for_tenant(tenant);
         let Some(mut record) = self.item_record(tx, &effects.tenant, &item_id)? else {
@@ -295,7 +306,8 @@ impl ItemShard {
         self.keep_taken_down(tx, &effects.tenant, &item_id, None)?;
         if record.is_taken_down != is_taken_down {
             record.is_taken_down = is_taken_down;
-            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
+            record.taken_down_ms = taken_down_ms;
+            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), record.encode());
             if is_taken_down {
                 effects.items_taken_down.push(item_id);
             } else {
@@ -340,7 +352,7 @@ impl ItemShard {
         tenant: &TenantId,
         item_id: &ItemId,
     ) -> Result<Option<ItemRecord>> {
-        view.get(&self.key(tenant, RecordKind::Item, item_id))?.map(|bytes| decode("item", &bytes)).transpose()
+        view.get(&self.key(tenant, RecordKind::Item, item_id))?.map(|bytes| ItemRecord::decode(&bytes)).transpose()
     }
 
     pub(crate) fn tombstone(
@@ -401,7 +413,7 @@ pub fn scan_item_records(
     let (from, to) = key::slot_bounds(Keyspace::Items, slots);
     view.scan(&from, Some(&to), &mut |key, value| match key::parse(key) {
         Some(ParsedKey { slot, tenant: key_tenant, kind: RecordKind::Item, .. }) if key_tenant == tenant.as_str() => {
-            visit(slot, decode("item", value)?)
+            visit(slot, ItemRecord::decode(value)?)
         }
         _ => Ok(ControlFlow::Continue(())),
     })

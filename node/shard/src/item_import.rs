@@ -285,10 +285,8 @@ impl ItemShard {
                 outcome.skipped.push(index);
                 continue;
             }
-            let before = existing.unwrap_or_else(|| ItemRecord {
-                is_taken_down: tombstone.is_some_and(|tombstone| tombstone.is_taken_down),
-                item: Item::stub(item_id.clone()),
-            });
+            let was_taken_down = tombstone.is_some_and(|tombstone| tombstone.is_taken_down);
+            let before = existing.unwrap_or_else(|| ItemRecord::new(Item::stub(item_id.clone()), was_taken_down));
 
             let mut item = if options.replace { Item::stub(item_id.clone()) } else { before.item.clone() };
             // A file of stock levels or prices may still list an item that the shop no longer has.
@@ -301,7 +299,11 @@ impl ItemShard {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
             }
-            let after = ItemRecord { is_taken_down: before.is_taken_down || take_down, item };
+            let after = ItemRecord {
+                is_taken_down: before.is_taken_down || take_down,
+                item,
+                taken_down_ms: before.taken_down_ms,
+            };
             if take_down && before.is_taken_down {
                 self.keep_taken_down(tx, &tenant, &item_id, import_id)?;
             }
@@ -319,7 +321,7 @@ impl ItemShard {
             if tombstone.is_some() {
                 tx.delete(self.key(&tenant, RecordKind::Deleted, &item_id));
             }
-            tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&after));
+            tx.put(self.key(&tenant, RecordKind::Item, &item_id), after.encode());
             changed.insert(item_id, after);
         }
         let items_upserted = changed.into_values().map(to_item_state).collect();
@@ -380,7 +382,7 @@ impl ItemShard {
                 effects.items_deleted.push(item_id);
             } else {
                 self.put_undo_record(tx, &tenant, &item_id, &undo_log);
-                tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&record));
+                tx.put(self.key(&tenant, RecordKind::Item, &item_id), record.encode());
                 effects.items_upserted.push(to_item_state(record));
             }
         }

@@ -5,7 +5,7 @@
 
 use crate::event_view::EventView;
 use bytes::Bytes;
-use docent_types::codec::{BASE_FORMAT, encoded_len, unsupported_format_error};
+use docent_types::codec::{BASE_FORMAT, TAKE_DOWN_TIME_FORMAT, encoded_len, unsupported_format_error};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::item::Item;
@@ -139,12 +139,45 @@ impl<'a> EventRecord<'a> {
     }
 }
 
-/// An item's metadata and take-down flag.
+/// An item's metadata and take-down flag. Use [`ItemRecord::encode`] and [`ItemRecord::decode`], because it has two
+/// layouts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemRecord {
     /// The item is never recommended while this is set.
     pub is_taken_down: bool,
     pub item: Item,
+    /// When the item was taken down, in milliseconds since 1970, if the command said so. It is ignored unless
+    /// `is_taken_down` is set.
+    #[serde(skip)]
+    pub taken_down_ms: Option<i64>,
+}
+
+impl ItemRecord {
+    /// Creates a record without the time of a take-down.
+    pub fn new(item: Item, is_taken_down: bool) -> ItemRecord {
+        ItemRecord { is_taken_down, item, taken_down_ms: None }
+    }
+
+    /// Encodes the record. Only one with the time of a take-down needs [`TAKE_DOWN_TIME_FORMAT`], in which that time
+    /// follows the other fields.
+    pub fn encode(&self) -> Bytes {
+        match self.taken_down_ms {
+            Some(taken_down_ms) if self.is_taken_down => {
+                encode_in_format(TAKE_DOWN_TIME_FORMAT, &(self, taken_down_ms))
+            }
+            _ => encode(self),
+        }
+    }
+
+    /// Decodes a record of either layout.
+    ///
+    /// # Errors
+    /// As for [`decode`].
+    pub fn decode(bytes: &[u8]) -> Result<ItemRecord> {
+        let Some(body) = bytes.strip_prefix(&[TAKE_DOWN_TIME_FORMAT]) else { return decode("item", bytes) };
+        let (record, taken_down_ms): (ItemRecord, i64) = decode_body("item", body)?;
+        Ok(ItemRecord { taken_down_ms: Some(taken_down_ms), ..record })
+    }
 }
 
 /// The tombstone of a deleted item.
@@ -158,8 +191,12 @@ pub struct DeletedRecord {
 
 /// Encodes a record whose layout is that of [`BASE_FORMAT`].
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
+    encode_in_format(BASE_FORMAT, record)
+}
+
+fn encode_in_format<T: Serialize>(format: u8, record: &T) -> Bytes {
     // A vector without spare capacity becomes `Bytes` without a second allocation.
-    let mut bytes = vec![BASE_FORMAT; encoded_len(record)];
+    let mut bytes = vec![format; encoded_len(record)];
     postcard::to_slice(record, &mut bytes[1..]).expect("the buffer has the record's encoded length");
     Bytes::from(bytes)
 }
@@ -181,11 +218,16 @@ pub fn decode<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Res
         Some((&version, _)) if version != BASE_FORMAT => {
             Err(unsupported_format_error(&format!("a stored {description}"), version.into()))
         }
-        Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
-            Ok((record, [])) => Ok(record),
-            Ok((_, rest)) => Err(corruption_error(format!("a stored {description} has {} trailing bytes", rest.len()))),
-            Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
-        },
+        Some((_, body)) => decode_body(description, body),
+    }
+}
+
+/// Decodes what follows a record's format number.
+fn decode_body<'a, T: Deserialize<'a>>(description: &str, body: &'a [u8]) -> Result<T> {
+    match postcard::take_from_bytes::<T>(body) {
+        Ok((record, [])) => Ok(record),
+        Ok((_, rest)) => Err(corruption_error(format!("a stored {description} has {} trailing bytes", rest.len()))),
+        Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
     }
 }
 
@@ -235,7 +277,7 @@ mod tests {
             for bytes in [&bytes, &versioned] {
                 let _ = decode::<UserRecord>("user", bytes);
                 let _ = decode::<EventRecord<'_>>("event", bytes);
-                let _ = decode::<ItemRecord>("item", bytes);
+                let _ = ItemRecord::decode(bytes);
                 let _ = decode::<ErasedRecord>("mark of an erased user", bytes);
             }
         }

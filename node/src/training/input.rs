@@ -215,7 +215,7 @@ impl ItemInput for SnapshotInput {
         }
 
         let mut items = Vec::new();
-        self.visit_records(virtual_worker, &mut |slot, ItemRecord { item, is_taken_down }| {
+        self.visit_records(virtual_worker, &mut |slot, ItemRecord { item, is_taken_down, .. }| {
             items.push(ItemInfo {
                 slot: slot.0,
                 id: item.item_id.as_arc().clone(),

@@ -94,7 +94,7 @@ impl TrainingProducts {
         for (slot, products) in self.owned.range(Slot(slots.first)..Slot(slots.end)) {
             for (product_id, product) in products {
                 let item = Item { item_id: product_id.clone(), ..product.first_variant.clone() };
-                records.push((*slot, ItemRecord { item, is_taken_down: product.is_taken_down }));
+                records.push((*slot, ItemRecord::new(item, product.is_taken_down)));
             }
         }
         records
@@ -126,22 +126,27 @@ pub(crate) fn read_variants(
     let mut variants = Vec::new();
     let mut page_bytes = 0;
     let slots = SlotRange { first: from.slot.0, end };
-    scan_item_records(&*shard.view, &TenantId::default(), slots, &mut |slot, ItemRecord { item, is_taken_down }| {
-        if slot != position.slot {
-            position = TrainingItemPosition { slot, offset: 0 };
-        }
-        if page_bytes >= PAGE_BYTES {
-            next_page = position;
-            return Ok(ControlFlow::Break(()));
-        }
-        let is_on_earlier_page = slot == from.slot && position.offset < from.offset;
-        if !is_on_earlier_page && product_id(&item, attribute).is_some() {
-            page_bytes += codec::encode(&item).len();
-            variants.push(ItemState { item, is_taken_down, events: 0 });
-        }
-        position.offset += 1;
-        Ok(ControlFlow::Continue(()))
-    })?;
+    scan_item_records(
+        &*shard.view,
+        &TenantId::default(),
+        slots,
+        &mut |slot, ItemRecord { item, is_taken_down, .. }| {
+            if slot != position.slot {
+                position = TrainingItemPosition { slot, offset: 0 };
+            }
+            if page_bytes >= PAGE_BYTES {
+                next_page = position;
+                return Ok(ControlFlow::Break(()));
+            }
+            let is_on_earlier_page = slot == from.slot && position.offset < from.offset;
+            if !is_on_earlier_page && product_id(&item, attribute).is_some() {
+                page_bytes += codec::encode(&item).len();
+                variants.push(ItemState { item, is_taken_down, events: 0 });
+            }
+            position.offset += 1;
+            Ok(ControlFlow::Continue(()))
+        },
+    )?;
     Ok((variants, next_page))
 }
 

@@ -17,6 +17,7 @@ impl From<Item> for v1::Item {
             expires_ms: item.expires_ms,
             attributes: item.attributes,
             is_taken_down: false,
+            taken_down_ms: None,
             events: 0,
         }
     }

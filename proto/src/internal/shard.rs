@@ -313,6 +313,8 @@ pub enum ReadKind {
     RerankFeatures {
         version: u64,
     },
+    /// When each item was taken down. It needs [`codec::TAKE_DOWN_TIME_FORMAT`].
+    TakeDownTime,
 }
 
 /// The data by which items are compared with each other.
@@ -436,6 +438,8 @@ pub enum ShardResponse {
     AddedTrainingVariants,
     /// Reply to `GetTime`, in milliseconds since 1970.
     Time(i64),
+    /// Reply to [`ReadKind::TakeDownTime`], in milliseconds since 1970, with `None` where no time is recorded.
+    TakeDownTimes(PerShard<Vec<Option<i64>>>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

@@ -3187,7 +3187,7 @@ export interface components {
      */
     IngestOutcome: "accepted" | "duplicate" | "not_collected" | "erased" | "expired" | "rejected" | "unknown";
     /**
-     * @description An item. `GET` returns all stored fields. `PUT` replaces the metadata, and ignores `is_taken_down` and `events`.
+     * @description An item. `GET` returns all stored fields. `PUT` replaces the metadata, and ignores the read-only fields.
      * @example {
      *       "attributes": {
      *         "in_stock": true,
@@ -3222,6 +3222,11 @@ export interface components {
       readonly is_taken_down?: boolean | null;
       item_id?: null | components["schemas"]["Id"];
       published?: null | components["schemas"]["Timestamp"];
+      /**
+       * @description Time of the take-down, in RFC 3339 format. Only a read of a single item has it, and only if a take-down call hid
+       *     the item, not an import.
+       */
+      readonly taken_down_at?: string | null;
       /** @description Title, at most 2,048 bytes. */
       title?: string | null;
     };

@@ -60,6 +60,9 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
             Some(item) if !item.is_deleted => item.is_taken_down = is_taken_down,
             _ => return ItemOutcome::NotFound,
         },
+        ItemCommand::TakeDownAt { tenant, item_id, .. } => {
+            return model(items, ItemCommand::SetTakenDown { tenant, item_id, is_taken_down: true });
+        }
         ItemCommand::Delete { item_id, .. } => match items.get_mut(&item_id) {
             Some(item) if !item.is_deleted => item.is_deleted = true,
             _ => return ItemOutcome::NotFound,
@@ -245,6 +248,23 @@ fn new_metadata_does_not_lift_a_take_down() {
     let expected = ItemState { item: titled(item_id(1), Some("b".into())), is_taken_down: true, events: 0 };
     assert_eq!(all_items(&state)[&item_id(1)], expected);
     assert_eq!(results[2].effects.items_upserted, [expected]);
+}
+
+#[test]
+fn the_time_of_a_take_down_lasts_until_it_is_lifted() {
+    let take_down_at = |now_ms| ItemCommand::TakeDownAt { tenant: tenant(), item_id: item_id(1), now_ms };
+    let restore = || ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: false };
+    let cases = [
+        (vec![put("a"), take_down()], None),
+        (vec![put("a"), take_down_at(5), put("b"), import("c", false), take_down_at(9)], Some(5)),
+        (vec![put("a"), take_down_at(5), restore()], None),
+        (vec![put("a"), take_down_at(5), restore(), take_down_at(9)], Some(9)),
+    ];
+    for (commands, expected) in cases {
+        let mut state = InMemoryView::default();
+        apply_items(&mut state, &commands, 1);
+        assert_eq!(item_shard().take_down_time(&state, &tenant(), &item_id(1)).unwrap(), expected, "{commands:?}");
+    }
 }
 
 #[test]

@@ -327,9 +327,9 @@ pub(super) async fn patch_item(
 }
 
 pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
-    let (state, revision) = app.gateway.get_item_with_revision(parse_item_id(path)?).await?;
-    let etag = preconditions::etag(revision);
-    Ok((etag, axum::Json(Item::from_state(state, &app.gateway.current_schema().attributes.items))))
+    let details = app.gateway.get_item_details(parse_item_id(path)?).await?;
+    let item = Item::from_state(details.state, &app.gateway.current_schema().attributes.items);
+    Ok((preconditions::etag(details.revision), axum::Json(item.with_take_down_time(details.taken_down_ms))))
 }
 
 pub(super) async fn delete_item(

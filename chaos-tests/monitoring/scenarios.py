@@ -206,6 +206,11 @@ class ExpiringCertificate(Scenario):
         os.replace(staged_file, self.served_file)
 
 
+def user_item_pairs(json_lines):
+    events = map(json.loads, json_lines.splitlines())
+    return {(event["user_id"], event["item_id"]) for event in events}
+
+
 class QuietTime(Scenario):
     """Serves light traffic for ten minutes, with a training, a purge and backups, and then evaluates the board."""
 
@@ -217,6 +222,16 @@ class QuietTime(Scenario):
         self.cluster.start(3, {"backup_interval_s": 180}, {"backup_dir": backup_directory})
         self.import_events()
         self.cluster.call("train", "--wait")
+        self.new_views = self.generate_new_views()
+
+    def generate_new_views(self):
+        """Returns pairs of a user and an item that suits them, and that they have not seen.
+
+        On random clicks no model beats a simple baseline, which has an alert of its own.
+        """
+        stored = self.cluster.call("export", "events")
+        generated = self.cluster.call("generate", f"--users={USER_COUNT}", f"--items={ITEM_COUNT}", "--events=20000")
+        return sorted(user_item_pairs(generated) - user_item_pairs(stored))
 
     def run(self):
         self.cluster.call("schedule", "set", "routine", "--every=4m")
@@ -239,9 +254,8 @@ class QuietTime(Scenario):
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             node = random.choice(self.cluster.nodes)
-            user = f"u{random.randint(1, USER_COUNT)}"
-            event = {"user_id": user, "item_id": f"i{random.randint(1, ITEM_COUNT)}", "type": "view"}
-            self.cluster.post(node, "/v1/events", {"events": [event]})
+            user, item = self.new_views.pop(random.randrange(len(self.new_views)))
+            self.cluster.post(node, "/v1/events", {"events": [{"user_id": user, "item_id": item, "type": "view"}]})
             self.cluster.post(node, "/v1/recommend", {"user_id": user})
             time.sleep(0.5)
 

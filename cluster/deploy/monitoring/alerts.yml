@@ -356,17 +356,17 @@ groups:
           summary: The live model is more than a week old.
           runbook_url: docs/runbooks.md#docentmodelold
 
-      # The figures of a single incremental version are noisy, so this waits for many of them.
+      # The figures of a version are noisy, so this ignores a near tie, and waits for many incremental versions.
       - alert: DocentModelBelowBaseline
         expr: |
           max by (cluster_id, cluster, namespace) (last_over_time(docent_model_ndcg[2m]))
           <
-          max by (cluster_id, cluster, namespace) (last_over_time(docent_model_baseline_ndcg[2m]))
+          0.8 * max by (cluster_id, cluster, namespace) (last_over_time(docent_model_baseline_ndcg[2m]))
         for: 1d
         labels:
           severity: info
         annotations:
-          summary: The live model has measured worse than a simple baseline for a day.
+          summary: The live model has measured at least a fifth below a simple baseline for a day.
           runbook_url: docs/runbooks.md#docentmodelbelowbaseline
 
   - name: docent.data-protection

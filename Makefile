@@ -91,16 +91,40 @@ test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout 
 	$(call run-tests,--lib --test it --test tidy,6,$(addprefix --skip ,$(SLOW_TESTS)))
 	$(RUN_DOCTESTS)
 
+# The longest tests of faults on real processes. They would take `make test` past its 40 minutes (decision 0053).
+LONG_TESTS := \
+  clients::abusive_clients_crash_no_process \
+  drills::a_drill_needs_confirmation \
+  grpcio::a_stock_client_sees_no_error_in_a_rolling_restart \
+  hybrid::a_hybrid_has_the_same_bytes_after_a_kill \
+  member_security::certificates_renew_under_load \
+  membership::a_fourth_node_joins \
+  membership::a_wiped_node_is_replaced \
+  moves::a_move_ends_and_loses_nothing \
+  moves::random_moves_under_load \
+  proof::the_proof_passes \
+  python_client::no_error_reaches_the_caller \
+  quorum::losing_the_coordinator_quorum \
+  sharding::one_and_five_nodes_give_the_same_model \
+  splits::all_shards_are_split_under_load \
+  storage::a_node_with_a_full_disk \
+  storage::damaged_files_are_found \
+  training::a_job_whose_driver_is_killed \
+  training::duplicating_every_training_request
+
 # For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
 TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || echo 2)
 # Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
-test: export MIMALLOC_ALLOW_THP := 0
-test: setup ## The whole test suite, real and simulated clusters included. TEST_THREADS=N for a larger machine
+test test-long: export MIMALLOC_ALLOW_THP := 0
+test: setup ## All tests but those of `make test-long`, real and simulated clusters included. TEST_THREADS=N for a larger machine
 	$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
-	$(call run-tests,--tests,$(TEST_THREADS))
+	$(call run-tests,--tests,$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
 	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
 
-.PHONY: test-doc test-tools setup-web test-binary console-screenshots typescript-examples typescript-types
+test-long: test-binary test-tools ## The longest tests of faults on real processes, which `make test` leaves out
+	$(call run-tests,--tests,$(TEST_THREADS),$(LONG_TESTS))
+
+.PHONY: test-long test-doc test-tools setup-web test-binary console-screenshots typescript-examples typescript-types
 test-doc: test-binary
 	$(RUN_DOCTESTS)
 

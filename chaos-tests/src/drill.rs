@@ -19,8 +19,8 @@ use crate::test_cluster;
 use crate::workload::call;
 use anyhow::{Context, Result, bail, ensure};
 use cluster_file::ClusterFile;
-use docent_trial::history::{CallOutcome, ClientCall, Observation, ObservationKind};
-use docent_trial::{
+use docent_checker::history::{CallOutcome, ClientCall, Observation, ObservationKind};
+use docent_checker::{
     BackendKind, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultTarget, FaultTrigger, GroupName,
     InjectionResult, MemberKind, MemberName, Workload,
 };
@@ -330,7 +330,7 @@ impl FaultBackend for DrillBackend {
 impl DrillBackend {
     fn members_without_roles(&self) -> ClusterRoles {
         let idle_role =
-            |process: &DrillProcess| docent_trial::target::MemberRole::idle(process.member, process.is_up());
+            |process: &DrillProcess| docent_checker::target::MemberRole::idle(process.member, process.is_up());
         ClusterRoles { members: self.processes.iter().map(idle_role).collect(), ..ClusterRoles::default() }
     }
 }

@@ -1,7 +1,7 @@
 //! Tails the members' log files, so that every warning, error and panic is recorded in the run's history.
 
-use docent_trial::MemberName;
-use docent_trial::history::{LogLevel, Observation};
+use docent_checker::MemberName;
+use docent_checker::history::{LogLevel, Observation};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};

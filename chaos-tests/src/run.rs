@@ -25,9 +25,9 @@ pub mod topology;
 
 use crate::workload::WorkloadRunner;
 use anyhow::{Context, Result, bail, ensure};
-use docent_trial::check::{CheckResults, run_checker};
-use docent_trial::history::{HISTORY_FORMAT_VERSION, HistoryHeader, Observation};
-use docent_trial::{BackendKind, ChaosScenario, Fault, FaultLayer, FaultTarget, GroupName, History, RunPhase};
+use docent_checker::check::{CheckResults, run_checker};
+use docent_checker::history::{HISTORY_FORMAT_VERSION, HistoryHeader, Observation};
+use docent_checker::{BackendKind, ChaosScenario, Fault, FaultLayer, FaultTarget, GroupName, History, RunPhase};
 use gateway_tracker::GatewayTracker;
 use history_writer::HistoryWriter;
 use metrics::RunMetrics;

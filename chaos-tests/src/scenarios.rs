@@ -1,7 +1,7 @@
 //! Loads chaos scenarios, either the built-in ones from `chaos-tests/scenarios` or a file that the user supplies.
 
 use anyhow::{Context, Result, bail};
-use docent_trial::{BackendKind, ChaosScenario};
+use docent_checker::{BackendKind, ChaosScenario};
 use std::path::Path;
 
 /// The contents of the built-in scenario files, embedded at build time.
@@ -51,7 +51,7 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         return ChaosScenario::from_toml(&text).with_context(|| format!("the scenario file {}", path.display()));
     }
-    match docent_trial::matrix::find(name_or_file) {
+    match docent_checker::matrix::find(name_or_file) {
         Some(row) => {
             let reason = row.missing_feature.unwrap_or("not implemented yet");
             bail!("scenario {name_or_file} is missing ({reason}); `docent-chaos list` shows the available ones")

@@ -1,4 +1,4 @@
-//! The clients of a chaos run. They send the calls that [`docent_trial::Workload`] generates to all live nodes, in an
+//! The clients of a chaos run. They send the calls that [`docent_checker::Workload`] generates to all live nodes, in an
 //! open loop, and record every call with its outcome in the history.
 //!
 //! | module | responsibility |
@@ -15,11 +15,11 @@ use crate::load;
 use crate::run::gateway_tracker::GatewayTracker;
 use crate::run::history_writer::HistoryWriter;
 use anyhow::{Context, Result, anyhow};
-use docent_trial::history::{
+use docent_checker::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, RecordedEventOutcome, UserListKind,
 };
-use docent_trial::workload::CRAWLER_USER_ID;
-use docent_trial::{GroupName, MemberName, Workload};
+use docent_checker::workload::CRAWLER_USER_ID;
+use docent_checker::{GroupName, MemberName, Workload};
 use pacer::RequestPacer;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -278,7 +278,7 @@ impl<'a> WorkloadRunner<'a> {
         outcomes
             .into_iter()
             .next()
-            .unwrap_or_else(|| CallOutcome::Rejected(docent_trial::history::CallError::new("none", "")))
+            .unwrap_or_else(|| CallOutcome::Rejected(docent_checker::history::CallError::new("none", "")))
     }
 
     /// Sends calls in one request, records them and returns their outcomes, or an empty list if no gateway is usable.

@@ -41,8 +41,9 @@ pub fn parse(file: &Path, text: &str) -> Result<v1::ChangeScenariosRequest> {
     let scenarios: ScenariosByName = toml::from_str(text).map_err(|error| {
         let text_before_error = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = 1 + text_before_error.matches('\n').count();
-        CliError::usage(format!("{}:{line}: {}", file.display(), error.message().trim()))
-            .with_hint("write a table such as [home] for each scenario, as in docs/steering.md; nothing was changed")
+        CliError::usage(format!("{}:{line}: {}", file.display(), error.message().trim())).with_hint(
+            "write a table such as [home] for each scenario, as in docs/business-rules.md; nothing was changed",
+        )
     })?;
     let mut request = v1::ChangeScenariosRequest::default();
     for (name, scenario) in scenarios {

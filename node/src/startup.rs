@@ -38,7 +38,7 @@ use crate::training::memory_monitor::{MemoryMonitor, TrainingMemory};
 use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use crate::user_query::UserQueryService;
-use docent_families::presets::ALGORITHMS;
+use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
 use docent_gateway::{ConsoleFiles, Gateway, GatewaySettings};
 use docent_journal::Journal;

@@ -1,7 +1,7 @@
 //! Fuzzes the filter language: parses an expression, and evaluates it on an item.
 
-use docent_steering::filter::ItemFilter;
-use docent_steering::grammar::{ParseContext, combine_conjuncts, parse};
+use docent_rules::filter::ItemFilter;
+use docent_rules::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_types::item::Item;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;

@@ -3,8 +3,8 @@
 
 use crate::choose_parser;
 use docent::{scenarios, schema};
-use docent_steering::field::NumericValue;
-use docent_steering::value_kinds::ValueKind;
+use docent_rules::field::NumericValue;
+use docent_rules::value_kinds::ValueKind;
 use docent_types::rules::ScenarioChanges;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::spec::SchemaSpec;

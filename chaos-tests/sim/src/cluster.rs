@@ -10,12 +10,12 @@ use crate::operator::OperatorRequest;
 use crate::topology::{self, ClusterCredentials, SimTopology};
 use crate::trace::RunTrace;
 use anyhow::{Result, anyhow};
+use docent_checker::history::{Observation, ObservationKind};
+use docent_checker::names::MemberKind;
+use docent_checker::target::{ClusterRoles, MemberRole};
+use docent_checker::{GroupName, MemberName};
 use docent_runtime::Platform;
 use docent_runtime::disk::{CrashKind, DiskSnapshot};
-use docent_trial::history::{Observation, ObservationKind};
-use docent_trial::names::MemberKind;
-use docent_trial::target::{ClusterRoles, MemberRole};
-use docent_trial::{GroupName, MemberName};
 use docent_types::{Keyspace, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -266,9 +266,9 @@ impl SimCluster {
             }
             ProcessExit::Fatal(reason) => {
                 let level = if is_disk_broken {
-                    docent_trial::history::LogLevel::Info
+                    docent_checker::history::LogLevel::Info
                 } else {
-                    docent_trial::history::LogLevel::Error
+                    docent_checker::history::LogLevel::Error
                 };
                 let line = format!("the process exited unexpectedly: {reason}");
                 self.observations.push((now, Observation::Log { member, level, line }));

@@ -4,10 +4,10 @@
 use crate::rng::SimRng;
 use crate::theme::{CHAOS_MS, FaultTheme};
 use crate::topology::SimTopology;
-use docent_trial::fault::Fault;
-use docent_trial::schedule::{FaultStep, FaultTrigger, MovePhase};
-use docent_trial::target::FaultTarget;
-use docent_trial::{GroupName, MemberName};
+use docent_checker::fault::Fault;
+use docent_checker::schedule::{FaultStep, FaultTrigger, MovePhase};
+use docent_checker::target::FaultTarget;
+use docent_checker::{GroupName, MemberName};
 
 /// Returns the hand-written fault schedule of a theme, or `None` if the theme's schedules are generated at random.
 pub fn steps_for_theme(theme: FaultTheme, seed: u64, topology: &SimTopology) -> Option<Vec<FaultStep>> {

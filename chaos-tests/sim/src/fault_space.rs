@@ -4,9 +4,9 @@ use crate::directed_schedules;
 use crate::rng::SimRng;
 use crate::theme::{CHAOS_MS, FaultTheme, has_splits, theme_for_seed};
 use crate::topology::SimTopology;
-use docent_trial::fault::{Fault, FaultKind};
-use docent_trial::schedule::{FaultSpace, FaultSpaceError, FaultStep};
-use docent_trial::{FaultSchedule, GroupName};
+use docent_checker::fault::{Fault, FaultKind};
+use docent_checker::schedule::{FaultSpace, FaultSpaceError, FaultStep};
+use docent_checker::{FaultSchedule, GroupName};
 
 /// The longest time by which a split precedes the fault that is meant to interrupt it. An undisturbed split takes about
 /// this long.

@@ -12,8 +12,8 @@ use crate::member::MemberHandle;
 use crate::recorder::{HistoryRecorder, to_micros};
 use crate::result_slot::ResultSlot;
 use crate::rng::SimRng;
-use docent_trial::MemberName;
-use docent_trial::history::{
+use docent_checker::MemberName;
+use docent_checker::history::{
     IdentityCall, IdentityOperation, IdentityOutcome, Observation, RecordedUserSnapshot, UserSnapshotSource,
 };
 use futures::StreamExt;

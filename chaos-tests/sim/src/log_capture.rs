@@ -1,7 +1,7 @@
 //! Captures log lines by host, for the checkers and the trace. Turmoil runs each host inside a span that names it.
 
 use crate::trace::RunTrace;
-use docent_trial::history::LogLevel;
+use docent_checker::history::LogLevel;
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::collections::BTreeMap;

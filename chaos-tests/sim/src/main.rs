@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
+use docent_checker::{ChaosScenario, FaultSchedule};
 use docent_sim::report::SimReport;
 use docent_sim::run::{self, SimPlan};
 use docent_sim::topology::SimTopology;
 use docent_sim::{batch, determinism, fault_space, theme};
-use docent_trial::{ChaosScenario, FaultSchedule};
 use docent_types::sabotage;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -3,6 +3,7 @@
 use crate::links::NetworkLinks;
 use crate::net::SimNet;
 use crate::rng::SimRng;
+use docent_checker::MemberName;
 use docent_coordinator::Coordinator;
 use docent_gateway::Gateway;
 use docent_node::Node;
@@ -11,7 +12,6 @@ use docent_runtime::disk::MemDisk;
 use docent_runtime::platform::{Platform, StorageEngineKind};
 use docent_runtime::threads::BlockingExecutor;
 use docent_runtime::{Clock, Supervisor};
-use docent_trial::MemberName;
 use docent_types::metadata::ClusterMetadata;
 use futures::StreamExt;
 use futures::future::BoxFuture;

@@ -1,7 +1,7 @@
 //! The replica moves that a simulated cluster has observed so far. [`crate::moves`] updates and queries them.
 
-use docent_trial::history::Observation;
-use docent_trial::{GroupName, MemberName};
+use docent_checker::history::Observation;
+use docent_checker::{GroupName, MemberName};
 use docent_types::metadata::ClusterMetadata;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,10 +3,10 @@
 use crate::cluster::{ProcessState, SimCluster, group_name};
 use crate::move_tracker::TrackedMove;
 use crate::topology;
+use docent_checker::history::Observation;
+use docent_checker::schedule::MovePhase;
+use docent_checker::{GroupName, MemberName};
 use docent_raft::GroupStatus;
-use docent_trial::history::Observation;
-use docent_trial::schedule::MovePhase;
-use docent_trial::{GroupName, MemberName};
 use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::{NodeId, ShardId};
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! The simulated operator, a client that polls the nodes for readiness and sends administrative requests.
 
 use crate::http::{self, HttpClient};
-use docent_trial::{Fault, MemberName};
+use docent_checker::{Fault, MemberName};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

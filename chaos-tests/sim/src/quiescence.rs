@@ -2,8 +2,8 @@
 //! quiescence or a timeout.
 
 use crate::cluster::{ProcessState, SimCluster, group_name};
+use docent_checker::MemberName;
 use docent_raft::GroupStatus;
-use docent_trial::MemberName;
 use docent_types::metadata::ShardPlacement;
 use std::collections::{BTreeMap, BTreeSet};
 

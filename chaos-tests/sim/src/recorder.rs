@@ -1,8 +1,8 @@
 //! Records the history of a run. A call is recorded when it starts, so the checkers also see calls that never return.
 
-use docent_trial::History;
-use docent_trial::MemberName;
-use docent_trial::history::{
+use docent_checker::History;
+use docent_checker::MemberName;
+use docent_checker::history::{
     CallError, CallOutcome, ClientCall, ClientOperation, FaultRecord, HistoryHeader, Observation, PhaseRecord,
     TimedObservation,
 };

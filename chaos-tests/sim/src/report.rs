@@ -1,10 +1,10 @@
 //! Expectations for a simulated run, and the report that it contributes to a batch.
 
 use crate::run::SimResult;
-use docent_trial::FaultKind;
-use docent_trial::check::{CheckResults, CheckVerdict, check_history, coverage};
-use docent_trial::history::ObservationKind;
-use docent_trial::scenario::Expectations;
+use docent_checker::FaultKind;
+use docent_checker::check::{CheckResults, CheckVerdict, check_history, coverage};
+use docent_checker::history::ObservationKind;
+use docent_checker::scenario::Expectations;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

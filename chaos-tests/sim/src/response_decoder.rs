@@ -1,8 +1,8 @@
 //! Decodes the HTTP API's responses into the outcomes that a history records.
 
 use crate::http;
-use docent_trial::RecordedLogPosition;
-use docent_trial::history::{
+use docent_checker::RecordedLogPosition;
+use docent_checker::history::{
     CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedCoverage, RecordedDegradation,
     RecordedEventOutcome, RecordedItem, RecordedItemSource, RecordedRecommendation,
 };

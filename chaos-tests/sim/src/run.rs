@@ -13,15 +13,15 @@ use crate::topology::{MAX_ELECTION_TIMEOUT_MS, SimTopology};
 use crate::trace::{RunTrace, TraceDigest};
 use crate::workload::{self, ITEM_COUNT, SimClient};
 use anyhow::{Context, Result, bail};
-use docent_trial::backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
-use docent_trial::fault::{Fault, FaultLayer};
-use docent_trial::history::{
+use docent_checker::backend::{BackendKind, FaultBackend, InjectionResult, RunPhase};
+use docent_checker::fault::{Fault, FaultLayer};
+use docent_checker::history::{
     CallOutcome, ClientCall, FaultRecord, HISTORY_FORMAT_VERSION, HistoryHeader, Observation, ObservationKind,
     PhaseRecord,
 };
-use docent_trial::schedule::Nemesis;
-use docent_trial::target::{ClusterRoles, FaultTarget};
-use docent_trial::{FaultSchedule, History};
+use docent_checker::schedule::Nemesis;
+use docent_checker::target::{ClusterRoles, FaultTarget};
+use docent_checker::{FaultSchedule, History};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -323,9 +323,9 @@ impl SimRun {
         Ok(())
     }
 
-    fn record_nemesis_actions(&mut self, actions: Vec<docent_trial::schedule::NemesisAction>) {
+    fn record_nemesis_actions(&mut self, actions: Vec<docent_checker::schedule::NemesisAction>) {
         let at_us = to_micros(self.cluster.now());
-        for docent_trial::schedule::NemesisAction { step, fault, is_end, result } in actions {
+        for docent_checker::schedule::NemesisAction { step, fault, is_end, result } in actions {
             self.recorder.record_fault(FaultRecord { from_us: at_us, at_us, step: Some(step), fault, is_end, result });
         }
     }

@@ -3,9 +3,9 @@
 use crate::rng::SimRng;
 use crate::theme::{FaultTheme, theme_for_seed};
 use anyhow::{Context, Result};
+use docent_checker::names::MemberKind;
+use docent_checker::{ChaosScenario, MemberName};
 use docent_security::{ClusterSecret, JoinTokenOptions};
-use docent_trial::names::MemberKind;
-use docent_trial::{ChaosScenario, MemberName};
 use serde_json::json;
 use std::io::Write;
 use std::net::IpAddr;

@@ -6,8 +6,8 @@ use crate::links::{MachineState, NetworkLinks};
 use crate::recorder::HistoryRecorder;
 use crate::response_decoder;
 use crate::rng::SimRng;
-use docent_trial::MemberName;
-use docent_trial::history::{
+use docent_checker::MemberName;
+use docent_checker::history::{
     CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedEventOutcome, UserListCall, UserListKind,
 };
 use serde_json::{Value, json};

@@ -20,8 +20,8 @@
 
 use crate::credentials::{ClientCredentials, KEY_VARIABLE, TlsTrust};
 use anyhow::{Context, Result, bail, ensure};
+use docent_checker::{MemberKind, MemberName};
 use docent_client::{ClientKey, NodeAddress};
-use docent_trial::{MemberKind, MemberName};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

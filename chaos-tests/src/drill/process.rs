@@ -2,7 +2,7 @@
 
 use crate::drill::cluster_file::{ClusterFile, MemberEntry, ProcessCommands};
 use anyhow::{Context, Result, bail, ensure};
-use docent_trial::MemberName;
+use docent_checker::MemberName;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

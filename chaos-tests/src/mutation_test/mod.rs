@@ -18,7 +18,7 @@ pub mod runner;
 mod write_probes;
 
 use anyhow::{Context, Result};
-use docent_trial::check::CheckerKind;
+use docent_checker::check::CheckerKind;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 

@@ -3,7 +3,7 @@
 //! The bug names come from `docent_types::sabotage`. This crate does not depend on that one, so a test compares the two
 //! lists.
 
-use docent_trial::check::CheckerKind;
+use docent_checker::check::CheckerKind;
 use std::fmt;
 
 /// A kind of run that may catch a bug.

@@ -9,7 +9,7 @@ use super::{ProbeInput, ProbeResult, ProbeViolation};
 use crate::client::{NodeClient, item_ids};
 use crate::test_cluster::{TestCluster, TestClusterOptions};
 use anyhow::{Context, Result, bail, ensure};
-use docent_trial::check::CheckerKind;
+use docent_checker::check::CheckerKind;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -8,7 +8,7 @@ use super::{ProbeInput, ProbeResult, ProbeViolation};
 use crate::client::NodeClient;
 use crate::test_cluster::{TestCluster, TestClusterOptions};
 use anyhow::{Context, Result, ensure};
-use docent_trial::check::CheckerKind;
+use docent_checker::check::CheckerKind;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

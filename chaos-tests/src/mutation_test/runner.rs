@@ -4,7 +4,7 @@
 use super::ProbeViolation;
 use super::plan::{self, DetectionMethod, DetectionPlan, PLANS};
 use anyhow::{Context, Result, bail, ensure};
-use docent_trial::check::{CheckResults, CheckVerdict, CheckerKind};
+use docent_checker::check::{CheckResults, CheckVerdict, CheckerKind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;

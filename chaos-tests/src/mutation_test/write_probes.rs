@@ -9,7 +9,7 @@ use super::{ProbeInput, ProbeResult, ProbeViolation, summarize_error};
 use crate::acked_events::AckedEvents;
 use crate::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
 use anyhow::{Context, Result};
-use docent_trial::check::CheckerKind;
+use docent_checker::check::CheckerKind;
 use serde_json::{Value, json};
 use std::time::Duration;
 

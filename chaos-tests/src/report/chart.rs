@@ -5,7 +5,7 @@
 
 use super::chart_data::{ChartData, ChartPoint, FaultBar};
 use anyhow::{Result, anyhow};
-use docent_trial::FaultLayer;
+use docent_checker::FaultLayer;
 use plotters::coord::Shift;
 use plotters::coord::ranged1d::ValueFormatter;
 use plotters::coord::types::RangedCoordf64;

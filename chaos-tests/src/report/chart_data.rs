@@ -4,8 +4,8 @@
 use crate::percentiles::Percentiles;
 use crate::run::ChaosRun;
 use crate::run::metrics::PerSecondMetrics;
-use docent_trial::history::{FaultRecord, Observation, PhaseRecord, RecordedDegradationKind};
-use docent_trial::{FaultKind, FaultLayer, GroupName, History, InjectionResult, MemberName, RunPhase};
+use docent_checker::history::{FaultRecord, Observation, PhaseRecord, RecordedDegradationKind};
+use docent_checker::{FaultKind, FaultLayer, GroupName, History, InjectionResult, MemberName, RunPhase};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of points in a curve, which is about as many as can be distinguished on a screen.

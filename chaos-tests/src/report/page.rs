@@ -5,8 +5,8 @@ use super::chart_data::ChartData;
 use super::figure::{MAX_TABLE_ROWS, render_figures};
 use crate::run::ChaosRun;
 use crate::run::metrics::FaultImpact;
-use docent_trial::check::{CheckVerdict, CheckerKind, Violation};
-use docent_trial::{BackendKind, InjectionResult};
+use docent_checker::check::{CheckVerdict, CheckerKind, Violation};
+use docent_checker::{BackendKind, InjectionResult};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The maximum length of external text, such as an error message, in characters.

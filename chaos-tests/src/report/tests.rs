@@ -2,13 +2,13 @@
 
 use super::render_page;
 use crate::run::{ChaosRun, check_recorded_run};
-use docent_trial::check::{CheckVerdict, CheckerKind, Violation};
-use docent_trial::history::{
+use docent_checker::check::{CheckVerdict, CheckerKind, Violation};
+use docent_checker::history::{
     CallError, CallOutcome, CallResponse, ClientCall, ClientOperation, FaultRecord, HISTORY_FORMAT_VERSION,
     HistoryHeader, Observation, PhaseRecord, RecordedCoverage, RecordedDegradation, RecordedDegradationKind,
     RecordedEventOutcome, RecordedItem, RecordedItemSource, RecordedRecommendation, TimedObservation,
 };
-use docent_trial::{
+use docent_checker::{
     BackendKind, ChaosScenario, Fault, GroupName, History, InjectionResult, MemberName, RecordedLogPosition, RunPhase,
 };
 use std::collections::BTreeSet;

@@ -5,8 +5,8 @@ use crate::run::process_backend::ProcessBackend;
 use crate::run::topology::ClusterTopology;
 use crate::workload::WorkloadRunner;
 use anyhow::{Context, Result, ensure};
-use docent_trial::history::{ClientCall, Observation};
-use docent_trial::{GroupName, MemberName, Workload};
+use docent_checker::history::{ClientCall, Observation};
+use docent_checker::{GroupName, MemberName, Workload};
 use serde::Deserialize;
 use std::process::{Command, Output};
 

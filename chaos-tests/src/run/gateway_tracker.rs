@@ -3,8 +3,8 @@
 
 use crate::client::NodeClient;
 use crate::gateway_pool::{GatewayHandle, GatewayPool};
-use docent_trial::history::{CallOutcome, ClientOperation};
-use docent_trial::{ClusterRoles, Fault, FaultKind, FaultLayer, InjectionResult, MemberKind, MemberName};
+use docent_checker::history::{CallOutcome, ClientOperation};
+use docent_checker::{ClusterRoles, Fault, FaultKind, FaultLayer, InjectionResult, MemberKind, MemberName};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -314,8 +314,8 @@ fn can_undo_fault(kind: FaultKind) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_trial::history::{CallError, ClientCall};
-    use docent_trial::target::MemberRole;
+    use docent_checker::history::{CallError, ClientCall};
+    use docent_checker::target::MemberRole;
 
     fn three_idle_nodes() -> ClusterRoles {
         let role = |number| MemberRole::idle(MemberName::node(number), true);

@@ -3,12 +3,12 @@
 
 use crate::run::gateway_tracker::GatewayTracker;
 use anyhow::{Context, Result, ensure};
-use docent_trial::History;
-use docent_trial::history::{
+use docent_checker::History;
+use docent_checker::history::{
     self, CallOutcome, ClientCall, ClientOperation, HistoryHeader, HistoryRecord, Observation, PhaseRecord,
     TimedObservation,
 };
-use docent_trial::{MemberName, RunPhase};
+use docent_checker::{MemberName, RunPhase};
 use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{BufWriter, Write};

@@ -2,10 +2,10 @@
 //! second. It does no I/O.
 
 use crate::percentiles::Percentiles;
-use docent_trial::history::{
+use docent_checker::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, FaultRecord, Observation, RecordedDegradationKind,
 };
-use docent_trial::{GroupName, History, InjectionResult, MemberName, RunPhase};
+use docent_checker::{GroupName, History, InjectionResult, MemberName, RunPhase};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,9 +8,9 @@ use crate::run::topology::{self, ClusterTopology};
 use crate::run::{RunOptions, audit, describe_phase};
 use crate::workload::WorkloadRunner;
 use anyhow::{Result, ensure};
-use docent_trial::history::{FaultRecord, HistoryRecord, Observation};
-use docent_trial::schedule::{Nemesis, NemesisAction};
-use docent_trial::{
+use docent_checker::history::{FaultRecord, HistoryRecord, Observation};
+use docent_checker::schedule::{Nemesis, NemesisAction};
+use docent_checker::{
     BackendKind, ChaosScenario, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultSchedule, FaultTarget,
     FaultTrigger, GroupName, InjectionResult, RunPhase,
 };

@@ -5,8 +5,8 @@
 
 use crate::logs;
 use crate::test_cluster::{self, backend::LocalBackend};
-use docent_trial::history::Observation;
-use docent_trial::{FaultBackend, MemberName};
+use docent_checker::history::Observation;
+use docent_checker::{FaultBackend, MemberName};
 use std::path::PathBuf;
 
 /// A cluster of real processes on which a chaos run can be executed.

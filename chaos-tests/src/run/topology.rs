@@ -3,9 +3,9 @@
 use crate::client::NodeClient;
 use crate::leaders::{self, GaugesByGroup};
 use anyhow::{Context, Result, ensure};
-use docent_trial::schedule::MovePhase;
-use docent_trial::target::MemberRole;
-use docent_trial::{ClusterRoles, FaultTrigger, GroupName, MemberName};
+use docent_checker::schedule::MovePhase;
+use docent_checker::target::MemberRole;
+use docent_checker::{ClusterRoles, FaultTrigger, GroupName, MemberName};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

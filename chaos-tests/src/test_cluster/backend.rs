@@ -33,8 +33,8 @@ mod resource_faults;
 
 use crate::test_cluster::{self, HostCapabilities, TestCluster, TestClusterOptions};
 use anyhow::{Context, Result};
-use docent_trial::scenario::ClusterRequirements;
-use docent_trial::{
+use docent_checker::scenario::ClusterRequirements;
+use docent_checker::{
     BackendKind, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultTarget, FaultTrigger, InjectionResult,
     MemberKind, MemberName,
 };

@@ -20,7 +20,7 @@
 //! | [`duplicating_proxy`] | delivering requests twice |
 //! | [`recording_proxy`] | capturing the bytes between members |
 //! | [`member_certificates`] | acting as a member, with a certificate from the cluster's secret |
-//! | [`backend`] | the `docent_trial::FaultBackend` built from these parts |
+//! | [`backend`] | the `docent_checker::FaultBackend` built from these parts |
 //! | [`host_tools`] | running system tools and compiling the C helpers |
 
 pub mod backend;

@@ -1,11 +1,11 @@
 //! Converts a history's calls to HTTP requests, and classifies each response as succeeded, rejected or unknown.
 
 use crate::client::{HttpResponse, NodeClient};
-use docent_trial::history::{
+use docent_checker::history::{
     CallError, CallOutcome, CallResponse, ClientCall, RecordedConsent, RecordedCoverage, RecordedDegradation,
     RecordedDegradationKind, RecordedEventOutcome, RecordedItem, RecordedRecommendation, UserListCall,
 };
-use docent_trial::{GroupName, RecordedLogPosition};
+use docent_checker::{GroupName, RecordedLogPosition};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -265,7 +265,7 @@ struct RecommendationBody {
 struct RecommendedItemBody {
     id: String,
     score: f32,
-    source: docent_trial::history::RecordedItemSource,
+    source: docent_checker::history::RecordedItemSource,
 }
 
 #[derive(Deserialize)]

@@ -3,7 +3,7 @@
 use super::{RETRY_PAUSE, RETRY_TIMEOUT, SEED_BATCH_SIZE, WorkloadRunner, is_acked};
 use crate::credentials;
 use anyhow::{Result, ensure};
-use docent_trial::history::ClientCall;
+use docent_checker::history::ClientCall;
 use socket2::SockRef;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -1,6 +1,6 @@
 //! Open-loop request pacing with rate surges. Requests are sent on schedule whether or not earlier ones were answered.
 
-use docent_trial::workload::Workload;
+use docent_checker::workload::Workload;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,7 +91,7 @@ fn ms_between(from: Instant, to: Instant) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_trial::workload::LoadSurge;
+    use docent_checker::workload::LoadSurge;
 
     #[test]
     fn a_surge_shortens_the_gaps_between_requests_until_it_ends() {

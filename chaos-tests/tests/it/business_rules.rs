@@ -519,7 +519,7 @@ fn check_fresh_items(client: &NodeClient) {
     }
 }
 
-/// The code blocks of `docs/steering.md`, each with the texts that it must print and those that it must not.
+/// The code blocks of `docs/business-rules.md`, each with the texts that it must print and those that it must not.
 const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ("shop", &["version 1 is live"], &[]),
     ("filter", &["┆ oolong", "┆ similar", "┆ popular"], &["┆ matcha", "┆ kettle"]),
@@ -558,5 +558,5 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
 
 #[test]
 fn the_business_rules_guide_works_as_written() {
-    crate::guide::run("docs/steering.md", GUIDE_STEPS);
+    crate::guide::run("docs/business-rules.md", GUIDE_STEPS);
 }

@@ -8,8 +8,8 @@ use docent_chaos::run::{self, ChaosRun};
 use docent_chaos::scenarios;
 use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
-use docent_trial::check::CheckerKind;
-use docent_trial::{ChaosScenario, History};
+use docent_checker::check::CheckerKind;
+use docent_checker::{ChaosScenario, History};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -146,7 +146,7 @@ fn the_example_files_of_the_guide_parse_and_it_mentions_every_fault() {
     assert_eq!(scenario.steps.len(), 2);
     // The guide must mention every kind of fault.
     let guide = std::fs::read_to_string(docent_chaos::docs::workspace_root().join(DOCUMENT)).unwrap();
-    for kind in docent_trial::FaultKind::ALL {
+    for kind in docent_checker::FaultKind::ALL {
         assert!(guide.contains(&format!("`{kind}")), "{DOCUMENT} does not mention {kind}");
     }
 }

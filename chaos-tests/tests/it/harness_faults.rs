@@ -4,8 +4,8 @@
 use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::test_cluster::disk::{self, DiskImages};
 use docent_chaos::test_cluster::{self, HostCapabilities, TestClusterOptions};
-use docent_trial::history::{Observation, ObservationKind};
-use docent_trial::{FaultBackend, FaultKind, InjectionResult};
+use docent_checker::history::{Observation, ObservationKind};
+use docent_checker::{FaultBackend, FaultKind, InjectionResult};
 use std::fs;
 use std::time::Duration;
 

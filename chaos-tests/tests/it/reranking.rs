@@ -151,5 +151,5 @@ fn the_guide_to_variety_works_as_written() {
         ("profile", &["retrieval", "rerank"], &[]),
         ("evaluate", &["ndcg", "intra_list_distance ┆ 0.", "unexpectedness ┆ 0."], &[]),
     ];
-    crate::guide::run("docs/variety.md", steps);
+    crate::guide::run("docs/reranking.md", steps);
 }

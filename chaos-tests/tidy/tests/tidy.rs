@@ -28,13 +28,13 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-index", &[]),
     ("docent-model", &[]),
     ("docent-train", &["types", "placement", "model", "runtime"]),
-    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "steering"]),
-    ("docent-steering", &["types", "placement"]),
-    ("docent-families", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
-    ("docent-pipeline", &["types", "placement", "runtime", "proto", "steering"]),
+    ("docent-serving", &["types", "placement", "proto", "runtime", "shard", "index", "rules"]),
+    ("docent-rules", &["types", "placement"]),
+    ("docent-algorithms", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
+    ("docent-pipeline", &["types", "placement", "runtime", "proto", "rules"]),
     (
         "docent-gateway",
-        &["types", "api", "placement", "runtime", "security", "proto", "rpc", "ingest", "steering", "pipeline"],
+        &["types", "api", "placement", "runtime", "security", "proto", "rpc", "ingest", "rules", "pipeline"],
     ),
     (
         "docent-node",
@@ -53,7 +53,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "model",
             "train",
             "serving",
-            "families",
+            "algorithms",
             "gateway",
             "security",
             "storage",
@@ -78,7 +78,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "node",
         ],
     ),
-    ("docent-trial", &[]),
+    ("docent-checker", &[]),
     ("docent-tidy", &[]),
     (
         "docent-sim",
@@ -97,12 +97,12 @@ const EDGES: &[(&str, &[&str])] = &[
             "coordinator",
             "node",
             "security",
-            "trial",
+            "checker",
         ],
     ),
-    ("docent-chaos", &["api", "client", "model", "proto", "runtime", "security", "trial", "types"]),
+    ("docent-chaos", &["api", "client", "model", "proto", "runtime", "security", "checker", "types"]),
     ("docent-bench", &["model", "chaos"]),
-    ("docent-fuzz", &["types", "api", "proto", "ingest", "steering", "gateway", "security", "docent"]),
+    ("docent-fuzz", &["types", "api", "proto", "ingest", "rules", "gateway", "security", "docent"]),
 ];
 
 /// Third-party crates, each with the only workspace crates that may depend on it directly.
@@ -114,8 +114,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("lsm-tree", &["docent-store"]),
     ("faiss-sys", &["docent-index"]),
     ("siphasher", &["docent-placement"]),
-    ("forust-ml", &["docent-families"]),
-    ("peg", &["docent-steering"]),
+    ("forust-ml", &["docent-algorithms"]),
+    ("peg", &["docent-rules"]),
     ("parquet", &["docent-ingest"]),
     ("object_store", &["docent-storage"]),
     ("rdkafka", &["docent"]),
@@ -129,7 +129,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("clap", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
     ("anyhow", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
     ("turmoil", &["docent-sim"]),
-    ("stateright", &["docent-trial"]),
+    ("stateright", &["docent-checker"]),
     ("aes-siv", &["docent-security"]),
     ("p256", &["docent-security"]),
     ("rcgen", &["docent-security"]),
@@ -138,15 +138,8 @@ const OWNERS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that must stay pure: they may not depend on any crate in the next list, even transitively.
-const PURE: &[&str] = &[
-    "docent-types",
-    "docent-api",
-    "docent-placement",
-    "docent-shard",
-    "docent-index",
-    "docent-model",
-    "docent-steering",
-];
+const PURE: &[&str] =
+    &["docent-types", "docent-api", "docent-placement", "docent-shard", "docent-index", "docent-model", "docent-rules"];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "fjall", "lsm-tree", "sled", "rand", "getrandom", "mio"];
 
 fn root() -> PathBuf {
@@ -311,13 +304,13 @@ fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
     assert!(broken.is_empty(), "unsafe code outside its folders: {broken:#?}");
 }
 
-/// Only `node/families` and `node/model` may mention a specific algorithm.
+/// Only `node/algorithms` and `node/model` may mention a specific algorithm.
 #[test]
-fn training_serving_and_the_gateway_name_no_family_of_models() {
+fn training_serving_and_the_gateway_name_no_algorithm() {
     let folders = [
         "node/train/src/",
         "node/serving/src/",
-        "node/steering/src/",
+        "node/rules/src/",
         "node/pipeline/src/",
         "node/gateway/src/",
         "node/src/",

@@ -3,16 +3,16 @@
 //! `released_layouts.txt` describes the last release, with one line for each struct and each variant of an enum. All of
 //! its lines must still hold. Names are not encoded, so after a rename, change the name in that file too.
 
+use docent_algorithms::channels::graph::GraphQuery;
 use docent_coordinator::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, CoordinatorState};
-use docent_families::channels::graph::GraphQuery;
 use docent_proto::internal::{coordinator, shard};
+use docent_rules::cursor::PageCursor;
+use docent_rules::field::ItemField;
+use docent_rules::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilter};
 use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
 use docent_shard::split::{SplitPhase, SplitRecord};
-use docent_steering::cursor::PageCursor;
-use docent_steering::field::ItemField;
-use docent_steering::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilter};
 use docent_types::codec::FORMAT_VERSION;
 use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
@@ -107,7 +107,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(FieldName, FieldValue, PriorState);
     inner!(docent_types::api_key::ApiKeyKind);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
-    inner!(docent_steering::filter::UserComparison);
+    inner!(docent_rules::filter::UserComparison);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     let registry = tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}"));

@@ -1,4 +1,4 @@
-//! Business rules as clients specify them, in a query or in a named scenario. `docent-steering` compiles and applies
+//! Business rules as clients specify them, in a query or in a named scenario. `docent-rules` compiles and applies
 //! them. The rules that are a single number, boolean or string are declared in [`crate::request_options`].
 
 use crate::error::{Error, Result};

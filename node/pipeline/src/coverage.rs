@@ -2,7 +2,7 @@
 
 use crate::backend::ShardReply;
 use docent_proto::internal::shard::ShardHits;
-use docent_steering::value_kinds::ValueKinds;
+use docent_rules::value_kinds::ValueKinds;
 use docent_types::query::{Coverage, Degradation};
 use docent_types::{NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};

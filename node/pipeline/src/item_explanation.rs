@@ -16,10 +16,10 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{
     ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
 };
+use docent_rules::filter::{ItemFilter, ScanFilter};
+use docent_rules::page::PageBuilder;
+use docent_rules::rules::CompiledRules;
 use docent_runtime::traces::InSpan;
-use docent_steering::filter::{ItemFilter, ScanFilter};
-use docent_steering::page::PageBuilder;
-use docent_steering::rules::CompiledRules;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::product::product_id;

@@ -1,8 +1,8 @@
 //! The page of results, as the stages pass it to each other.
 
+use docent_rules::cursor::PageCursor;
+use docent_rules::page::PageBuilder;
 use docent_runtime::Deadline;
-use docent_steering::cursor::PageCursor;
-use docent_steering::page::PageBuilder;
 use docent_types::ItemId;
 use docent_types::query::RecommendedItem;
 

@@ -6,9 +6,9 @@ use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_id
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
 use crate::stages::{assign, business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
+use docent_rules::filter::ItemFilter;
+use docent_rules::page::{FillProgress, PageBuilder};
 use docent_runtime::traces::InSpan;
-use docent_steering::filter::ItemFilter;
-use docent_steering::page::{FillProgress, PageBuilder};
 use docent_types::query::RecommendResponse;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@
 //! To add a re-ranker, write one file in `rerankers/` and add one line to the list.
 
 use crate::similarity::ItemSimilarity;
-use docent_steering::page::{Choice, FillProgress, PageBuilder};
+use docent_rules::page::{Choice, FillProgress, PageBuilder};
 use docent_types::ItemId;
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::query::RecommendedItem;

@@ -4,9 +4,9 @@ use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::report::QueryReport;
 use crate::stages::load_user::UserContext;
+use docent_rules::rules::CompiledRules;
+use docent_rules::user_attributes::UserValues;
 use docent_runtime::threads::block_in_place_if;
-use docent_steering::rules::CompiledRules;
-use docent_steering::user_attributes::UserValues;
 use docent_types::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 

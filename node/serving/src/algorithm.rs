@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-pub use docent_steering::boost::ScoreScale;
+pub use docent_rules::boost::ScoreScale;
 
 /// An algorithm whose model versions can be served.
 pub trait ServableAlgorithm: AlgorithmSpec {

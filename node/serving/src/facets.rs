@@ -6,9 +6,9 @@
 
 use crate::tag_index::TagIndex;
 use docent_index::Bitmap;
-use docent_steering::field::{ItemField, NumericValue};
-use docent_steering::filter::{FilterClause, Predicate};
-use docent_steering::value_kinds::{ValueKind, ValueKinds};
+use docent_rules::field::{ItemField, NumericValue};
+use docent_rules::filter::{FilterClause, Predicate};
+use docent_rules::value_kinds::{ValueKind, ValueKinds};
 use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::attribute::TAG_SEPARATOR;
@@ -285,8 +285,8 @@ impl FacetIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docent_steering::field::FieldOperand;
-    use docent_steering::filter::ItemFilter;
+    use docent_rules::field::FieldOperand;
+    use docent_rules::filter::ItemFilter;
     use proptest::prelude::*;
 
     fn item(number: u32, colours: Option<String>) -> Item {

@@ -7,10 +7,10 @@ use crate::facets::FacetIndex;
 use crate::popularity::PopularityIndex;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset};
 use docent_proto::internal::query::EncodedQuery;
+use docent_rules::boost::ScoreScale;
+use docent_rules::field::{ItemField, NumericValue};
+use docent_rules::filter::{FilterClause, ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
-use docent_steering::boost::ScoreScale;
-use docent_steering::field::{ItemField, NumericValue};
-use docent_steering::filter::{FilterClause, ItemFilter, ScanFilter};
 use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -58,7 +58,7 @@ pub struct EvaluatedFilter {
     /// The attributes that the filter names and that no item of this shard has, sorted.
     pub absent_attributes: Vec<String>,
     /// For each attribute that the filter names and some item has, the bits of its
-    /// [`docent_steering::value_kinds::ValueKinds`].
+    /// [`docent_rules::value_kinds::ValueKinds`].
     pub value_kinds: Vec<(String, u16)>,
     source_revisions: SourceRevisions,
 }

@@ -2,7 +2,7 @@
 //!
 //! Lists of tags are nearly all distinct, so testing each distinct value would mean splitting the list of every item.
 
-use docent_steering::field::split_tags;
+use docent_rules::field::split_tags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 

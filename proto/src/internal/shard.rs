@@ -254,7 +254,7 @@ pub struct SearchRequest {
     pub n: u32,
     /// The shards to search, each with the items that it must not return.
     pub shards: Vec<ShardExclusions>,
-    /// Filter and boosts: an encoded `docent_steering::filter::ScanFilter`, which is also the key that shards cache by.
+    /// Filter and boosts: an encoded `docent_rules::filter::ScanFilter`, which is also the key that shards cache by.
     pub scan_filter: Option<EncodedQuery>,
     /// If set, `n` counts products, and only the best variant of each is returned.
     pub products: Option<ProductGrouping>,
@@ -567,7 +567,7 @@ pub struct ShardHits {
     /// The attributes that the scan filter names and that no item of the shard has.
     pub missing_attributes: Vec<String>,
     /// For each other attribute that the scan filter names, the kinds of values that it has on this shard, as the bits
-    /// of `docent_steering::value_kinds::ValueKinds`.
+    /// of `docent_rules::value_kinds::ValueKinds`.
     pub value_kinds: Vec<(String, u16)>,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::http::{self, HttpFailure};
 use crate::response_decoder;
-use docent_trial::history::{
+use docent_checker::history::{
     CallOutcome, CallResponse, IdentityCall, IdentityOutcome, RecordedDegradationKind, RecordedUserState,
 };
 use serde_json::{Value, json};

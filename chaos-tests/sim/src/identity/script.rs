@@ -2,7 +2,7 @@
 
 use crate::rng::SimRng;
 use crate::workload;
-use docent_trial::history::{ConsentFlag, IdentityCall, UserSnapshotSource};
+use docent_checker::history::{ConsentFlag, IdentityCall, UserSnapshotSource};
 
 /// Concurrent calls start within this many milliseconds of each other, which is about as long as a merge takes.
 const RACE_MS: u64 = 30;

@@ -3,6 +3,7 @@
 
 use crate::member::HostTask;
 use crate::result_slot::ResultSlot;
+use docent_checker::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};
 use docent_gateway::Gateway;
 use docent_gateway::admin::backup::ShardStatePage;
 use docent_gateway::data::export::ExportReadPoint;
@@ -12,7 +13,6 @@ use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
 use docent_shard::erasure_list::FilteredChunk;
 use docent_shard::{InMemoryView, StateView, Transaction, UserShard, key};
-use docent_trial::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};
 use docent_types::backup::{BackupRecords, restore_id};
 use docent_types::command::{RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::Event;

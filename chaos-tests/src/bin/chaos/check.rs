@@ -3,7 +3,7 @@
 use crate::{CommandVerdict, OutputFormat, output, usage_error};
 use anyhow::{Context, Result};
 use docent_chaos::{run, scenarios};
-use docent_trial::{ChaosScenario, History};
+use docent_checker::{ChaosScenario, History};
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};

@@ -3,8 +3,8 @@
 use crate::{CommandVerdict, OutputFormat};
 use anyhow::Result;
 use docent_chaos::scenarios;
-use docent_trial::BackendKind;
-use docent_trial::matrix::{ImplementationState, ScenarioStatus, scenario_statuses};
+use docent_checker::BackendKind;
+use docent_checker::matrix::{ImplementationState, ScenarioStatus, scenario_statuses};
 use serde_json::json;
 
 /// Returns the status of every matrix row on every backend. Simulation rows count as built only if `docent-sim` exists.
@@ -39,7 +39,7 @@ pub(crate) fn list(output: OutputFormat) -> Result<CommandVerdict> {
         println!("{:<33} {:<6} {:<21} {}", status.row.name, status.backend, status.state, status.row.description);
     }
     let built_in = scenarios::all()?;
-    for scenario in built_in.iter().filter(|scenario| docent_trial::matrix::find(&scenario.name).is_none()) {
+    for scenario in built_in.iter().filter(|scenario| docent_checker::matrix::find(&scenario.name).is_none()) {
         println!(
             "{:<33} {:<6} {:<21} {}",
             scenario.name, scenario.backends[0], "not in the matrix", scenario.description

@@ -10,7 +10,7 @@ use docent_chaos::run::process_backend::{ProcessBackend, log_tails};
 use docent_chaos::run::{self, ChaosRun, RunOptions};
 use docent_chaos::test_cluster::backend::LocalBackend;
 use docent_chaos::{drill, scenarios};
-use docent_trial::{BackendKind, ChaosScenario, FaultBackend, FaultKind, FaultSchedule, FaultTarget};
+use docent_checker::{BackendKind, ChaosScenario, FaultBackend, FaultKind, FaultSchedule, FaultTarget};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use crate::check::read_history;
 use anyhow::{Context, Result, bail};
 use docent_chaos::run::{self, ChaosRun};
-use docent_trial::ChaosScenario;
-use docent_trial::scenario::Expectations;
+use docent_checker::ChaosScenario;
+use docent_checker::scenario::Expectations;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

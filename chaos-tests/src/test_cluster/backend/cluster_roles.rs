@@ -4,9 +4,9 @@
 use super::LocalBackend;
 use crate::client::NodeClient;
 use crate::leaders::{self, GaugesByGroup};
-use docent_trial::schedule::MovePhase;
-use docent_trial::target::MemberRole;
-use docent_trial::{ClusterRoles, FaultTrigger, GroupName, MemberKind, MemberName};
+use docent_checker::schedule::MovePhase;
+use docent_checker::target::MemberRole;
+use docent_checker::{ClusterRoles, FaultTrigger, GroupName, MemberKind, MemberName};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;

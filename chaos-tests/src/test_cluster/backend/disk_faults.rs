@@ -6,7 +6,7 @@ use crate::disk_faults::{files_with_suffix, flip_bits};
 use crate::test_cluster;
 use crate::test_cluster::disk::LoopDisk;
 use anyhow::{Context, Result, bail};
-use docent_trial::{Fault, FaultTarget, InjectionResult, MemberName};
+use docent_checker::{Fault, FaultTarget, InjectionResult, MemberName};
 use std::collections::BTreeSet;
 
 impl LocalBackend {

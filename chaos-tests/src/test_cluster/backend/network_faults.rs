@@ -4,7 +4,7 @@
 use super::{LocalBackend, ResolvedTargets, format_members};
 use crate::test_cluster::network_rules::{LinkDirection, NetworkRules, PacketDelay};
 use anyhow::{Context, Result, bail};
-use docent_trial::{Fault, FaultTarget, InjectionResult, MemberName};
+use docent_checker::{Fault, FaultTarget, InjectionResult, MemberName};
 use std::collections::BTreeSet;
 
 impl LocalBackend {

@@ -2,8 +2,8 @@
 
 use super::LocalBackend;
 use crate::test_cluster::TestCluster;
-use docent_trial::MemberName;
-use docent_trial::history::{LogLevel, Observation, ObservationKind};
+use docent_checker::MemberName;
+use docent_checker::history::{LogLevel, Observation, ObservationKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};

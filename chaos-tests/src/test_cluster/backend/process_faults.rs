@@ -3,8 +3,8 @@
 use super::{LocalBackend, ResolvedTargets, format_members};
 use crate::test_cluster::disk::PowerLossDamage;
 use anyhow::{Context, Result, bail};
-use docent_trial::history::ObservationKind;
-use docent_trial::{Fault, FaultTarget, InjectionResult, MemberKind, MemberName};
+use docent_checker::history::ObservationKind;
+use docent_checker::{Fault, FaultTarget, InjectionResult, MemberKind, MemberName};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 use super::{LocalBackend, ResolvedTargets};
 use crate::test_cluster::cgroup::Cgroup;
 use anyhow::{Context, Result, bail};
-use docent_trial::{Fault, FaultTarget, InjectionResult, MemberName};
+use docent_checker::{Fault, FaultTarget, InjectionResult, MemberName};
 use std::collections::BTreeSet;
 
 impl LocalBackend {

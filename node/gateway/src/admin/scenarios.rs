@@ -3,8 +3,8 @@
 use crate::gateway::Gateway;
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::CoordinatorRequest;
-use docent_steering::grammar::ParseContext;
-use docent_steering::rules::CompiledRules;
+use docent_rules::grammar::ParseContext;
+use docent_rules::rules::CompiledRules;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::pseudonym::parse_exported;
 use docent_types::rules::{BusinessRules, MAX_SCENARIOS, Scenario, ScenarioChanges};

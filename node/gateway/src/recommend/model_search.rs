@@ -7,8 +7,8 @@ use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::products::{ProductGrouping, merge_product_hits};
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardExclusions, ShardRequest, ShardResponse};
+use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
-use docent_steering::filter::{ItemFilter, ScanFilter};
 use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, SlotRange};
 

@@ -6,7 +6,7 @@
 
 use super::{OpenPosition, RerankOptions, RerankPool, RerankRequirements, Reranker};
 use docent_placement::hash::fingerprint;
-use docent_steering::page::Choice;
+use docent_rules::page::Choice;
 
 pub(super) struct Exploration {
     epsilon: f32,

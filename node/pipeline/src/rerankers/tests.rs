@@ -1,8 +1,8 @@
 //! Tests the re-rankers together, on small pools in which similar items share a category.
 
 use super::*;
-use docent_steering::cursor::PageCursor;
-use docent_steering::field::FieldOperand;
+use docent_rules::cursor::PageCursor;
+use docent_rules::field::FieldOperand;
 use docent_types::item::Item;
 use docent_types::query::ItemSource;
 use docent_types::rules::Cap;

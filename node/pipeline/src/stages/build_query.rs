@@ -17,8 +17,8 @@ use docent_proto::internal::shard::{
     FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest,
     ShardResponse,
 };
-use docent_steering::filter::{ItemFilter, ScanFilter};
-use docent_steering::rules::CompiledRules;
+use docent_rules::filter::{ItemFilter, ScanFilter};
+use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
 use docent_types::{ItemId, Result};

@@ -9,7 +9,7 @@ use crate::report::QueryReport;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
-use docent_steering::filter::{ItemFilter, Predicate};
+use docent_rules::filter::{ItemFilter, Predicate};
 use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;

@@ -11,9 +11,9 @@ use crate::pipeline::fill_positions;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use crate::stages::business_rules::scan_listed_items;
-use docent_steering::filter::ItemFilter;
-use docent_steering::page::PageBuilder;
-use docent_steering::reserve::{position_count, spread_positions};
+use docent_rules::filter::ItemFilter;
+use docent_rules::page::PageBuilder;
+use docent_rules::reserve::{position_count, spread_positions};
 use docent_types::{ItemId, Result};
 
 /// Fills the reserved positions of an empty page and then the others. Warns about each reserve that is not met.

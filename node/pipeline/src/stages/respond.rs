@@ -6,9 +6,9 @@ use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::assign::{ArmAssignment, credited_arm};
 use crate::stages::build_query::PreparedQuery;
+use docent_rules::cursor::PageCursor;
+use docent_rules::rules::CompiledRules;
 use docent_runtime::traces::{Attribute, TraceSpan};
-use docent_steering::cursor::PageCursor;
-use docent_steering::rules::CompiledRules;
 use docent_types::query::{ModelRef, RecommendResponse, RecommendedItem};
 use std::collections::BTreeSet;
 

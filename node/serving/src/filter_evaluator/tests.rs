@@ -3,8 +3,8 @@
 
 use super::*;
 use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
+use docent_rules::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
-use docent_steering::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::attribute::AttributeType;

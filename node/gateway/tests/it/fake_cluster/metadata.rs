@@ -46,7 +46,7 @@ pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
 
 /// Returns a registry that contains only the live model's algorithm.
 pub(crate) fn fake_algorithms() -> AlgorithmRegistry {
-    AlgorithmRegistry::from_iter([&docent_families::channels::ials::IalsAlgorithm as _])
+    AlgorithmRegistry::from_iter([&docent_algorithms::channels::ials::IalsAlgorithm as _])
 }
 
 fn live_model(settings: TrainSettings) -> RegisteredModel {

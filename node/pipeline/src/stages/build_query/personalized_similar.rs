@@ -6,7 +6,7 @@ use crate::context::QueryContext;
 use crate::report::QueryReport;
 use crate::stages::retrieve::{ScanRequest, scan_item_shards};
 use docent_proto::internal::shard::RetrievalSource;
-use docent_steering::filter::{ItemFilter, ScanFilter};
+use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_types::query::{ItemSource, ScoredItem};
 use std::collections::BTreeMap;
 

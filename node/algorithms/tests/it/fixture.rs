@@ -5,7 +5,7 @@ mod plans;
 pub(crate) use plans::*;
 
 use bytes::Bytes;
-pub(crate) use docent_families::presets::ALGORITHMS;
+pub(crate) use docent_algorithms::presets::ALGORITHMS;
 use docent_runtime::BlockingExecutor;
 use docent_shard::context_features;
 use docent_train::{

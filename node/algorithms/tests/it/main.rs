@@ -16,7 +16,7 @@ mod sequence;
 mod settings;
 mod warm_start;
 
-use docent_families::{
+use docent_algorithms::{
     channels::gradient::{self, SamplingMassesResponse, StepPosition},
     channels::{graph as counting, ials},
     part::{self, GlobalPart},

@@ -65,10 +65,10 @@ use vectors::ItemVectors;
 /// A channel that proposes the items of a fixed list, such as an editor's choice:
 ///
 /// ```
-/// use docent_families::channels::{
+/// use docent_algorithms::channels::{
 ///     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
 /// };
-/// use docent_families::composite::{CompositeQuery, IndexedItems};
+/// use docent_algorithms::composite::{CompositeQuery, IndexedItems};
 ///
 /// struct EditorsChoice;
 ///

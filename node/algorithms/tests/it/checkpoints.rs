@@ -6,7 +6,7 @@ use crate::{
     },
     hashes, with_evaluation,
 };
-use docent_families::channels::{gradient, graph, ials};
+use docent_algorithms::channels::{gradient, graph, ials};
 use docent_train::{JobPlan, JobResult, TrainError, TrainRequest, WorkerAssignment, message::SessionKey};
 use std::sync::{
     Arc, Mutex,

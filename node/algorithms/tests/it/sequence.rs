@@ -5,7 +5,7 @@ use crate::fixture::{
 };
 use crate::{hashes, incremental::continuing};
 use bytes::Bytes;
-use docent_families::{
+use docent_algorithms::{
     channels::gradient::{GradientRequest, SequenceGlobal, SoftmaxGlobal, StepPosition},
     composite::CompositeGlobal,
     part::{self, GlobalPart},

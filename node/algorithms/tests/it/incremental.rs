@@ -6,9 +6,9 @@ use crate::{
     },
     hashes,
 };
-use docent_families::channels::{graph::GraphRequest, ials::IalsRequest};
-use docent_families::composite::CompositeGlobal;
-use docent_families::part::{CompositePart, GlobalPart, NeighbourPart};
+use docent_algorithms::channels::{graph::GraphRequest, ials::IalsRequest};
+use docent_algorithms::composite::CompositeGlobal;
+use docent_algorithms::part::{CompositePart, GlobalPart, NeighbourPart};
 use docent_placement::hash::fingerprint;
 use docent_train::{HoldoutStrategy, JobPlan, JobResult, LiveBaseline, TrainError, TrainRequest, WorkerAssignment};
 use std::collections::BTreeMap;

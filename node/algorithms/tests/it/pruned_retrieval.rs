@@ -2,7 +2,7 @@
 use crate::fixture::train_on_one_node;
 use crate::fixture::{TestDataset, TrainingFixture, blend_plan, hybrid_plan, random_assignment, with_settings};
 use crate::hashes;
-use docent_families::presets::HYBRID;
+use docent_algorithms::presets::HYBRID;
 use docent_index::{Bitmap, IndexSettings, ItemNumbering, ItemSubset, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{PartBytes, RetrievalRequest, Retriever, ServableAlgorithm, ShardItems};

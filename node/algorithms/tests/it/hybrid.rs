@@ -5,9 +5,9 @@ use crate::fixture::{
     with_settings,
 };
 use crate::hashes;
-use docent_families::composite::{CompositeBlob, CompositeRequest};
-use docent_families::presets::HYBRID;
-use docent_families::ranker::ReplayedUser;
+use docent_algorithms::composite::{CompositeBlob, CompositeRequest};
+use docent_algorithms::presets::HYBRID;
+use docent_algorithms::ranker::ReplayedUser;
 use docent_index::{IndexSettings, SearchEngineKind};
 use docent_serving::algorithm::{
     LikeBucket, PartBytes, Retriever, ServableAlgorithm, ServingModel, ShardItems, UserFeedback,

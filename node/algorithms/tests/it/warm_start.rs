@@ -6,7 +6,7 @@ use crate::{
     },
     hashes, with_evaluation,
 };
-use docent_families::channels::ials;
+use docent_algorithms::channels::ials;
 use docent_train::{JobPlan, JobResult, ParentVersion, TrainError, TrainRequest, WorkerAssignment};
 use std::{collections::BTreeMap, sync::Arc};
 

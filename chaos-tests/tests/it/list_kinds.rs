@@ -14,7 +14,7 @@ const DAY_MS: i64 = 86_400_000;
 #[test]
 fn the_guide_to_the_questions_of_a_shop_works_as_written() {
     guide::run(
-        "docs/questions.md",
+        "docs/list-kinds.md",
         &[
             ("shop", &["version 1 is live"], &["rejected:"]),
             ("together", &["1 ┆ card", r#""id":"pegs""#], &[]),

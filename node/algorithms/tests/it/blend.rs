@@ -3,9 +3,9 @@ use crate::{
     fixture::{TestDataset, TrainingFixture, blend_plan, random_assignment, train_on_one_node, with_settings},
     hashes, open_and_shuffle, with_evaluation,
 };
-use docent_families::composite::{CompositeGlobal, CompositeRequest};
-use docent_families::part::{self, CompositePart, GlobalPart};
-use docent_families::ranker::ModelRanker;
+use docent_algorithms::composite::{CompositeGlobal, CompositeRequest};
+use docent_algorithms::part::{self, CompositePart, GlobalPart};
+use docent_algorithms::ranker::ModelRanker;
 use docent_model::blend::{Blend, ChannelWeights};
 use docent_train::{
     JobPlan, TrainError, WorkerAssignment,

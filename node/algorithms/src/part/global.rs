@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// # Examples
 ///
 /// ```
-/// use docent_families::part::{GlobalPart, PartFormatError};
+/// use docent_algorithms::part::{GlobalPart, PartFormatError};
 ///
 /// #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 /// struct ExampleGlobal {

@@ -34,7 +34,8 @@ class MinimalDebianTest(unittest.TestCase):
 
     def test_an_ordinary_user_can_follow_the_readme(self):
         up = code_block("README.md", "up").strip()
-        steps = "".join(code_block("README.md", name) for name in ["data", "import", "train", "curl"])
+        steps = "".join(code_block("README.md", name) for name in ["data", "import", "train"])
+        steps += code_block("docs/guide.md", "curl")
         walk = f"cd\n{up} &\n{steps}\nkill $!\nwait $!"
         self.root.shell("useradd --create-home reader")
         as_reader = f"runuser -u reader -- bash -euo pipefail -c {shlex.quote(walk)}"

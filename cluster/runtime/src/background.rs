@@ -1,8 +1,10 @@
 //! A separate tokio runtime for low-priority async work, whose threads run at the same niceness as training. Bulk
 //! transfers run here, because on the main runtime they would delay queries.
 
+use crate::task_output::TaskOutput;
 use crate::threads::BlockingExecutor;
 use crate::traces::InSpan;
+use futures::future::BoxFuture;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -66,9 +68,14 @@ impl BackgroundRuntime {
     /// Fails if the work panicked or the runtime is shutting down.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         let Some(handle) = self.handle() else { return Ok(work.await) };
-        let task = AbortOnDropHandle::new(handle.spawn(work.in_current_span()));
-        task.await.map_err(|error| io::Error::other(format!("background task failed: {error}")))
+        let output = run_boxed(handle, Box::pin(async { TaskOutput::new(work.await) })).await?;
+        Ok(output.into_inner())
     }
+}
+
+async fn run_boxed(runtime: &Handle, work: BoxFuture<'static, TaskOutput>) -> io::Result<TaskOutput> {
+    let task = AbortOnDropHandle::new(runtime.spawn(work.in_current_span()));
+    task.await.map_err(|error| io::Error::other(format!("background task failed: {error}")))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! | [`net`] | the network trait and its TCP implementation |
 //! | [`platform`] | the clock, disk, network, executor and storage engines that a member is started with |
 //! | [`recent_alerts`] | recently reached limits and undeclared event types, for `docent status` |
+//! | [`task_output`] | results with their type erased, so that task code is compiled once |
 //! | [`tasks`] | the supervisor that spawns, counts and shuts down all tasks |
 //! | [`telemetry`] | logs and metrics |
 //! | [`threads`] | running blocking work, and lowering a thread's priority |
@@ -30,6 +31,7 @@ pub mod listener;
 pub mod net;
 pub mod platform;
 pub mod recent_alerts;
+pub mod task_output;
 pub mod tasks;
 pub mod telemetry;
 pub mod threads;

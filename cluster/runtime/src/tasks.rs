@@ -3,6 +3,7 @@
 
 use docent_types::{Error, Result};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -13,6 +14,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use tokio_util::task::TaskTracker;
+
+/// Tasks are boxed before they reach tokio, which would otherwise compile its task code again for each type of future.
+type BoxedTask = BoxFuture<'static, Result<()>>;
 
 /// The policy for a task that exits, fails or panics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +76,10 @@ impl Supervisor {
         on_exit: OnExit,
         task: impl Future<Output = Result<()>> + Send + 'static,
     ) {
+        self.spawn_boxed(runtime, name, on_exit, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, runtime: &Handle, name: &'static str, on_exit: OnExit, task: BoxedTask) {
         let supervisor = self.clone();
         self.adjust_count(name, 1);
         let supervised = async move {
@@ -91,6 +99,10 @@ impl Supervisor {
         on_exit: OnExit,
         task: impl Future<Output = Result<()>> + Send + 'static,
     ) {
+        self.spawn_cancellable_boxed(name, on_exit, Box::pin(task));
+    }
+
+    fn spawn_cancellable_boxed(&self, name: &'static str, on_exit: OnExit, task: BoxedTask) {
         let supervisor = self.clone();
         self.spawn(name, on_exit, async move {
             tokio::select! {

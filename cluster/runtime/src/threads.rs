@@ -1,5 +1,7 @@
 //! Runs blocking or long computations on separate threads, or inline in a simulation, and lowers thread priorities.
 
+use crate::task_output::{BoxedWork, TaskOutput};
+use futures::future::BoxFuture;
 use std::future::Future;
 use std::io;
 use std::num::NonZeroUsize;
@@ -22,12 +24,6 @@ pub enum BlockingExecutor {
     Inline,
 }
 
-/// Blocking work that has been handed to a thread, or has already run inline.
-enum BlockingWork<T> {
-    Spawned(tokio::task::JoinHandle<T>),
-    Finished(T),
-}
-
 impl BlockingExecutor {
     /// Starts `work` immediately and returns a future for its result. Dropping the future does not cancel the work.
     ///
@@ -37,19 +33,16 @@ impl BlockingExecutor {
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = io::Result<T>> + Send {
-        // Start the work outside the future, so that the future does not have to store the closure.
-        let work = match self {
-            BlockingExecutor::Os => BlockingWork::Spawned(tokio::task::spawn_blocking(work)),
-            BlockingExecutor::Inline => BlockingWork::Finished(work()),
-        };
-        async {
-            match work {
-                BlockingWork::Spawned(task) => {
-                    task.await.map_err(|error| io::Error::other(format!("blocking task failed: {error}")))
-                }
-                BlockingWork::Finished(output) => Ok(output),
-            }
+        let output = self.start_boxed(Box::new(|| TaskOutput::new(work())));
+        async { Ok(output.await?.into_inner()) }
+    }
+
+    fn start_boxed(self, work: BoxedWork) -> BoxFuture<'static, io::Result<TaskOutput>> {
+        if self == BlockingExecutor::Inline {
+            return Box::pin(std::future::ready(Ok(work())));
         }
+        let task = tokio::task::spawn_blocking(work);
+        Box::pin(async { task.await.map_err(|error| io::Error::other(format!("blocking task failed: {error}"))) })
     }
 
     /// Lowers the priority of the calling thread and of the threads that it starts later.
@@ -88,7 +81,21 @@ impl BlockingExecutor {
 /// Runs `work` on the calling thread. If `is_long` is true and the runtime is multi-threaded, it first moves this
 /// thread's other tasks to another thread so that they are not delayed.
 pub fn block_in_place_if<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
-    if is_long && is_multi_threaded() { tokio::task::block_in_place(work) } else { work() }
+    if is_long && is_multi_threaded() { block_in_place(work) } else { work() }
+}
+
+/// Calls [`tokio::task::block_in_place`], without compiling a type of task for each closure as that function does.
+///
+/// # Panics
+/// Panics on a single-threaded runtime.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    let mut output = None;
+    block_in_place_boxed(Box::new(|| output = Some(work())));
+    output.expect("block_in_place runs its closure before it returns")
+}
+
+fn block_in_place_boxed(work: Box<dyn FnOnce() + '_>) {
+    tokio::task::block_in_place(work);
 }
 
 fn is_multi_threaded() -> bool {

@@ -32,7 +32,7 @@ fn runtime() -> io::Result<&'static Runtime> {
 /// Waits for a future. If the caller is a task, the other tasks of its thread move to another one meanwhile.
 pub(crate) fn block_on<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let runtime = runtime()?;
-    tokio::task::block_in_place(|| runtime.block_on(future))
+    docent_runtime::threads::block_in_place(|| runtime.block_on(future))
 }
 
 /// A request that runs in the background. Dropping it cancels the request.

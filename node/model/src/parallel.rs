@@ -1,5 +1,6 @@
 //! Runs independent tasks on a given number of threads.
-use crossbeam::{channel, queue::ArrayQueue};
+use crossbeam::channel;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// See [`set_yielding`].
@@ -18,26 +19,23 @@ pub fn for_each<T: Send, S>(
     work: impl Fn(&mut S, T) + Sync,
 ) {
     let threads = threads.clamp(1, tasks.len().max(1));
+    let queue = Mutex::new(tasks.into_iter());
+    run_on_threads(threads, &|| {
+        let mut buffers = scratch();
+        loop {
+            // The lock is released at the end of this statement, before the work begins.
+            let Some(task) = queue.lock().next() else { break };
+            work(&mut buffers, task);
+            yield_if_enabled();
+        }
+    });
+}
+
+/// Runs `drain` on the calling thread and on `threads - 1` others. It is not generic, so that it is compiled once.
+fn run_on_threads(threads: usize, drain: &(dyn Fn() + Sync)) {
     if threads == 1 {
-        let mut buffers = scratch();
-        for task in tasks {
-            work(&mut buffers, task);
-            yield_if_enabled();
-        }
-        return;
+        return drain();
     }
-    let queue = ArrayQueue::new(tasks.len());
-    for task in tasks {
-        // This cannot fail, because the queue has capacity for every task.
-        let _ = queue.push(task);
-    }
-    let drain = || {
-        let mut buffers = scratch();
-        while let Some(task) = queue.pop() {
-            work(&mut buffers, task);
-            yield_if_enabled();
-        }
-    };
     let outcome = crossbeam::thread::scope(|scope| {
         for _ in 1..threads {
             scope.spawn(|_| drain());

@@ -2,6 +2,7 @@
 //! simulation they run inline instead.
 use crate::TrainError;
 use docent_runtime::BlockingExecutor;
+use docent_runtime::task_output::{BoxedWork, TaskOutput};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use tokio::sync::oneshot;
 
@@ -39,10 +40,15 @@ impl ComputeThread {
     }
 
     /// Queues `work` and waits for its result. Fails with [`TrainError::Overloaded`] if the queue is full.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, TrainError> {
+    ) -> impl Future<Output = Result<T, TrainError>> + Send {
+        let output = self.run_boxed(Box::new(|| TaskOutput::new(work())));
+        async { Ok(output.await?.into_inner()) }
+    }
+
+    async fn run_boxed(&self, work: BoxedWork) -> Result<TaskOutput, TrainError> {
         let Some(queue) = &self.queue else { return Ok(work()) };
         let (result_sender, result_receiver) = oneshot::channel();
         let task = Box::new(move || {

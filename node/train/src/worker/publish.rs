@@ -3,6 +3,7 @@ use super::session::TrainingSession;
 use crate::{PartSink, PublishedPart, SLOTS_PER_VIRTUAL_WORKER, TrainError, TrainResponse, shuffle::ItemSide};
 use bytes::Bytes;
 use docent_model::parallel;
+use docent_runtime::task_output::TaskOutput;
 use std::{
     ops::Range,
     sync::{
@@ -32,11 +33,14 @@ pub struct PublishedOutput {
 }
 
 /// A model part that is ready to be stored.
-struct EncodedPart<R> {
+struct EncodedPart {
     part: PublishedPart,
     bytes: Vec<u8>,
-    extra: R,
+    extra: TaskOutput,
 }
+
+/// Encodes the part of a virtual worker from a range of rows; see `write_parts`.
+type EncodePart<'a> = dyn Fn(u16, &Range<usize>) -> Result<(Vec<u8>, TaskOutput), TrainError> + Sync + 'a;
 
 impl TrainingSession {
     /// Asks the algorithm to write this owner's parts.
@@ -68,10 +72,18 @@ impl PartWriter {
     ///
     /// `encode(virtual_worker, rows)` returns the part's bytes and an extra value of the caller's choice. The parts are
     /// returned with their extra values, sorted by slot.
-    pub fn write_parts<R: Send>(
+    pub fn write_parts<R: Send + 'static>(
         &self,
         encode: impl Fn(u16, &Range<usize>) -> Result<(Vec<u8>, R), TrainError> + Sync,
     ) -> Result<Vec<(PublishedPart, R)>, TrainError> {
+        let parts = self.encode_and_store(&|virtual_worker, rows| {
+            let (bytes, extra) = encode(virtual_worker, rows)?;
+            Ok((bytes, TaskOutput::new(extra)))
+        })?;
+        Ok(parts.into_iter().map(|(part, extra)| (part, extra.into_inner())).collect())
+    }
+
+    fn encode_and_store(&self, encode: &EncodePart<'_>) -> Result<Vec<(PublishedPart, TaskOutput)>, TrainError> {
         let batches = parallel::map_and_consume(
             self.threads,
             MAX_CONCURRENT_WRITES,
@@ -85,7 +97,7 @@ impl PartWriter {
                     PublishedPart::from_bytes(&bytes, Some(Self::slots(*virtual_worker)), rows.len() as u64, self.node);
                 Ok(EncodedPart { part, bytes, extra })
             },
-            |encoded: &mut dyn Iterator<Item = Result<EncodedPart<R>, TrainError>>| self.store(encoded),
+            |encoded: &mut dyn Iterator<Item = Result<EncodedPart, TrainError>>| self.store(encoded),
         );
 
         let mut stored = Vec::new();
@@ -97,10 +109,10 @@ impl PartWriter {
     }
 
     /// Passes parts to the sink as they are encoded, and stops at the first one that failed to encode.
-    fn store<R>(
+    fn store(
         &self,
-        encoded: &mut dyn Iterator<Item = Result<EncodedPart<R>, TrainError>>,
-    ) -> Result<Vec<(PublishedPart, R)>, TrainError> {
+        encoded: &mut dyn Iterator<Item = Result<EncodedPart, TrainError>>,
+    ) -> Result<Vec<(PublishedPart, TaskOutput)>, TrainError> {
         let mut stored = Vec::new();
         let mut encode_error = None;
         let mut parts = encoded.map_while(|result| match result {

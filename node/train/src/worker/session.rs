@@ -161,8 +161,11 @@ impl TrainingSession {
     }
 
     /// Queues `work` on the compute thread and waits for its result.
-    pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, TrainError> {
-        self.context.compute.run(work).await
+    pub fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, TrainError>> + Send {
+        self.context.compute.run(work)
     }
 
     /// Opens this worker's users in the training snapshot.

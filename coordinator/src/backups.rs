@@ -41,7 +41,7 @@ fn due_change(
         let error = Some("the node went down or lost its backup_dir during the backup".to_owned());
         return Some(BackupActivityChange::FinishAttempt { number: attempt.number, error, now_ms });
     }
-    if metadata.shards.is_empty() || !is_attempt_due(schedule, activity, now_ms) {
+    if metadata.collection.shards.is_empty() || !is_attempt_due(schedule, activity, now_ms) {
         return None;
     }
     let node = choose_node(metadata)?;

@@ -18,7 +18,7 @@ pub(crate) fn add_problems(page: &mut GaugePage, problems: &[HealthProblem]) {
 
 /// Adds the gauges that follow from the cluster metadata.
 pub(crate) fn add_metadata(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMetadata) {
-    page.set("docent_cluster_splits", &[], metadata.shard_splits.len() as f64);
+    page.set("docent_cluster_splits", &[], metadata.collection.shard_splits.len() as f64);
     add_members(page, metadata);
     add_models(page, metadata);
     add_jobs(page, metadata);
@@ -51,8 +51,8 @@ fn add_members(page: &mut GaugePage, metadata: &ClusterMetadata) {
 }
 
 fn add_models(page: &mut GaugePage, metadata: &ClusterMetadata) {
-    page.set("docent_cluster_models", &[], metadata.models.len() as f64);
-    page.set("docent_cluster_live_version", &[], metadata.live.map_or(0, |live| live.version) as f64);
+    page.set("docent_cluster_models", &[], metadata.collection.models.len() as f64);
+    page.set("docent_cluster_live_version", &[], metadata.collection.live.map_or(0, |live| live.version) as f64);
 
     let Some(model) = metadata.live_model() else { return };
     page.set_timestamp("docent_model_trained_timestamp_seconds", &[], model.created_ms);
@@ -86,7 +86,7 @@ fn add_jobs(page: &mut GaugePage, metadata: &ClusterMetadata) {
 }
 
 fn add_schedules(page: &mut GaugePage, metadata: &ClusterMetadata) {
-    for (name, state) in &metadata.schedules {
+    for (name, state) in &metadata.collection.schedules {
         let labels = [("schedule", name.as_str())];
         let last_job = state.last_job.and_then(|id| metadata.jobs.get(&id));
         let is_failing = last_job.is_some_and(|job| has_failed(metadata, job));
@@ -113,13 +113,13 @@ fn add_purges(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMe
 }
 
 fn is_study_trial(metadata: &ClusterMetadata, job: &TrainingJob) -> bool {
-    let mut trials = metadata.studies.values().flat_map(|study| &study.trials);
+    let mut trials = metadata.collection.studies.values().flat_map(|study| &study.trials);
     trials.any(|trial| trial.job == job.id)
 }
 
 /// Returns true if the job failed, or produced a version that the nodes could not load.
 fn has_failed(metadata: &ClusterMetadata, job: &TrainingJob) -> bool {
-    let model = job.version.and_then(|version| metadata.models.get(&version));
+    let model = job.version.and_then(|version| metadata.collection.models.get(&version));
     job.state == JobState::Failed || model.is_some_and(|model| model.state == ModelState::Failed)
 }
 
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn a_version_that_cannot_be_loaded_counts_as_a_failed_job() {
         let mut metadata = metadata_with_jobs(&[JobState::Succeeded]);
-        metadata.models.get_mut(&1).unwrap().state = ModelState::Failed;
+        metadata.collection.models.get_mut(&1).unwrap().state = ModelState::Failed;
         assert_eq!(gauge(&metadata, "docent_training_last_job_failed"), Some(1.0));
     }
 
@@ -175,7 +175,7 @@ mod tests {
         let settings = TrainSettings::default();
         let schedule = TrainingSchedule { name: name.clone(), settings, every_ms: Some(60_000), after_events: None };
         let state = ScheduleState { schedule, runs: 1, since_ms: 5_000, since_events: 0, last_job: Some(1) };
-        metadata.schedules.insert(name, state);
+        metadata.collection.schedules.insert(name, state);
 
         assert_eq!(gauge(&metadata, "docent_training_schedule_failed"), Some(1.0));
         assert_eq!(gauge(&metadata, "docent_training_schedule_due_timestamp_seconds"), Some(65.0));

@@ -143,7 +143,7 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::GetTimeAndSchemaRevision => {
                 self.proposer.check_leader()?;
-                let schema_revision = self.leader_view.with_state(|state| state.metadata().schema.revision);
+                let schema_revision = self.leader_view.with_state(|state| state.metadata().collection.schema.revision);
                 Ok(CoordinatorResponse::TimeAndSchemaRevision { now_ms: self.clock.now_ms(), schema_revision })
             }
             CoordinatorRequest::ChangeScenarios(changes) => {
@@ -533,12 +533,12 @@ fn placement_command(metadata: &ClusterMetadata, change: PlacementChange) -> Res
         PlacementChange::Resume(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Active },
         PlacementChange::Remove(node) => CoordinatorCommand::SetNodeState { node, state: NodeState::Removed },
         PlacementChange::Split(target) => CoordinatorCommand::QueueSplits(target),
-        PlacementChange::Cancel(shard) if metadata.shard_splits.contains_key(&shard) => {
+        PlacementChange::Cancel(shard) if metadata.collection.shard_splits.contains_key(&shard) => {
             CoordinatorCommand::CancelSplit(shard)
         }
         PlacementChange::Cancel(shard) => CoordinatorCommand::CancelMove(shard),
         PlacementChange::Move { shard, from, to } => {
-            let placement = metadata.shards.get(&shard);
+            let placement = metadata.collection.shards.get(&shard);
             let placement =
                 placement.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no shard {shard}")))?;
             let old = placement.replicas.iter().find(|replica| replica.node == from).ok_or_else(|| {
@@ -603,7 +603,7 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
     }
 
     // A heartbeat lists everything that the node has staged, so whatever it omits has been unloaded.
-    for model in metadata.models.values() {
+    for model in metadata.collection.models.values() {
         let shards: Vec<ShardId> = model
             .staged
             .iter()
@@ -616,7 +616,7 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
     }
 
     for (version, staged_shards) in &heartbeat.staged_versions {
-        let Some(model) = metadata.models.get(version) else { continue };
+        let Some(model) = metadata.collection.models.get(version) else { continue };
         let mut shards = staged_shards.clone();
         shards.retain(|&shard| hosts_shard(metadata, node, shard) && !model.staged.contains(&(shard, node)));
         if !shards.is_empty() {
@@ -626,7 +626,7 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
 
     for (version, error) in &heartbeat.failed_versions {
         let is_recorded = state.version_rejections(*version).any(|(rejecting_node, _)| rejecting_node == node);
-        if metadata.models.contains_key(version) && !is_recorded {
+        if metadata.collection.models.contains_key(version) && !is_recorded {
             let mut error = error.clone();
             truncate_utf8(&mut error, MAX_TEXT_BYTES);
             commands.push(CoordinatorCommand::RejectVersion { node, version: *version, error });
@@ -754,7 +754,7 @@ mod tests {
     fn a_heartbeat_without_changes_adds_no_log_entry() {
         let mut log = MetadataFixture::with_nodes(2);
         let version = log.train(TrainSettings::default());
-        let shards: Vec<_> = log.state.metadata().shards.keys().copied().collect();
+        let shards: Vec<_> = log.state.metadata().collection.shards.keys().copied().collect();
         let beat = Heartbeat {
             node: NodeId(101),
             staged_versions: vec![(version, shards), (99, vec![])],
@@ -773,7 +773,7 @@ mod tests {
         for command in gone {
             log.expect_ok(command);
         }
-        assert!(log.state.metadata().models[&version].staged.is_empty());
+        assert!(log.state.metadata().collection.models[&version].staged.is_empty());
         assert_eq!(heartbeat_changes(&log.state, &restarted).unwrap(), []);
         let flood = Heartbeat { staged_versions: vec![(1, vec![]); MAX_HEARTBEAT_VERSIONS + 1], ..beat };
         assert_eq!(heartbeat_changes(&log.state, &flood).unwrap_err().kind, ErrorKind::Invalid);

@@ -194,7 +194,7 @@ impl LivenessTracker {
 
     fn observe_replicas(&mut self, metadata: &ClusterMetadata, now: Duration) {
         let incoming: BTreeSet<ReplicaId> =
-            metadata.shards.values().filter_map(|shard| Some(shard.active_move?.new.id)).collect();
+            metadata.collection.shards.values().filter_map(|shard| Some(shard.active_move?.new.id)).collect();
         self.moving_since.retain(|replica, _| incoming.contains(replica));
         for replica in incoming {
             self.moving_since.entry(replica).or_insert(now);
@@ -205,8 +205,8 @@ impl LivenessTracker {
         self.acknowledged_indexes.retain(|replica, _| existing.contains(replica));
         self.stale_replicas.retain(|replica| existing.contains(replica));
         self.lagging_replicas.retain(|replica, _| existing.contains(replica));
-        self.shard_sizes.retain(|shard, _| metadata.shards.contains_key(shard));
-        for shard in metadata.shards.keys() {
+        self.shard_sizes.retain(|shard, _| metadata.collection.shards.contains_key(shard));
+        for shard in metadata.collection.shards.keys() {
             self.update_lagging_replicas(*shard, now);
         }
     }
@@ -222,10 +222,11 @@ impl LivenessTracker {
     }
 
     fn observe_models(&mut self, metadata: &ClusterMetadata, now: Duration) {
-        let is_validated =
-            |version: &u64| metadata.models.get(version).is_some_and(|model| model.state == ModelState::Validated);
+        let is_validated = |version: &u64| {
+            metadata.collection.models.get(version).is_some_and(|model| model.state == ModelState::Validated)
+        };
         self.validated_since.retain(|version, _| is_validated(version));
-        for version in metadata.models.keys().filter(|version| is_validated(version)) {
+        for version in metadata.collection.models.keys().filter(|version| is_validated(version)) {
             self.validated_since.entry(*version).or_insert(now);
         }
     }

@@ -44,7 +44,7 @@ pub(crate) fn render_gauges(cluster: ClusterId, handler: &CoordinatorHandler) ->
     handler.leader_view.with_state_and_liveness(|state, liveness| {
         let metadata = state.metadata();
         cluster_gauges::add_metadata(&mut page, policy, metadata);
-        for shard in metadata.shards.values() {
+        for shard in metadata.collection.shards.values() {
             let name = shard.id.to_string();
             let healthy_count = problems::healthy_replica_count(policy, metadata, shard, liveness, now);
             page.set("docent_cluster_shard_replicas", &[("shard", &name)], shard.replicas.len() as f64);

@@ -29,15 +29,16 @@ pub(crate) fn due_commands(
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
-    if metadata.shards.is_empty() {
+    if metadata.collection.shards.is_empty() {
         return Vec::new();
     }
     let observed: Vec<CoordinatorCommand> =
-        metadata.shards.values().filter_map(|shard| membership_update(metadata, shard, liveness)).collect();
+        metadata.collection.shards.values().filter_map(|shard| membership_update(metadata, shard, liveness)).collect();
     if !observed.is_empty() {
         return observed;
     }
-    let cancellations = metadata.shards.values().filter(|shard| should_cancel_move(metadata, shard, liveness));
+    let cancellations =
+        metadata.collection.shards.values().filter(|shard| should_cancel_move(metadata, shard, liveness));
     let cancellations = cancellations.map(|shard| CoordinatorCommand::CancelMove(shard.id));
     let removals = metadata.nodes.values().filter(|node| node.state == NodeState::Removed);
     let removals = removals
@@ -87,8 +88,12 @@ fn moves_to_start(
     liveness: &LivenessTracker,
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
-    let in_flight =
-        metadata.shards.values().filter(|shard| counts_toward_move_limit(policy, shard, liveness, now)).count();
+    let in_flight = metadata
+        .collection
+        .shards
+        .values()
+        .filter(|shard| counts_toward_move_limit(policy, shard, liveness, now))
+        .count();
     let max_new_moves = policy.moves_in_flight_max.saturating_sub(in_flight);
 
     // Balancing is optional, so it waits for jobs, for splits, and for a node that is down and may return.
@@ -97,7 +102,8 @@ fn moves_to_start(
         .values()
         .all(|node| node.is_alive || is_excluded_from_placement(policy, metadata, liveness, now, node.id));
     let is_training = metadata.jobs.values().any(|job| job.state == JobState::Running);
-    let may_balance = policy.auto_balance && are_nodes_stable && !is_training && metadata.shard_splits.is_empty();
+    let may_balance =
+        policy.auto_balance && are_nodes_stable && !is_training && metadata.collection.shard_splits.is_empty();
 
     let mut commands = Vec::new();
     let mut started_shards = BTreeSet::new();
@@ -112,9 +118,10 @@ fn moves_to_start(
             MoveCause::Balance => may_balance,
             MoveCause::Repair => true,
             // The shard is about to be deleted, and its children are moved instead.
-            MoveCause::Drain | MoveCause::Command => !metadata.shard_splits.contains_key(&shard),
+            MoveCause::Drain | MoveCause::Command => !metadata.collection.shard_splits.contains_key(&shard),
         };
         let is_shard_ready = metadata
+            .collection
             .shards
             .get(&shard)
             .is_some_and(|placement| placement.active_move.is_none() && has_stable_leader(placement, liveness));
@@ -136,7 +143,7 @@ fn redirect_to_alive_node(metadata: &ClusterMetadata, desired: DesiredMove) -> D
     if !needs_redirect {
         return desired;
     }
-    let Some(shard) = metadata.shards.get(&planned.shard) else { return desired };
+    let Some(shard) = metadata.collection.shards.get(&planned.shard) else { return desired };
     let candidates =
         metadata.nodes.values().filter(|node| can_host(node) && !shard.is_on_node(node.id)).map(|node| node.id);
     let to = candidates.min_by_key(|node| (shards_on_node(metadata, *node).count(), *node)).unwrap_or(planned.to);
@@ -194,7 +201,7 @@ pub(crate) fn desired_moves(
         .map(|node| CandidateNode { node: node.id, zone: node.zone.clone() })
         .collect();
     let mut assignments = Vec::new();
-    for shard in metadata.shards.values() {
+    for shard in metadata.collection.shards.values() {
         let intact_replicas = shard.target_replicas().into_iter().filter(|replica| !liveness.is_lost(replica.id));
         assignments
             .push(ShardAssignment { shard: shard.id, nodes: intact_replicas.map(|replica| replica.node).collect() });
@@ -202,7 +209,7 @@ pub(crate) fn desired_moves(
 
     let mut desired = Vec::new();
     for step in moves::plan(&assignments, &candidates, replication) {
-        let Some(shard) = metadata.shards.get(&step.shard) else { continue };
+        let Some(shard) = metadata.collection.shards.get(&step.shard) else { continue };
         let replaced = match step.from {
             Some(from) => shard.replicas.iter().find(|replica| replica.node == from),
             None => shard.replicas.iter().find(|replica| liveness.is_lost(replica.id)),

@@ -91,7 +91,7 @@ fn plan_liveness_changes(
 
 fn plan_initial_placement(metadata: &ClusterMetadata) -> Option<CoordinatorCommand> {
     let expected_nodes = metadata.cluster.as_ref().map_or(0, |cluster| usize::from(cluster.expect_nodes.max(1)));
-    (metadata.shards.is_empty() && alive_nodes(metadata).count() >= expected_nodes)
+    (metadata.collection.shards.is_empty() && alive_nodes(metadata).count() >= expected_nodes)
         .then_some(CoordinatorCommand::PlaceShards)
 }
 
@@ -109,7 +109,7 @@ fn plan_scheduled_jobs(
     let is_due = move |scheduled: &&ScheduleState| {
         can_queue_scheduled_job(metadata, scheduled) && scheduled.is_due(now_ms, events)
     };
-    metadata.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
+    metadata.collection.schedules.values().filter(is_due).map(move |scheduled| CoordinatorCommand::QueueScheduledJob {
         name: scheduled.schedule.name.clone(),
         run: scheduled.runs + 1,
         now_ms,
@@ -118,7 +118,7 @@ fn plan_scheduled_jobs(
 }
 
 fn plan_study_trials(metadata: &ClusterMetadata, now_ms: i64) -> impl Iterator<Item = CoordinatorCommand> {
-    metadata.studies.values().filter_map(move |state| plan_study_step(metadata, state, now_ms))
+    metadata.collection.studies.values().filter_map(move |state| plan_study_step(metadata, state, now_ms))
 }
 
 /// Plans a study's next step: finish the trial whose job has ended, start another, or queue the job with the best
@@ -162,7 +162,7 @@ fn plan_job_assignment(
             is_retryable: true,
         });
     }
-    if !metadata.shard_splits.is_empty() || metadata.has_nodes_of_different_formats() {
+    if !metadata.collection.shard_splits.is_empty() || metadata.has_nodes_of_different_formats() {
         return None;
     }
     let is_due =
@@ -178,14 +178,18 @@ fn plan_model_rollout(
     now: Duration,
 ) -> Vec<CoordinatorCommand> {
     let metadata = state.metadata();
-    let validated = metadata.models.values().filter(|model| model.state == ModelState::Validated);
+    let validated = metadata.collection.models.values().filter(|model| model.state == ModelState::Validated);
     let staged = validated
         .filter_map(|model| plan_staging(policy, state, model, liveness.time_since_validated(model.version, now)));
     let should_activate = |model: &&RegisteredModel| {
         model.state == ModelState::Staged && model.activate && metadata.held_back_reason(model).is_none()
     };
-    let activate =
-        metadata.models.values().rfind(should_activate).map(|model| CoordinatorCommand::AutoActivate(model.version));
+    let activate = metadata
+        .collection
+        .models
+        .values()
+        .rfind(should_activate)
+        .map(|model| CoordinatorCommand::AutoActivate(model.version));
     staged.chain(activate).collect()
 }
 
@@ -200,14 +204,14 @@ fn plan_staging(
     waited: Duration,
 ) -> Option<CoordinatorCommand> {
     let metadata = state.metadata();
-    if metadata.shards.is_empty() {
+    if metadata.collection.shards.is_empty() {
         return None;
     }
     let rejections: Vec<(NodeId, &str)> = state.version_rejections(model.version).collect();
     let find_rejection = |node: NodeId| rejections.iter().find(|(other, _)| *other == node);
     let mut is_everywhere = true;
     let mut is_enough = true;
-    for shard in metadata.shards.values() {
+    for shard in metadata.collection.shards.values() {
         let min_staged = shard.replicas.len().min(2);
         let not_rejected = shard.replicas.iter().filter(|replica| find_rejection(replica.node).is_none()).count();
         if not_rejected < min_staged {

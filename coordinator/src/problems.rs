@@ -24,7 +24,7 @@ pub(crate) fn detect(
 ) -> Vec<HealthProblem> {
     let metadata = state.metadata();
     let mut problems: Vec<HealthProblem> = Vec::new();
-    for shard in metadata.shards.values() {
+    for shard in metadata.collection.shards.values() {
         problems.extend(write_availability_problem(policy, metadata, shard, liveness, now));
         problems.extend(lagging_replica_problems(policy, metadata, shard, liveness, now));
         problems.extend(slow_move_problem(policy, shard, liveness, now));
@@ -208,7 +208,7 @@ fn stalled_split_problem(
     shard: &ShardPlacement,
     liveness: &LivenessTracker,
 ) -> Option<HealthProblem> {
-    let split = metadata.shard_splits.get(&shard.id).filter(|split| split.has_started())?;
+    let split = metadata.collection.shard_splits.get(&shard.id).filter(|split| split.has_started())?;
     let is_working =
         |replica: &&ReplicaPlacement| metadata.is_node_alive(replica.node) && !liveness.is_lost(replica.id);
     let child = split
@@ -293,7 +293,7 @@ fn undeclared_types_problem(metadata: &ClusterMetadata, liveness: &LivenessTrack
     let types: Vec<String> = liveness
         .undeclared_types()
         .into_iter()
-        .filter(|name| !metadata.schema.types.contains_key(*name))
+        .filter(|name| !metadata.collection.schema.types.contains_key(*name))
         .map(|name| format!("{name:?}"))
         .collect();
     let more = match types.len().saturating_sub(MAX_LISTED_TYPES) {
@@ -321,7 +321,7 @@ fn model_problems(state: &CoordinatorState) -> impl Iterator<Item = HealthProble
         member: Some(node),
         message: format!("node {node} cannot serve live model version {live}: {reason}"),
     });
-    let newest = metadata.models.values().next_back();
+    let newest = metadata.collection.models.values().next_back();
     let held_back = newest.and_then(|model| Some((model.version, metadata.held_back_reason(model)?)));
     let held_back = held_back.map(|(version, reason)| HealthProblem {
         kind: HealthProblemKind::HeldBack,

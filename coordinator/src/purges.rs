@@ -17,7 +17,7 @@ pub(crate) fn due_command(
     now_ms: i64,
 ) -> Option<CoordinatorCommand> {
     let interval = policy.purge_interval?;
-    if metadata.shards.is_empty() {
+    if metadata.collection.shards.is_empty() {
         return None;
     }
     let Some(started_ms) = metadata.purges.started_ms else {

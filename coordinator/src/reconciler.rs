@@ -198,6 +198,7 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata) {
         CoordinatorCommand::Stage(version) => tracing::info!(version, "a model version is staged"),
         CoordinatorCommand::AutoActivate(version) => {
             let comparison = metadata
+                .collection
                 .models
                 .get(version)
                 .and_then(|model| metadata.compare_with_live(model))

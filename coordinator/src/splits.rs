@@ -22,10 +22,10 @@ pub(crate) fn splits_to_start(
     if metadata.jobs.values().any(|job| job.state == JobState::Running) {
         return Vec::new();
     }
-    let started_count = metadata.shard_splits.values().filter(|split| split.has_started()).count();
+    let started_count = metadata.collection.shard_splits.values().filter(|split| split.has_started()).count();
     let mut startable = Vec::new();
-    for (parent, split) in &metadata.shard_splits {
-        let Some(shard) = metadata.shards.get(parent) else { continue };
+    for (parent, split) in &metadata.collection.shard_splits {
+        let Some(shard) = metadata.collection.shards.get(parent) else { continue };
         if !split.has_started() && shard.active_move.is_none() && has_stable_leader(shard, liveness) {
             startable.push((split.id(), *parent));
         }
@@ -63,8 +63,9 @@ pub(crate) fn split_advice(
         Keyspace::Users => ("users", "events", "split_advice_events", policy.split_advice_events),
         Keyspace::Items => ("items", "items", "split_advice_items", policy.split_advice_items),
     };
-    let can_split =
-        |shard: &&ShardPlacement| halves(shard.slots).is_some() && !metadata.shard_splits.contains_key(&shard.id);
+    let can_split = |shard: &&ShardPlacement| {
+        halves(shard.slots).is_some() && !metadata.collection.shard_splits.contains_key(&shard.id)
+    };
     let candidates: Vec<ShardId> =
         metadata.shards_in_keyspace(keyspace).filter(can_split).map(|shard| shard.id).collect();
     let sizes = candidates.iter().filter_map(|shard| Some((liveness.shard_size(*shard)?, *shard)));
@@ -77,7 +78,7 @@ pub(crate) fn split_advice(
         count => format!(", and so do {count} other shards"),
     };
     // Ids are hashed evenly, so shards with equally many slots grow together.
-    let has_unfinished_splits = metadata.shard_splits.keys().any(|parent| parent.keyspace == keyspace);
+    let has_unfinished_splits = metadata.collection.shard_splits.keys().any(|parent| parent.keyspace == keyspace);
     let should_split_all = 2 * large.len() > candidates.len() && !has_unfinished_splits;
     let target = if should_split_all { kind.to_owned() } else { largest.to_string() };
     let message = format!(

@@ -146,16 +146,16 @@ impl EventExpiry {
     fn current_pass(&self, started_ms: i64) -> ExpiryPass {
         let metadata = self.cluster_metadata.borrow();
         ExpiryPass {
-            retention: EventRetention::from_schema(&metadata.schema),
+            retention: EventRetention::from_schema(&metadata.collection.schema),
             started_ms,
-            schema_revision: metadata.schema.revision,
+            schema_revision: metadata.collection.schema.revision,
             purge: metadata.purges.latest,
         }
     }
 }
 
 fn has_retention(metadata: &ClusterMetadata) -> bool {
-    EventRetention::from_schema(&metadata.schema).is_enabled()
+    EventRetention::from_schema(&metadata.collection.schema).is_enabled()
 }
 
 /// Returns true if the replica has applied the deletion of all events that had expired when purge `number` began.

@@ -190,5 +190,11 @@ impl EnrollmentSweeper {
 }
 
 fn unsettled_experiments(metadata: &ClusterMetadata) -> Vec<ExperimentId> {
-    metadata.experiments.values().filter(|experiment| !experiment.is_final).map(|experiment| experiment.id).collect()
+    metadata
+        .collection
+        .experiments
+        .values()
+        .filter(|experiment| !experiment.is_final)
+        .map(|experiment| experiment.id)
+        .collect()
 }

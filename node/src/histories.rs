@@ -144,14 +144,14 @@ impl HistoryReader {
 
     /// Returns the newest schema that this node knows.
     pub fn schema(&self) -> Arc<Schema> {
-        self.cluster_metadata.borrow().schema.clone()
+        self.cluster_metadata.borrow().collection.schema.clone()
     }
 
     /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.
     pub async fn wait_for_schema(&self, min_revision: u64, deadline: Deadline) -> Arc<Schema> {
         let mut cluster_metadata = self.cluster_metadata.clone();
         let schema_arrived =
-            cluster_metadata.wait_for(|cluster_metadata| cluster_metadata.schema.revision >= min_revision);
+            cluster_metadata.wait_for(|cluster_metadata| cluster_metadata.collection.schema.revision >= min_revision);
         // A timeout is acceptable: the query then uses the schema that its gateway had a moment ago.
         let _ = tokio::time::timeout(deadline.remaining().min(MAX_SCHEMA_WAIT), schema_arrived).await;
         self.schema()

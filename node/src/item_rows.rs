@@ -137,7 +137,9 @@ impl ItemRowFetcher {
         let cluster_metadata = self.cluster_metadata.borrow().clone();
         let mut by_node: BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> = BTreeMap::new();
         for (shard, ids) in remote {
-            let Some(replicas) = cluster_metadata.shards.get(shard).map(|shard| &shard.replicas) else { continue };
+            let Some(replicas) = cluster_metadata.collection.shards.get(shard).map(|shard| &shard.replicas) else {
+                continue;
+            };
             let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
             nodes.sort_by_key(|node| !cluster_metadata.is_node_alive(*node));
             if let Some(node) = nodes.get(attempt % nodes.len().max(1)) {

@@ -432,13 +432,13 @@ fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
         && a.nodes == b.nodes
         && a.admission == b.admission
         && a.coordinators == b.coordinators
-        && a.shards == b.shards
-        && a.shard_splits == b.shard_splits
+        && a.collection.shards == b.collection.shards
+        && a.collection.shard_splits == b.collection.shard_splits
         && a.purges.latest == b.purges.latest
         && a.purges.replicas == b.purges.replicas
-        && a.live == b.live
-        && a.models == b.models
-        && a.schema == b.schema
+        && a.collection.live == b.collection.live
+        && a.collection.models == b.collection.models
+        && a.collection.schema == b.collection.schema
         && a.api_keys == b.api_keys
 }
 
@@ -545,5 +545,5 @@ impl HeartbeatSender {
 }
 
 fn has_schedule_triggered_by_events(cluster_metadata: &ClusterMetadata) -> bool {
-    cluster_metadata.schedules.values().any(|state| state.schedule.after_events.is_some())
+    cluster_metadata.collection.schedules.values().any(|state| state.schedule.after_events.is_some())
 }

@@ -179,7 +179,7 @@ fn compute_preferred_leaders(cluster_metadata: &ClusterMetadata) -> BTreeMap<Sha
         .map(|node| node.id)
         .collect();
     let mut assignments = Vec::new();
-    for shard in cluster_metadata.shards.values() {
+    for shard in cluster_metadata.collection.shards.values() {
         let nodes = shard
             .replicas
             .iter()
@@ -194,7 +194,7 @@ fn compute_preferred_leaders(cluster_metadata: &ClusterMetadata) -> BTreeMap<Sha
 fn has_staged_live_model(cluster_metadata: &ClusterMetadata, shard: ShardId, node: NodeId) -> bool {
     cluster_metadata
         .serving_versions()
-        .filter_map(|version| cluster_metadata.models.get(&version))
+        .filter_map(|version| cluster_metadata.collection.models.get(&version))
         .all(|model| model.staged.contains(&(shard, node)))
 }
 
@@ -259,7 +259,7 @@ impl MembershipReconciler {
     async fn execute_next_step(&mut self, status: &GroupStatus, leader_since: Option<Instant>) -> Option<Duration> {
         let tenure = leader_since?.elapsed();
         let cluster_metadata = self.cluster_metadata.borrow_and_update().clone();
-        let shard = cluster_metadata.shards.get(&self.local_replica.shard_id)?;
+        let shard = cluster_metadata.collection.shards.get(&self.local_replica.shard_id)?;
         let is_new_replica_ready = shard
             .active_move
             .is_none_or(|replica_move| has_staged_live_model(&cluster_metadata, shard.id, replica_move.new.node));
@@ -272,7 +272,7 @@ impl MembershipReconciler {
         let result = match &step {
             ReconcileStep::Wait => return None,
             // A new leader would have to start the split's copy again.
-            ReconcileStep::BalanceLeadership(_) if cluster_metadata.shard_splits.contains_key(&shard.id) => {
+            ReconcileStep::BalanceLeadership(_) if cluster_metadata.collection.shard_splits.contains_key(&shard.id) => {
                 return None;
             }
             ReconcileStep::BalanceLeadership(_) if tenure < MIN_LEADER_TENURE => {

@@ -402,7 +402,7 @@ impl PopularityCounter {
         let lock = async { Ok(self.budget_used_until.clone().lock_owned().await) };
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
-        let schema = self.cluster_metadata.borrow().schema.clone();
+        let schema = self.cluster_metadata.borrow().collection.schema.clone();
         let layout = BucketLayout::at(self.clock.now_ms());
         let products = self.current_products(&mut budget_used_until);
         let input = CountInput {

@@ -41,7 +41,8 @@ struct RetiredCountSources {
 impl RetiredCountSources {
     fn new(metadata: &ClusterMetadata, item_replicas: &[LocalItemReplica]) -> RetiredCountSources {
         let counted = item_replicas.iter().flat_map(|local| local.items.serving.counted_user_shards());
-        let retired: BTreeSet<ShardId> = counted.filter(|shard| metadata.retired_shards.contains_key(shard)).collect();
+        let retired: BTreeSet<ShardId> =
+            counted.filter(|shard| metadata.collection.retired_shards.contains_key(shard)).collect();
         let successors = retired.iter().flat_map(|shard| metadata.successors(*shard)).collect();
         RetiredCountSources { retired, successors }
     }
@@ -107,7 +108,7 @@ impl PopularityRefresher {
         let metadata = self.gateway.routing_metadata();
         for local in &item_replicas {
             local.items.serving.advance_to(now_ms);
-            local.items.serving.set_anonymity_threshold(metadata.schema.anonymity_threshold);
+            local.items.serving.set_anonymity_threshold(metadata.collection.schema.anonymity_threshold);
         }
 
         let handover = RetiredCountSources::new(&metadata, &item_replicas);

@@ -95,7 +95,7 @@ impl ProductRefresher {
         attribute: &str,
         sources: &mut BTreeMap<ShardId, ShardSource>,
     ) {
-        sources.retain(|shard, _| metadata.shards.contains_key(shard));
+        sources.retain(|shard, _| metadata.collection.shards.contains_key(shard));
         for shard in metadata.shards_in_keyspace(Keyspace::Items) {
             sources.entry(shard.id).or_default();
         }
@@ -155,5 +155,5 @@ impl ProductRefresher {
 fn attributes_in_use(metadata: &ClusterMetadata) -> BTreeSet<&str> {
     let versions = required_versions(metadata).into_iter();
     let trained = versions.filter_map(|version| metadata.trained_product_attribute(version));
-    trained.chain(metadata.schema.product_attribute.as_deref()).collect()
+    trained.chain(metadata.collection.schema.product_attribute.as_deref()).collect()
 }

@@ -95,6 +95,7 @@ impl ReadinessMonitor {
             return Some("the cluster metadata does not list this node yet".to_owned());
         }
         let local_shards: Vec<ShardId> = cluster_metadata
+            .collection
             .shards
             .values()
             .filter(|shard| shard.is_on_node(self.node))
@@ -114,7 +115,8 @@ impl ReadinessMonitor {
         for member in cluster_metadata.nodes.values() {
             let is_predecessor = member.state == NodeState::Removed && member.name.as_ref() == Some(name);
             if is_predecessor
-                && let Some(shard) = cluster_metadata.shards.values().find(|shard| shard.is_on_node(member.id))
+                && let Some(shard) =
+                    cluster_metadata.collection.shards.values().find(|shard| shard.is_on_node(member.id))
             {
                 return Some(format!(
                     "this node replaces node {}, whose replica of shard {} has not been rebuilt yet",

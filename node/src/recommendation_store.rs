@@ -88,7 +88,7 @@ impl RecommendationExpiry {
     async fn expire_shard(&self, replica: &LocalReplica) -> Result<()> {
         let now_ms = self.clock.now_ms();
         let slots = replica.slots;
-        let schema = self.cluster_metadata.borrow().schema.clone();
+        let schema = self.cluster_metadata.borrow().collection.schema.clone();
         let before_ms = schema.recommendations.as_ref().map_or(now_ms, |settings| settings.retention_start_ms(now_ms));
         let due_users = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
             recommendation_store::users_due_for_expiry(view, &TenantId::default(), slots, before_ms, schema.revision)
@@ -112,5 +112,5 @@ impl RecommendationExpiry {
 
 /// Returns the retention period, or `None` if the store is disabled.
 fn retention_days(cluster_metadata: &ClusterMetadata) -> Option<u32> {
-    cluster_metadata.schema.recommendations.as_ref().map(|settings| settings.keep_days)
+    cluster_metadata.collection.schema.recommendations.as_ref().map(|settings| settings.keep_days)
 }

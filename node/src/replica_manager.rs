@@ -102,7 +102,7 @@ impl ReplicaManager {
         self.clean_up_deleted_replicas().await;
         loop {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
-            self.replicas.record_retired(cluster_metadata.retired_shards.keys().copied());
+            self.replicas.record_retired(cluster_metadata.collection.retired_shards.keys().copied());
 
             // Delete first, because a new replica of a shard uses the same storage as the old one.
             let are_deletions_done = self.process_pending_deletions(&cluster_metadata, &metadata_watch).await;
@@ -195,6 +195,7 @@ impl ReplicaManager {
     ) -> Result<u64> {
         let local_replica = self.replicas.get(request.shard)?;
         let shard = cluster_metadata
+            .collection
             .shards
             .get(&request.shard)
             .ok_or_else(|| internal_error("the cluster metadata has no such shard"))?;
@@ -293,7 +294,7 @@ impl ReplicaManager {
     /// Deletes the replicas of retired shards, and of the children of cancelled splits, that came back with an old copy
     /// of the data directory.
     async fn delete_former_shards(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
-        let mut shards: BTreeSet<ShardId> = cluster_metadata.retired_shards.keys().copied().collect();
+        let mut shards: BTreeSet<ShardId> = cluster_metadata.collection.retired_shards.keys().copied().collect();
         shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));
         shards.retain(|shard| cluster_metadata.hosted_shard(*shard).is_none());
         for shard in shards {
@@ -352,7 +353,7 @@ impl ReplicaManager {
         // `may_vote` marks the target of a cancelled move. Its leader may have made it a voter before learning of the
         // cancellation, and a voter must not be deleted.
         if deletion.may_vote
-            && let Some(shard) = cluster_metadata.shards.get(&deletion.shard)
+            && let Some(shard) = cluster_metadata.collection.shards.get(&deletion.shard)
             && self.tombstone(shard.id)?.is_none_or(|last_deleted_id| last_deleted_id < replica)
         {
             let placement = ReplicaPlacement { id: replica, node: self.node };

@@ -59,17 +59,17 @@ fn next_action(
     if matches!(record.phase, SplitPhase::Receiving | SplitPhase::Received) {
         // The parent's leader normally activates the children, but it may have failed just after the retirement. The
         // ids are compared, because this may be the child of a cancelled split that has not been deleted yet.
-        let has_local_parent_retired = metadata.shard_splits.iter().any(|(parent, split)| {
+        let has_local_parent_retired = metadata.collection.shard_splits.iter().any(|(parent, split)| {
             split.children.iter().any(|child| child.id == shard) && retired_split(*parent) == Some(split.id())
         });
-        let owns_slots = has_local_parent_retired || metadata.shards.contains_key(&shard);
+        let owns_slots = has_local_parent_retired || metadata.collection.shards.contains_key(&shard);
         return owns_slots.then_some(SplitAction::Propose(SplitCommand::Activate));
     }
     if !record.phase.owns_slots() {
         return None;
     }
 
-    match metadata.shard_splits.get(&shard).filter(|split| record.cancelled < Some(split.id())) {
+    match metadata.collection.shard_splits.get(&shard).filter(|split| record.cancelled < Some(split.id())) {
         Some(split) if split.state == SplitState::Running => Some(SplitAction::Attempt(Box::new(split.clone()))),
         Some(split) if split.state == SplitState::Cancelling => {
             Some(SplitAction::Propose(SplitCommand::Stop { cancelled: Some(split.id()) }))
@@ -99,7 +99,7 @@ impl SplitDriver {
         let mut busy_shards = BTreeSet::new();
         loop {
             let metadata = metadata_watch.borrow_and_update().clone();
-            let mut is_idle = metadata.shard_splits.is_empty();
+            let mut is_idle = metadata.collection.shard_splits.is_empty();
             for replica in self.replicas.all() {
                 let record = replica.split.record();
                 is_idle &= record.phase == SplitPhase::Serving;
@@ -207,8 +207,8 @@ mod tests {
         };
         let split = ShardSplit { children: [placement(1, 0, 2_048), placement(2, 2_048, 4_096)], state };
         let mut metadata = ClusterMetadata::default();
-        metadata.shards.insert(users(0), placement(0, 0, 4_096));
-        metadata.shard_splits.insert(users(0), split);
+        metadata.collection.shards.insert(users(0), placement(0, 0, 4_096));
+        metadata.collection.shard_splits.insert(users(0), split);
         metadata
     }
 

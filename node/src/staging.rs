@@ -55,7 +55,7 @@ impl ModelStager {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
             let required = required_versions(&cluster_metadata);
             for version in &required {
-                let Some(model) = cluster_metadata.models.get(version) else { continue };
+                let Some(model) = cluster_metadata.collection.models.get(version) else { continue };
                 if let Err(error) = self.stage(&cluster_metadata, model).await {
                     tracing::debug!(version, %error, "model version is not staged yet");
                     self.record_failure(*version, error, failure_counts.entry(*version).or_default());
@@ -231,6 +231,7 @@ impl ModelStager {
             return Ok(());
         }
         let referenced_parts: BTreeSet<String> = cluster_metadata
+            .collection
             .models
             .values()
             .filter(|model| required.contains(&model.version))
@@ -244,12 +245,13 @@ impl ModelStager {
 /// activation, and those of experiments.
 pub(crate) fn required_versions(cluster_metadata: &ClusterMetadata) -> BTreeSet<u64> {
     let mut required: BTreeSet<u64> = cluster_metadata
+        .collection
         .models
         .values()
         .filter(|model| matches!(model.state, ModelState::Validated | ModelState::Staged | ModelState::Live))
         .map(|model| model.version)
         .collect();
-    if let Some(live) = cluster_metadata.live {
+    if let Some(live) = cluster_metadata.collection.live {
         required.insert(live.version);
         required.extend(live.previous);
     }

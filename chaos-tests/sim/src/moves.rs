@@ -26,7 +26,7 @@ impl SimCluster {
             self.observations.push((now, shards));
         }
         let previous_moves = std::mem::take(&mut self.moves.in_progress);
-        for shard in metadata.shards.values() {
+        for shard in metadata.collection.shards.values() {
             let Some(change) = shard.active_move else { continue };
             let group = group_name(shard.id.group());
             let old = shard.replicas.iter().find(|replica| Some(replica.id) == change.old);
@@ -122,6 +122,7 @@ impl SimCluster {
         let is_activatable = |state: ModelState| matches!(state, ModelState::Staged | ModelState::Retired);
         self.moves
             .cluster_metadata
+            .collection
             .models
             .values()
             .filter(|model| is_activatable(model.state))
@@ -131,14 +132,14 @@ impl SimCluster {
 
     /// Returns true if a model version is staged and waiting for activation.
     pub fn has_staged_model(&self) -> bool {
-        self.moves.cluster_metadata.models.values().any(|model| model.state == ModelState::Staged)
+        self.moves.cluster_metadata.collection.models.values().any(|model| model.state == ModelState::Staged)
     }
 }
 
 fn observe_shards(metadata: &ClusterMetadata) -> Observation {
     let name = |shard: &ShardId| group_name(shard.group());
     Observation::Shards {
-        shards: metadata.shards.keys().map(name).collect(),
-        splitting: metadata.shard_splits.keys().map(name).collect(),
+        shards: metadata.collection.shards.keys().map(name).collect(),
+        splitting: metadata.collection.shard_splits.keys().map(name).collect(),
     }
 }

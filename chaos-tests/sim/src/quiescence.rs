@@ -17,10 +17,12 @@ impl SimCluster {
         if let Some(job) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
             return Some(format!("job {} has not finished", job.id));
         }
-        if let Some(parent) = metadata.shard_splits.keys().next() {
+        if let Some(parent) = metadata.collection.shard_splits.keys().next() {
             return Some(format!("{parent} is still being split"));
         }
-        if let Some(problem) = metadata.shards.values().find_map(|shard| self.check_fully_replicated(shard).err()) {
+        if let Some(problem) =
+            metadata.collection.shards.values().find_map(|shard| self.check_fully_replicated(shard).err())
+        {
             return Some(problem);
         }
         let replicas = self.running_replicas();

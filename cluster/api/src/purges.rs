@@ -131,7 +131,7 @@ impl ErasureReceipt {
             is_former: !metadata.is_replica_hosted(replica.shard, *id),
         });
         let removed = purges.removed_nodes.iter().filter(|(_, purged_through)| **purged_through < record.purge);
-        let models = metadata.models.values().filter(|model| model.full_run_ms <= record.erased_ms);
+        let models = metadata.collection.models.values().filter(|model| model.full_run_ms <= record.erased_ms);
 
         ErasureReceipt {
             receipt_id: id.to_string(),

@@ -34,11 +34,11 @@ impl SimilarityEvidence {
 impl ClusterMetadata {
     /// Returns what model `version` may use for similar items and reasons under the current schema.
     pub fn similarity_evidence(&self, version: u64) -> SimilarityEvidence {
-        let required = self.schema.anonymity_threshold;
+        let required = self.collection.schema.anonymity_threshold;
         if required <= NO_ANONYMITY_THRESHOLD {
             return SimilarityEvidence::All;
         }
-        match self.models.get(&version) {
+        match self.collection.models.get(&version) {
             Some(model) if model.anonymity_threshold >= required => SimilarityEvidence::FrequentPairsAndContent,
             _ => SimilarityEvidence::ContentOnly,
         }

@@ -302,12 +302,16 @@ pub struct ExperimentRef {
 impl ClusterMetadata {
     /// Iterates over the experiments that have not ended.
     pub fn running_experiments(&self) -> impl Iterator<Item = &ExperimentState> {
-        self.experiments.values().map(|experiment| &**experiment).filter(|experiment| experiment.is_running())
+        self.collection
+            .experiments
+            .values()
+            .map(|experiment| &**experiment)
+            .filter(|experiment| experiment.is_running())
     }
 
     /// Returns the experiment with this id, unless it was removed.
     pub fn experiment_by_id(&self, id: ExperimentId) -> Option<&ExperimentState> {
-        self.experiments.values().map(|experiment| &**experiment).find(|experiment| experiment.id == id)
+        self.collection.experiments.values().map(|experiment| &**experiment).find(|experiment| experiment.id == id)
     }
 
     /// Returns the experiment in which a request with this scenario takes part. Running experiments never overlap.
@@ -330,10 +334,10 @@ impl ClusterMetadata {
 
     /// Returns true if the nodes have loaded a version, so that it can serve requests.
     pub fn is_version_loaded(&self, version: u64) -> bool {
-        match self.models.get(&version).map(|model| model.state) {
+        match self.collection.models.get(&version).map(|model| model.state) {
             Some(ModelState::Live | ModelState::Staged) => true,
             Some(ModelState::Retired) => {
-                let is_rollback_target = self.live.is_some_and(|live| live.previous == Some(version));
+                let is_rollback_target = self.collection.live.is_some_and(|live| live.previous == Some(version));
                 is_rollback_target || self.experiment_versions().contains(&version)
             }
             Some(ModelState::Validated | ModelState::Failed) | None => false,

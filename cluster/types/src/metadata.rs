@@ -3,6 +3,8 @@
 //! This module holds only the data; `docent-coordinator` has the commands that change it. A watcher receives complete
 //! copies with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
 
+mod layout;
+
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::BackupState;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 
 /// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "layout::PackedMetadata", into = "layout::PackedMetadata")]
 pub struct ClusterMetadata {
     /// The index of the last coordinator log entry that was applied to this state.
     pub index: u64,
@@ -35,54 +38,61 @@ pub struct ClusterMetadata {
     pub data_key_fingerprint: Option<DataKeyFingerprint>,
     /// The cluster's format and the members' binaries.
     pub upgrade: UpgradeState,
-    /// The place for state that later formats add, as encoded values by name. The layout of this struct cannot change.
-    pub extensions: BTreeMap<String, Vec<u8>>,
     /// Coordinators, by id.
     pub coordinators: BTreeMap<NodeId, ClusterMember>,
     /// Nodes, by id.
     pub nodes: BTreeMap<NodeId, ClusterMember>,
     /// Who may join, and who may no longer connect.
     pub admission: MemberAdmission,
-    /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
-    /// authoritative.
-    pub shards: BTreeMap<ShardId, ShardPlacement>,
-    /// The model registry, by version.
-    pub models: BTreeMap<u64, RegisteredModel>,
-    /// The live version.
-    pub live: Option<ModelActivation>,
+    /// The cluster's only collection.
+    pub collection: CollectionState,
     /// Jobs, by id.
     pub jobs: BTreeMap<u64, TrainingJob>,
     /// Replicas that have left their Raft group and that their nodes must still delete.
     pub pending_deletions: BTreeMap<ReplicaId, PendingDeletion>,
-    /// Training schedules, by name.
-    pub schedules: BTreeMap<String, ScheduleState>,
-    /// Hyperparameter searches, by name.
-    pub studies: BTreeMap<String, StudyState>,
     /// Progress history of each recent job, oldest step first. Keeps the current attempt's last report for each phase
     /// and epoch.
     pub progress_history: BTreeMap<u64, Vec<ProgressSample>>,
-    /// The newest imports, by number.
-    pub imports: BTreeMap<u32, ImportEntry>,
-    /// The current schema.
-    pub schema: Arc<Schema>,
-    /// Previous schemas by revision, kept while a job still needs them.
-    pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
-    /// Scenarios (stored business rules), by name.
-    pub scenarios: BTreeMap<String, Arc<Scenario>>,
     /// The keys with which clients authenticate, including revoked and expired ones.
     pub api_keys: BTreeMap<ApiKeyId, Arc<ApiKey>>,
-    /// Experiments, running and ended, by name.
-    pub experiments: BTreeMap<String, Arc<ExperimentState>>,
     /// The id of the latest experiment, even if it was removed; 0 before the first.
     pub last_experiment_id: ExperimentId,
-    /// The shard splits that have not ended yet, by parent.
-    pub shard_splits: BTreeMap<ShardId, ShardSplit>,
-    /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
-    pub retired_shards: BTreeMap<ShardId, SlotRange>,
     /// The latest purge, and how far each replica is purged.
     pub purges: PurgeState,
     /// The backups from which this cluster descends, the nodes that write its erasure list, and its own backups.
     pub backups: BackupState,
+}
+
+/// What describes one catalog with its users and events: its shards, schema, models and rules.
+///
+/// Jobs and the counters behind ids are not part of it, because they are shared by the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CollectionState {
+    /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
+    /// authoritative.
+    pub shards: BTreeMap<ShardId, ShardPlacement>,
+    /// The shard splits that have not ended yet, by parent.
+    pub shard_splits: BTreeMap<ShardId, ShardSplit>,
+    /// The slots of the shards that splits have replaced. Model versions and snapshots may still name these shards.
+    pub retired_shards: BTreeMap<ShardId, SlotRange>,
+    /// The current schema.
+    pub schema: Arc<Schema>,
+    /// Previous schemas by revision, kept while a job still needs them.
+    pub earlier_schemas: BTreeMap<u64, Arc<Schema>>,
+    /// The newest imports, by number.
+    pub imports: BTreeMap<u32, ImportEntry>,
+    /// The model registry, by version.
+    pub models: BTreeMap<u64, RegisteredModel>,
+    /// The live version.
+    pub live: Option<ModelActivation>,
+    /// Training schedules, by name.
+    pub schedules: BTreeMap<String, ScheduleState>,
+    /// Hyperparameter searches, by name.
+    pub studies: BTreeMap<String, StudyState>,
+    /// Scenarios (stored business rules), by name.
+    pub scenarios: BTreeMap<String, Arc<Scenario>>,
+    /// Experiments, running and ended, by name.
+    pub experiments: BTreeMap<String, Arc<ExperimentState>>,
 }
 
 /// Parameters fixed at cluster creation.
@@ -353,12 +363,16 @@ impl ClusterMetadata {
     pub fn shards_in_keyspace(&self, keyspace: Keyspace) -> impl Iterator<Item = &ShardPlacement> {
         let first = ShardId { keyspace, index: 0 };
         let last = ShardId { keyspace, index: u16::MAX };
-        self.shards.range(first..=last).map(|(_, shard)| shard)
+        self.collection.shards.range(first..=last).map(|(_, shard)| shard)
     }
 
     /// Returns the schema with this revision, if it is the current one or a job still needs it.
     pub fn schema_at_revision(&self, revision: u64) -> Option<&Arc<Schema>> {
-        if self.schema.revision == revision { Some(&self.schema) } else { self.earlier_schemas.get(&revision) }
+        if self.collection.schema.revision == revision {
+            Some(&self.collection.schema)
+        } else {
+            self.collection.earlier_schemas.get(&revision)
+        }
     }
 
     /// Explains what a job is waiting for. Returns `None` if it is finished, running normally or about to start.
@@ -381,7 +395,7 @@ impl ClusterMetadata {
         }
         let running = self.jobs.values().find(|other| other.state == JobState::Running);
         if running.is_none()
-            && let Some(shard) = self.shard_splits.keys().next()
+            && let Some(shard) = self.collection.shard_splits.keys().next()
         {
             return Some(format!("shard {shard} is being split, and jobs wait for splits; see `docent shards list`"));
         }
@@ -413,13 +427,13 @@ impl ClusterMetadata {
 
     /// Returns the live model.
     pub fn live_model(&self) -> Option<&RegisteredModel> {
-        self.live.and_then(|live| self.models.get(&live.version))
+        self.collection.live.and_then(|live| self.collection.models.get(&live.version))
     }
 
     /// Returns the versions that serve queries: the live one, and those of the experiments' arms.
     pub fn serving_versions(&self) -> impl Iterator<Item = u64> + use<> {
         let mut versions: BTreeSet<u64> = self.serving_arms().filter_map(|arm| arm.version).collect();
-        versions.extend(self.live.map(|live| live.version));
+        versions.extend(self.collection.live.map(|live| live.version));
         versions.into_iter()
     }
 

@@ -31,16 +31,16 @@ pub fn product_id(item: &Item, attribute: &str) -> Option<ItemId> {
 impl ClusterMetadata {
     /// Returns the attribute by which model `version` grouped items into products when it was trained.
     pub fn trained_product_attribute(&self, version: u64) -> Option<&str> {
-        self.models.get(&version)?.product_attribute.as_deref()
+        self.collection.models.get(&version)?.product_attribute.as_deref()
     }
 
     /// Returns the attribute by which a search groups items: the schema's, or else that with which the searched or the
     /// live version was trained, because such a version cannot tell variants apart.
     pub fn served_product_attribute(&self, searched_version: Option<u64>) -> Option<&str> {
-        if let Some(attribute) = &self.schema.product_attribute {
+        if let Some(attribute) = &self.collection.schema.product_attribute {
             return Some(attribute);
         }
-        let live_version = self.live.map(|live| live.version);
+        let live_version = self.collection.live.map(|live| live.version);
         [searched_version, live_version]
             .into_iter()
             .flatten()

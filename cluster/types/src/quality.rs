@@ -224,7 +224,7 @@ impl ClusterMetadata {
         if !model.activate || !has_never_been_live(model) {
             return None;
         }
-        let Some(live) = self.live else { return model.below_baseline_reason() };
+        let Some(live) = self.collection.live else { return model.below_baseline_reason() };
         if live.version > model.version {
             return Some(format!("the newer version {} is already live", live.version));
         }
@@ -262,7 +262,7 @@ impl ClusterMetadata {
     /// Compares a version that has never been live with the live version, and any other version with its parent.
     /// Returns `None` if there is no version to compare with.
     pub fn compare_with_live(&self, model: &RegisteredModel) -> Option<QualityVerdict> {
-        let parent = model.parent.and_then(|parent| self.models.get(&parent));
+        let parent = model.parent.and_then(|parent| self.collection.models.get(&parent));
         let baseline = if has_never_been_live(model) { self.live_model() } else { parent };
         let baseline = baseline.filter(|baseline| baseline.version != model.version)?;
 
@@ -333,7 +333,7 @@ fn has_never_been_live(model: &RegisteredModel) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::{ModelActivation, ModelPart};
+    use crate::metadata::{CollectionState, ModelActivation, ModelPart};
     use crate::shard::{Keyspace, SLOTS, SlotRange};
     use crate::training::TrainSettings;
     use std::collections::BTreeMap;
@@ -400,8 +400,11 @@ mod tests {
     /// `settled` are activated automatically.
     fn catalog(settled: u64) -> ClusterMetadata {
         ClusterMetadata {
-            models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),
-            live: Some(ModelActivation { version: 5, epoch: 1, previous: None, auto_activate_above: settled }),
+            collection: CollectionState {
+                models: BTreeMap::from([(5, model(5, ModelState::Live, &measured(0.2, 1_000.0)))]),
+                live: Some(ModelActivation { version: 5, epoch: 1, previous: None, auto_activate_above: settled }),
+                ..CollectionState::default()
+            },
             ..ClusterMetadata::default()
         }
     }
@@ -446,7 +449,7 @@ mod tests {
             None,
             "a version within the live version's confidence interval should not be held back"
         );
-        assert_eq!(catalog.held_back_reason(&catalog.models[&5]), None);
+        assert_eq!(catalog.held_back_reason(&catalog.collection.models[&5]), None);
         let rolled_back_to = RegisteredModel { state: ModelState::Retired, ..worse.clone() };
         assert_eq!(
             catalog.worse_than_live_reason(&rolled_back_to),
@@ -488,7 +491,8 @@ mod tests {
         // The verdict remains available after the version has gone live.
         let mut after = catalog(0);
         let live = RegisteredModel { state: ModelState::Live, parent: Some(5), ..staged(&[]) };
-        after.live = Some(ModelActivation { version: 6, epoch: 2, previous: Some(5), auto_activate_above: 0 });
+        after.collection.live =
+            Some(ModelActivation { version: 6, epoch: 2, previous: Some(5), auto_activate_above: 0 });
         assert!(matches!(after.compare_with_live(&live), Some(QualityVerdict::Inconclusive(_))));
     }
 

@@ -13,7 +13,7 @@ impl CoordinatorState {
     /// Checks the parent that a new job names in `warm_from`, if it names one, and records it.
     pub(super) fn accept_named_parent(&self, job: &mut TrainingJob) -> Result<(), Error> {
         let Some(version) = job.settings.algorithm.warm_from() else { return Ok(()) };
-        let parent = self.metadata.models.get(&version);
+        let parent = self.metadata.collection.models.get(&version);
         let parent = parent.ok_or_else(|| not_found(format!("there is no model version {version} to start from")))?;
         if !is_stored(&self.metadata, version) {
             let message = format!(
@@ -70,7 +70,7 @@ impl CoordinatorState {
     pub(super) fn full_run_ms(&self, job: &TrainingJob) -> i64 {
         match job.settings.algorithm.warm_from() {
             // Without the parent's record the age is unknown, so the chain counts as expired.
-            Some(version) => self.metadata.models.get(&version).map_or(0, |parent| parent.full_run_ms),
+            Some(version) => self.metadata.collection.models.get(&version).map_or(0, |parent| parent.full_run_ms),
             None => job.created_ms,
         }
     }
@@ -102,9 +102,9 @@ fn set_parent(job: &mut TrainingJob, parent: &RegisteredModel) {
 
 /// Returns true if nodes keep the parts of a version.
 fn is_stored(metadata: &ClusterMetadata, version: u64) -> bool {
-    let state = metadata.models.get(&version).map(|model| model.state);
+    let state = metadata.collection.models.get(&version).map(|model| model.state);
     matches!(state, Some(ModelState::Staged | ModelState::Live))
-        || metadata.live.and_then(|live| live.previous) == Some(version)
+        || metadata.collection.live.and_then(|live| live.previous) == Some(version)
 }
 
 /// Returns the live version if a full run should be queued to replace it: its chain is too old at `now_ms`, and no full

@@ -33,7 +33,7 @@ impl CoordinatorState {
                 if self.experiment(&name)?.is_running() {
                     return Err(conflict(format!("experiment {name} is running; end it first")));
                 }
-                self.metadata_mut().experiments.remove(&name);
+                self.metadata_mut().collection.experiments.remove(&name);
                 CHANGED
             }
             ExperimentChange::Record { id, counts, point, is_final } => self.record_counts(id, counts, point, is_final),
@@ -46,7 +46,7 @@ impl CoordinatorState {
     fn start_experiment(&mut self, definition: ExperimentDefinition, now_ms: i64) -> ApplyResult {
         definition.validate()?;
         self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        if let Some(existing) = self.metadata.experiments.get(&definition.name) {
+        if let Some(existing) = self.metadata.collection.experiments.get(&definition.name) {
             if existing.is_running() && existing.definition == definition {
                 return UNCHANGED;
             }
@@ -82,7 +82,7 @@ impl CoordinatorState {
         };
         let metadata = self.metadata_mut();
         metadata.last_experiment_id = id;
-        metadata.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
+        metadata.collection.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
         self.advance_activation_epoch();
         CHANGED
     }
@@ -102,7 +102,7 @@ impl CoordinatorState {
 
     /// Checks the limits, and that no request would take part in two experiments.
     fn check_room_for(&self, definition: &ExperimentDefinition) -> Result<()> {
-        if self.metadata.experiments.len() >= MAX_EXPERIMENTS {
+        if self.metadata.collection.experiments.len() >= MAX_EXPERIMENTS {
             return Err(conflict(format!("there are {MAX_EXPERIMENTS} experiments already; remove an ended one")));
         }
         if self.metadata.running_experiments().count() >= MAX_RUNNING_EXPERIMENTS {
@@ -122,7 +122,7 @@ impl CoordinatorState {
 
     fn check_scenario_exists(&self, name: Option<&str>) -> Result<()> {
         match name {
-            Some(name) if !self.metadata.scenarios.contains_key(name) => {
+            Some(name) if !self.metadata.collection.scenarios.contains_key(name) => {
                 Err(not_found(format!("there is no scenario {name:?}")).with_field_prefix("scenario"))
             }
             _ => Ok(()),
@@ -156,7 +156,7 @@ impl CoordinatorState {
 
     /// Returns the version with which an arm that follows the schedule `name` starts.
     fn first_scheduled_version(&self, definition: &ExperimentDefinition, name: &str) -> Result<u64> {
-        let scheduled = self.metadata.schedules.get(name);
+        let scheduled = self.metadata.collection.schedules.get(name);
         let scheduled = scheduled.ok_or_else(|| not_found(format!("there is no schedule {name:?}")))?;
         check_schedule_stays_apart(definition, &scheduled.schedule)?;
         let newest_first = self.bookkeeping.version_schedules.iter().rev();
@@ -170,7 +170,7 @@ impl CoordinatorState {
     }
 
     fn can_serve_arm(&self, version: u64) -> bool {
-        let Some(model) = self.metadata.models.get(&version) else { return false };
+        let Some(model) = self.metadata.collection.models.get(&version) else { return false };
         let is_held_back = model.below_baseline_reason().is_some() || self.metadata.held_back_reason(model).is_some();
         self.metadata.is_version_loaded(version) && !is_held_back
     }
@@ -298,22 +298,32 @@ impl CoordinatorState {
 
     /// Session tokens carry the activation epoch, so a lagging node waits for the change before it serves their users.
     pub(super) fn advance_activation_epoch(&mut self) {
-        if let Some(live) = &mut self.metadata_mut().live {
+        if let Some(live) = &mut self.metadata_mut().collection.live {
             live.epoch += 1;
         }
     }
 
     fn experiment(&self, name: &str) -> Result<&ExperimentState> {
-        let experiment = self.metadata.experiments.get(name).map(Arc::as_ref);
+        let experiment = self.metadata.collection.experiments.get(name).map(Arc::as_ref);
         experiment.ok_or_else(|| not_found(format!("there is no experiment {name:?}")))
     }
 
     fn experiment_mut(&mut self, id: ExperimentId) -> Option<&mut ExperimentState> {
-        self.metadata_mut().experiments.values_mut().find(|experiment| experiment.id == id).map(Arc::make_mut)
+        self.metadata_mut()
+            .collection
+            .experiments
+            .values_mut()
+            .find(|experiment| experiment.id == id)
+            .map(Arc::make_mut)
     }
 
     fn running_experiments_mut(&mut self) -> impl Iterator<Item = &mut ExperimentState> {
-        self.metadata_mut().experiments.values_mut().filter(|experiment| experiment.is_running()).map(Arc::make_mut)
+        self.metadata_mut()
+            .collection
+            .experiments
+            .values_mut()
+            .filter(|experiment| experiment.is_running())
+            .map(Arc::make_mut)
     }
 }
 

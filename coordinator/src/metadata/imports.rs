@@ -15,10 +15,10 @@ impl CoordinatorState {
         }
         let number = import.number;
         self.bookkeeping.last_import_number = self.bookkeeping.last_import_number.max(number);
-        if self.metadata.imports.get(&number) == Some(&import) {
+        if self.metadata.collection.imports.get(&number) == Some(&import) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Import(number)));
         }
-        let imports = &mut self.metadata_mut().imports;
+        let imports = &mut self.metadata_mut().collection.imports;
         imports.insert(number, import);
         while imports.len() > MAX_IMPORTS {
             imports.pop_first();
@@ -47,7 +47,7 @@ mod tests {
         for _ in 0..MAX_IMPORTS {
             record(0).unwrap();
         }
-        let kept = &log.state.metadata().imports;
+        let kept = &log.state.metadata().collection.imports;
         assert_eq!((kept.len(), kept.keys().next()), (MAX_IMPORTS, Some(&9)));
         assert!(
             log.apply(CoordinatorCommand::RecordImport(ImportEntry::default())).is_err(),

@@ -30,7 +30,7 @@ impl CoordinatorState {
         if self.metadata.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        if self.metadata.shards.is_empty() {
+        if self.metadata.collection.shards.is_empty() {
             return Err(shards_not_placed(&self.metadata));
         }
         if !can_queue_job(&self.metadata) {
@@ -51,7 +51,7 @@ impl CoordinatorState {
             error: None,
             version: None,
             created_ms: now_ms,
-            schema_revision: self.metadata.schema.revision,
+            schema_revision: self.metadata.collection.schema.revision,
             low_cpu_shares: Default::default(),
         };
         self.accept_named_parent(&mut job)?;
@@ -75,7 +75,7 @@ impl CoordinatorState {
         {
             return Err(conflict(format!("job {} is running; job {id} has to wait", other.id)));
         }
-        if let Some((shard, _)) = self.metadata.shard_splits.iter().find(|(_, split)| split.has_started()) {
+        if let Some((shard, _)) = self.metadata.collection.shard_splits.iter().find(|(_, split)| split.has_started()) {
             return Err(conflict(format!("shard {shard} is being split; job {id} has to wait")));
         }
         if !self.metadata.nodes.contains_key(&driver) {
@@ -236,7 +236,7 @@ fn append_progress_step(history: &mut Vec<metadata::ProgressSample>, step: metad
 /// Returns true if shards are placed and the queue has room for another job.
 pub(crate) fn can_queue_job(metadata: &ClusterMetadata) -> bool {
     let waiting = metadata.jobs.values().filter(|job| job.state == JobState::Queued).count();
-    !metadata.shards.is_empty() && waiting < MAX_QUEUED_JOBS
+    !metadata.collection.shards.is_empty() && waiting < MAX_QUEUED_JOBS
 }
 
 /// Builds the error for requests that arrive before the initial placement.
@@ -301,7 +301,7 @@ mod tests {
         );
         let attempt = JobAttempt { job: 1, epoch: 1, driver };
         log.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained: trained_model(), now_ms: 0 });
-        assert_eq!(log.state.metadata().models[&1].settings.algorithm, settings_with_weight(50));
+        assert_eq!(log.state.metadata().collection.models[&1].settings.algorithm, settings_with_weight(50));
     }
 
     fn sample(phase: &str, epoch: u32) -> metadata::ProgressSample {

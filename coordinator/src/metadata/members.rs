@@ -126,7 +126,7 @@ impl CoordinatorState {
         let is_driven_by_node =
             |job: &docent_types::metadata::TrainingJob| job.state == JobState::Running && job.driver == Some(id);
         let has_staged =
-            self.metadata.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == id));
+            self.metadata.collection.models.values().any(|model| model.staged.iter().any(|(_, holder)| *holder == id));
         let is_unchanged = self.metadata.nodes.get(&id) == Some(&member)
             && !has_staged
             && self.metadata.member_build(id).is_none()
@@ -143,7 +143,7 @@ impl CoordinatorState {
         metadata.nodes.insert(id, member);
         // It may have returned to an older binary, so an upgrade cannot be finalized before its next heartbeat.
         metadata.upgrade.builds.remove(&id);
-        for model in metadata.models.values_mut() {
+        for model in metadata.collection.models.values_mut() {
             model.staged.retain(|(_, holder)| *holder != id);
         }
         for job in metadata.jobs.values_mut().filter(|job| is_driven_by_node(job)) {
@@ -175,7 +175,7 @@ impl CoordinatorState {
     /// Places the shards on the nodes that are alive, provided there are at least `expect_nodes` of them.
     pub(super) fn place_shards(&mut self, index: u64) -> ApplyResult {
         let cluster = self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        if !self.metadata.shards.is_empty() {
+        if !self.metadata.collection.shards.is_empty() {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         let alive = self.metadata.nodes.values().filter(|node| node.is_alive);
@@ -187,7 +187,7 @@ impl CoordinatorState {
         let first_replica = index << REPLICA_ID_SHIFT;
         let shards = place_shards(cluster.user_shards, cluster.item_shards, replication, &candidates, first_replica)
             .map_err(|error| Error::new(ErrorKind::Conflict, format!("no initial placement: {error}")))?;
-        self.metadata_mut().shards = shards.into_iter().map(|shard| (shard.id, shard)).collect();
+        self.metadata_mut().collection.shards = shards.into_iter().map(|shard| (shard.id, shard)).collect();
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 }

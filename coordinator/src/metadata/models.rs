@@ -40,7 +40,7 @@ impl CoordinatorState {
             parts: trained.parts,
             global: trained.global,
             metrics: trained.metrics,
-            parent: self.metadata.live.map(|live| live.version),
+            parent: self.metadata.collection.live.map(|live| live.version),
             created_ms: now_ms,
             staged: Default::default(),
             error: None,
@@ -50,11 +50,12 @@ impl CoordinatorState {
         job.version = Some(version);
         job.error = None;
         // A schedule queues its next job only after this one has finished, so this is still its last job.
-        let schedule = self.metadata.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
+        let schedule =
+            self.metadata.collection.schedules.values().find(|schedule| schedule.last_job == Some(attempt.job));
         if let Some(scheduled) = schedule {
             self.bookkeeping.version_schedules.insert(version, scheduled.schedule.name.clone());
         }
-        self.metadata_mut().models.insert(version, model);
+        self.metadata_mut().collection.models.insert(version, model);
         Ok(CommandEffect::Changed(CommandOutput::Version(version)))
     }
 
@@ -133,11 +134,11 @@ impl CoordinatorState {
 
     pub(super) fn activate(&mut self, version: u64) -> ApplyResult {
         let state = self.model(version)?.state;
-        let previous = self.metadata.live.and_then(|live| live.previous);
+        let previous = self.metadata.collection.live.and_then(|live| live.previous);
         match state {
             ModelState::Staged => Ok(self.make_live(version)),
             ModelState::Retired if self.metadata.is_version_loaded(version) => Ok(self.make_live(version)),
-            ModelState::Live => match self.metadata.live {
+            ModelState::Live => match self.metadata.collection.live {
                 Some(live) => Ok(CommandEffect::Unchanged(CommandOutput::Activated(live))),
                 None => Ok(self.make_live(version)),
             },
@@ -160,10 +161,10 @@ impl CoordinatorState {
     pub(super) fn activate_manually(&mut self, version: u64) -> ApplyResult {
         let effect = self.activate(version)?;
         let last_version = self.bookkeeping.last_version;
-        match self.metadata.live {
+        match self.metadata.collection.live {
             Some(live) if live.auto_activate_above < last_version => {
                 let chosen = ModelActivation { auto_activate_above: last_version, ..live };
-                self.metadata_mut().live = Some(chosen);
+                self.metadata_mut().collection.live = Some(chosen);
                 Ok(CommandEffect::Changed(CommandOutput::Activated(chosen)))
             }
             _ => Ok(effect),
@@ -171,7 +172,11 @@ impl CoordinatorState {
     }
 
     pub(super) fn rollback(&mut self) -> ApplyResult {
-        let live = self.metadata.live.ok_or_else(|| conflict("no version is live; there is nothing to roll back"))?;
+        let live = self
+            .metadata
+            .collection
+            .live
+            .ok_or_else(|| conflict("no version is live; there is nothing to roll back"))?;
         let previous = live.previous.ok_or_else(|| {
             conflict(format!(
                 "version {} is the first that was live; there is none before it to roll back to",
@@ -182,7 +187,7 @@ impl CoordinatorState {
     }
 
     fn make_live(&mut self, version: u64) -> CommandEffect {
-        let old_activation = self.metadata.live;
+        let old_activation = self.metadata.collection.live;
         let activation = ModelActivation {
             version,
             epoch: old_activation.map_or(1, |live| live.epoch + 1),
@@ -190,14 +195,14 @@ impl CoordinatorState {
             auto_activate_above: old_activation.map_or(0, |live| live.auto_activate_above),
         };
         let metadata = self.metadata_mut();
-        for (number, model) in &mut metadata.models {
+        for (number, model) in &mut metadata.collection.models {
             if *number == version {
                 model.state = ModelState::Live;
             } else if model.state == ModelState::Live {
                 model.state = ModelState::Retired;
             }
         }
-        metadata.live = Some(activation);
+        metadata.collection.live = Some(activation);
         CommandEffect::Changed(CommandOutput::Activated(activation))
     }
 
@@ -212,20 +217,24 @@ impl CoordinatorState {
         }
         let metadata = self.metadata_mut();
         for version in expired.to_retire {
-            if let Some(model) = metadata.models.get_mut(&version) {
+            if let Some(model) = metadata.collection.models.get_mut(&version) {
                 model.state = ModelState::Retired;
             }
         }
-        metadata.models.retain(|version, _| !expired.to_remove.contains(version));
+        metadata.collection.models.retain(|version, _| !expired.to_remove.contains(version));
         CommandEffect::Changed(CommandOutput::Done)
     }
 
     pub(super) fn model(&self, version: u64) -> Result<&RegisteredModel, Error> {
-        self.metadata.models.get(&version).ok_or_else(|| not_found(format!("there is no model version {version}")))
+        self.metadata
+            .collection
+            .models
+            .get(&version)
+            .ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
 
     pub(super) fn model_mut(&mut self, version: u64) -> Result<&mut RegisteredModel, Error> {
-        let model = self.metadata_mut().models.get_mut(&version);
+        let model = self.metadata_mut().collection.models.get_mut(&version);
         model.ok_or_else(|| not_found(format!("there is no model version {version}")))
     }
 }
@@ -256,7 +265,7 @@ enum RetentionClass {
 
 impl RetentionClass {
     fn for_model(model: &RegisteredModel, metadata: &ClusterMetadata) -> RetentionClass {
-        let mut trials = metadata.studies.values().flat_map(|study| &study.trials);
+        let mut trials = metadata.collection.studies.values().flat_map(|study| &study.trials);
         if trials.any(|trial| trial.job == model.job) {
             RetentionClass::StudyTrial
         } else if model.activate {
@@ -274,7 +283,7 @@ impl RetentionClass {
 fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u32) -> Vec<u64> {
     let mut newer_classes = Vec::new();
     let mut displaced = Vec::new();
-    for model in staged.iter().rev().filter_map(|version| metadata.models.get(version)) {
+    for model in staged.iter().rev().filter_map(|version| metadata.collection.models.get(version)) {
         let class = RetentionClass::for_model(model, metadata);
         if newer_classes.iter().filter(|newer| **newer >= class).count() >= staged_max as usize {
             displaced.push(model.version);
@@ -287,14 +296,15 @@ fn displaced_versions(metadata: &ClusterMetadata, staged: &[u64], staged_max: u3
 /// Returns the staged versions that newer ones have displaced, and the oldest records beyond `records_max`.
 pub(crate) fn expired_versions(metadata: &ClusterMetadata, staged_max: u32, records_max: u32) -> ExpiredVersions {
     let mut protected = metadata.experiment_versions();
-    protected.extend(metadata.live.and_then(|live| live.previous));
+    protected.extend(metadata.collection.live.and_then(|live| live.previous));
     if metadata.is_restore_pending() {
         // The experiments that need these versions have not been restored yet.
-        protected.extend(metadata.models.values().filter(|model| model.is_restored()).map(|model| model.version));
+        protected
+            .extend(metadata.collection.models.values().filter(|model| model.is_restored()).map(|model| model.version));
     }
     let mut staged = Vec::new();
     let mut to_remove = Vec::new();
-    for model in metadata.models.values().filter(|model| !protected.contains(&model.version)) {
+    for model in metadata.collection.models.values().filter(|model| !protected.contains(&model.version)) {
         match model.state {
             ModelState::Staged => staged.push(model.version),
             ModelState::Retired | ModelState::Failed => to_remove.push(model.version),

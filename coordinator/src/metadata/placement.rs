@@ -53,7 +53,7 @@ impl CoordinatorState {
                 replica_move.new.node
             )));
         }
-        if cause != MoveCause::Repair && self.metadata.shard_splits.contains_key(&id) {
+        if cause != MoveCause::Repair && self.metadata.collection.shard_splits.contains_key(&id) {
             return Err(conflict(format!("shard {id} is being split; wait for the split or cancel it")));
         }
         let moved = match old {
@@ -135,10 +135,10 @@ impl CoordinatorState {
             let deletion = PendingDeletion { shard: id, node: replica.node, may_vote: false };
             metadata.pending_deletions.insert(replica.id, deletion);
         }
-        for model in metadata.models.values_mut() {
+        for model in metadata.collection.models.values_mut() {
             model.staged.retain(|(shard, node)| *shard != id || placement.is_on_node(*node));
         }
-        metadata.shards.insert(id, placement);
+        metadata.collection.shards.insert(id, placement);
         if let Some(replica_move) = superseded_move {
             abort_move(metadata, id, replica_move);
         }
@@ -154,7 +154,7 @@ impl CoordinatorState {
         }
         let metadata = self.metadata_mut();
         metadata.pending_deletions.retain(|id, _| !deleted.contains(id));
-        for shard in metadata.shards.values_mut() {
+        for shard in metadata.collection.shards.values_mut() {
             shard.active_move = shard
                 .active_move
                 .filter(|replica_move| !(replica_move.is_cancelled && deleted.contains(&replica_move.new.id)));
@@ -173,14 +173,14 @@ impl CoordinatorState {
         let metadata = self.metadata_mut();
         metadata.nodes.remove(&id);
         metadata.pending_deletions.retain(|_, deletion| deletion.node != id);
-        for model in metadata.models.values_mut() {
+        for model in metadata.collection.models.values_mut() {
             model.staged.retain(|(_, holder)| *holder != id);
         }
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
     fn shard_mut(&mut self, id: ShardId) -> Result<&mut ShardPlacement, Error> {
-        self.metadata_mut().shards.get_mut(&id).ok_or_else(|| not_found(format!("there is no shard {id}")))
+        self.metadata_mut().collection.shards.get_mut(&id).ok_or_else(|| not_found(format!("there is no shard {id}")))
     }
 }
 
@@ -189,13 +189,14 @@ impl CoordinatorState {
 /// [`CoordinatorState::observe_membership`] revokes the deletion if the group promoted the replica first. A replica
 /// that is already a voter stays, in addition to the one that it was meant to replace.
 fn abort_move(metadata: &mut ClusterMetadata, id: ShardId, replica_move: ReplicaMove) {
-    if let Some(shard) = metadata.shards.get_mut(&id).filter(|shard| shard.has_replica(replica_move.new.id)) {
+    if let Some(shard) = metadata.collection.shards.get_mut(&id).filter(|shard| shard.has_replica(replica_move.new.id))
+    {
         shard.active_move = None;
         return;
     }
     let deletion = PendingDeletion { shard: id, node: replica_move.new.node, may_vote: true };
     metadata.pending_deletions.insert(replica_move.new.id, deletion);
-    if let Some(shard) = metadata.shards.get_mut(&id) {
+    if let Some(shard) = metadata.collection.shards.get_mut(&id) {
         shard.active_move = Some(ReplicaMove { is_cancelled: true, ..replica_move });
     }
     clear_cancelled_moves_to_dead_nodes(metadata);
@@ -206,7 +207,7 @@ fn abort_move(metadata: &mut ClusterMetadata, id: ShardId, replica_move: Replica
 pub(super) fn clear_cancelled_moves_to_dead_nodes(metadata: &mut ClusterMetadata) {
     let is_dead = |node: NodeId| metadata.nodes.get(&node).is_none_or(|node| !node.is_alive);
     let is_abandoned = |replica_move: &ReplicaMove| replica_move.is_cancelled && is_dead(replica_move.new.node);
-    for shard in metadata.shards.values_mut() {
+    for shard in metadata.collection.shards.values_mut() {
         shard.active_move = shard.active_move.filter(|replica_move| !is_abandoned(replica_move));
     }
 }
@@ -229,13 +230,17 @@ fn find_node(metadata: &ClusterMetadata, id: NodeId) -> Result<&ClusterMember, E
 }
 
 fn find_shard(metadata: &ClusterMetadata, id: ShardId) -> Result<&ShardPlacement, Error> {
-    metadata.shards.get(&id).ok_or_else(|| not_found(format!("there is no shard {id}; see `docent shards list`")))
+    metadata
+        .collection
+        .shards
+        .get(&id)
+        .ok_or_else(|| not_found(format!("there is no shard {id}; see `docent shards list`")))
 }
 
 /// Checks that enough other active nodes remain to hold every replica.
 fn check_drainable(metadata: &ClusterMetadata, id: NodeId) -> Result<(), Error> {
     let replication = usize::from(metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?.replication);
-    let max_replicas = metadata.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0);
+    let max_replicas = metadata.collection.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0);
     let needed = max_replicas.min(replication).max(1);
     let others = metadata
         .nodes
@@ -260,7 +265,7 @@ fn check_removable(metadata: &ClusterMetadata, node: &ClusterMember) -> Result<(
              remove it when it is empty"
         )));
     }
-    let shard_without_majority = metadata.shards.values().find(|shard| {
+    let shard_without_majority = metadata.collection.shards.values().find(|shard| {
         let survives_removal = |replica: &&ReplicaPlacement| {
             replica.node != id && metadata.nodes.get(&replica.node).is_some_and(|node| node.state != NodeState::Removed)
         };

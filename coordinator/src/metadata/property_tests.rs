@@ -113,7 +113,7 @@ impl MetadataFixture {
 
     pub(crate) fn stage_everywhere(&mut self, version: u64) {
         let nodes: Vec<NodeId> = self.state.metadata().nodes.keys().copied().collect();
-        let shards: Vec<ShardId> = self.state.metadata().shards.keys().copied().collect();
+        let shards: Vec<ShardId> = self.state.metadata().collection.shards.keys().copied().collect();
         for node in nodes {
             self.expect_ok(CoordinatorCommand::MarkStaged { node, version, shards: shards.clone() });
         }
@@ -203,12 +203,12 @@ fn shards_are_placed_once_when_enough_nodes_are_there() {
     );
     log.expect_ok(CoordinatorCommand::Join(join_command(2, 2)));
     log.expect_ok(CoordinatorCommand::PlaceShards);
-    let shards = log.state.metadata().shards.clone();
+    let shards = log.state.metadata().collection.shards.clone();
     let ids: BTreeSet<u64> = shards.values().flat_map(|s| &s.replicas).map(|r| r.id.0).collect();
     assert_eq!(ids.len(), 3 * 2, "replication should be limited to the number of nodes");
     assert_eq!(ids.first(), Some(&(log.index << 16)));
     log.expect_ok(CoordinatorCommand::PlaceShards);
-    assert_eq!(log.state.metadata().shards, shards);
+    assert_eq!(log.state.metadata().collection.shards, shards);
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn a_driver_of_an_older_attempt_is_told_to_stop() {
         .apply(CoordinatorCommand::RegisterModel { attempt: zombie, trained: trained_model(), now_ms: 0 })
         .unwrap_err();
     assert!(error.message.contains("epoch 2"), "{error}");
-    assert!(log.state.metadata().models.is_empty());
+    assert!(log.state.metadata().collection.models.is_empty());
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn a_repeated_registration_makes_one_version() {
         log.expect_ok(CoordinatorCommand::RegisterModel { attempt, trained: trained_model(), now_ms: 9 }),
         CommandOutput::Version(1)
     );
-    assert_eq!(log.state.metadata().models.len(), 1);
+    assert_eq!(log.state.metadata().collection.models.len(), 1);
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn only_a_staged_version_or_the_rollback_target_can_go_live() {
         log.expect_ok(CoordinatorCommand::AutoActivate(3)),
         CommandOutput::Activated(ModelActivation { version: 3, epoch: 5, previous: Some(2), auto_activate_above: 3 })
     );
-    let states: Vec<ModelState> = log.state.metadata().models.values().map(|m| m.state).collect();
+    let states: Vec<ModelState> = log.state.metadata().collection.models.values().map(|m| m.state).collect();
     assert_eq!(states, [ModelState::Retired, ModelState::Retired, ModelState::Live]);
 }
 
@@ -331,7 +331,7 @@ fn old_versions_expire_except_the_live_one_and_its_rollback_target() {
     log.expect_ok(CoordinatorCommand::AutoActivate(2));
     log.expect_ok(CoordinatorCommand::RetireOldVersions { staged_max: 2, records_max: 1 });
     let states: BTreeMap<u64, ModelState> =
-        log.state.metadata().models.values().map(|m| (m.version, m.state)).collect();
+        log.state.metadata().collection.models.values().map(|m| (m.version, m.state)).collect();
     let expected = [
         (1, ModelState::Retired),
         (2, ModelState::Live),
@@ -343,7 +343,7 @@ fn old_versions_expire_except_the_live_one_and_its_rollback_target() {
     assert_eq!(states, BTreeMap::from(expected));
     log.expect_ok(CoordinatorCommand::RetireOldVersions { staged_max: 2, records_max: 1 });
     assert!(
-        !log.state.metadata().models.contains_key(&3),
+        !log.state.metadata().collection.models.contains_key(&3),
         "the oldest record should be removed when the limit is exceeded"
     );
     let index = log.state.metadata().index;
@@ -356,11 +356,11 @@ fn a_node_can_stage_only_shards_that_it_hosts() {
     let mut log = MetadataFixture::with_nodes(2);
     log.expect_ok(CoordinatorCommand::Join(join_command(3, 3)));
     let version = log.train(TrainSettings::default());
-    let shards: Vec<ShardId> = log.state.metadata().shards.keys().copied().collect();
+    let shards: Vec<ShardId> = log.state.metadata().collection.shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(103), version, shards: shards.clone() });
-    assert!(log.state.metadata().models[&version].staged.is_empty());
+    assert!(log.state.metadata().collection.models[&version].staged.is_empty());
     log.expect_ok(CoordinatorCommand::MarkStaged { node: NodeId(101), version, shards });
-    assert_eq!(log.state.metadata().models[&version].staged.len(), 3);
+    assert_eq!(log.state.metadata().collection.models[&version].staged.len(), 3);
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
     log.expect_ok(CoordinatorCommand::Stage(version));
     log.expect_ok(CoordinatorCommand::AutoActivate(version));
     let holders = |log: &MetadataFixture| -> BTreeSet<NodeId> {
-        log.state.metadata().models[&version].staged.iter().map(|(_, node)| *node).collect()
+        log.state.metadata().collection.models[&version].staged.iter().map(|(_, node)| *node).collect()
     };
     log.expect_ok(CoordinatorCommand::Join(JoinCommand {
         previous_identity: Some((ClusterId(1), NodeId(101))),
@@ -382,12 +382,12 @@ fn unstaging_removes_the_node_but_the_version_stays_live() {
         BTreeSet::from([NodeId(102)]),
         "a restarted node should no longer count as having staged the version"
     );
-    let shards: Vec<ShardId> = log.state.metadata().shards.keys().copied().collect();
+    let shards: Vec<ShardId> = log.state.metadata().collection.shards.keys().copied().collect();
     log.expect_ok(CoordinatorCommand::Unstage { node: NodeId(102), version, shards: shards.clone() });
     let metadata = log.state.metadata();
     assert!(holders(&log).is_empty());
     assert_eq!(
-        (metadata.models[&version].state, metadata.live.map(|live| live.version)),
+        (metadata.collection.models[&version].state, metadata.collection.live.map(|live| live.version)),
         (ModelState::Live, Some(version))
     );
     let index = metadata.index;
@@ -544,7 +544,7 @@ proptest! {
                 }
                 (Ok(CommandOutput::Version(version)), CoordinatorCommand::RegisterModel { attempt, .. }) => {
                     prop_assert_eq!(metadata.jobs[&attempt.job].version, Some(*version));
-                    if !before.metadata().models.contains_key(version) && before.metadata().jobs[&attempt.job].version.is_none() {
+                    if !before.metadata().collection.models.contains_key(version) && before.metadata().jobs[&attempt.job].version.is_none() {
                         prop_assert!(registered.insert(*version), "a version number was assigned twice");
                     }
                 }
@@ -556,11 +556,11 @@ proptest! {
             }
             let running = metadata.jobs.values().filter(|job| job.state == JobState::Running).count();
             prop_assert!(running <= 1, "{} jobs are running at once", running);
-            let now = metadata.live.map_or(0, |live| live.epoch);
+            let now = metadata.collection.live.map_or(0, |live| live.epoch);
             prop_assert!(now == epoch || now == epoch + 1, "the activation epoch jumped from {} to {}", epoch, now);
             epoch = now;
-            let live: Vec<u64> = metadata.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
-            prop_assert_eq!(live, metadata.live.map(|live| live.version).into_iter().collect::<Vec<_>>());
+            let live: Vec<u64> = metadata.collection.models.values().filter(|m| m.state == ModelState::Live).map(|m| m.version).collect();
+            prop_assert_eq!(live, metadata.collection.live.map(|live| live.version).into_iter().collect::<Vec<_>>());
         }
     }
 

@@ -16,7 +16,7 @@ impl CoordinatorState {
 
     /// Starts a new purge even if one is running, because that one does not cover what was deleted since its start.
     pub(super) fn start_purge(&mut self, now_ms: i64) -> ApplyResult {
-        if self.metadata.shards.is_empty() {
+        if self.metadata.collection.shards.is_empty() {
             return Err(conflict("there is nothing to purge, because the cluster has no shards yet"));
         }
         let purges = &mut self.metadata_mut().purges;

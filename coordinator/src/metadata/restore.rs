@@ -37,7 +37,7 @@ impl CoordinatorState {
     /// Registers a version under its original number, so that the nodes stage it like a new one.
     fn restore_model(&mut self, model: RegisteredModel, trained_with: Option<&Schema>) -> ApplyResult {
         let version = model.version;
-        match self.metadata.models.get(&version) {
+        match self.metadata.collection.models.get(&version) {
             Some(existing) if !existing.is_restored() => {
                 return Err(conflict(format!(
                     "this cluster has trained a version {version} of its own, so that of the backup cannot be \
@@ -49,7 +49,7 @@ impl CoordinatorState {
         }
 
         // The restored schema has another revision number than it had in the original cluster.
-        let schema = &self.metadata.schema;
+        let schema = &self.metadata.collection.schema;
         let is_same_schema =
             trained_with.is_some_and(|old| **schema == (Schema { revision: schema.revision, ..old.clone() }));
         // Training sees all restored events at position 0, so only later ones count as new to this version.
@@ -70,7 +70,7 @@ impl CoordinatorState {
         }
         self.bookkeeping.last_version = self.bookkeeping.last_version.max(version);
         self.bookkeeping.version_rejections.remove(&version);
-        self.metadata_mut().models.insert(version, restored);
+        self.metadata_mut().collection.models.insert(version, restored);
         CHANGED
     }
 
@@ -79,7 +79,7 @@ impl CoordinatorState {
             let message = format!("the replicas are still loading version {}", model.version);
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        let mut restored = self.metadata.models.values().filter(|model| model.is_restored());
+        let mut restored = self.metadata.collection.models.values().filter(|model| model.is_restored());
         match restored.find(|model| model.state == ModelState::Failed) {
             Some(model) => {
                 let error = model.error.as_deref().unwrap_or("unknown");
@@ -90,7 +90,7 @@ impl CoordinatorState {
     }
 
     fn restore_experiment(&mut self, mut experiment: ExperimentState) -> ApplyResult {
-        if self.metadata.experiments.contains_key(&experiment.definition.name) {
+        if self.metadata.collection.experiments.contains_key(&experiment.definition.name) {
             return UNCHANGED;
         }
         for arm in &mut experiment.arms {
@@ -103,7 +103,7 @@ impl CoordinatorState {
             let reason = format!("it could not continue after a restore: {}", error.message);
             experiment.end = Some(ExperimentEnd { ended_ms, reason });
         }
-        self.metadata_mut().experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
+        self.metadata_mut().collection.experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
         self.advance_activation_epoch();
         CHANGED
     }
@@ -116,7 +116,7 @@ impl CoordinatorState {
     ) -> ApplyResult {
         // A version that an operator has activated during the restore stays live.
         if let Some(version) = live_version
-            && self.metadata.live.is_none()
+            && self.metadata.collection.live.is_none()
         {
             self.activate_manually(version)?;
         }
@@ -168,7 +168,7 @@ mod tests {
         target.expect_ok(CoordinatorCommand::Stage(2));
         restore(&mut target, &records[0]).unwrap();
         restore(&mut target, &records[1]).unwrap();
-        assert_eq!(target.state.metadata().live.unwrap().version, 2);
+        assert_eq!(target.state.metadata().collection.live.unwrap().version, 2);
 
         assert_eq!(target.train(TrainSettings::default()), 4, "a version number was reused");
         target.expect_ok(CoordinatorCommand::Stage(4));
@@ -176,7 +176,7 @@ mod tests {
         for record in &records {
             restore(&mut target, record).unwrap();
         }
-        assert_eq!(target.state.metadata().live.unwrap().version, 4);
+        assert_eq!(target.state.metadata().collection.live.unwrap().version, 4);
     }
 
     #[test]

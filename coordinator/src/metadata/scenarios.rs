@@ -11,7 +11,7 @@ impl CoordinatorState {
     /// Applies all changes atomically. A scenario that stays the same keeps its revision.
     pub(super) fn change_scenarios(&mut self, changes: ScenarioChanges) -> ApplyResult {
         self.metadata.cluster.as_ref().ok_or_else(not_bootstrapped)?;
-        let mut scenarios = self.metadata.scenarios.clone();
+        let mut scenarios = self.metadata.collection.scenarios.clone();
         for (name, rules) in changes {
             check_name(&name)?;
             match (scenarios.remove(&name), rules) {
@@ -27,15 +27,15 @@ impl CoordinatorState {
         if scenarios.len() > MAX_SCENARIOS {
             return Err(conflict(format!("a cluster has at most {MAX_SCENARIOS} scenarios; remove some first")));
         }
-        if scenarios == self.metadata.scenarios {
+        if scenarios == self.metadata.collection.scenarios {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
         for (name, scenario) in &scenarios {
-            if self.metadata.scenarios.get(name) != Some(scenario) {
+            if self.metadata.collection.scenarios.get(name) != Some(scenario) {
                 self.record_scenario_edit(name);
             }
         }
-        self.metadata_mut().scenarios = scenarios;
+        self.metadata_mut().collection.scenarios = scenarios;
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 }

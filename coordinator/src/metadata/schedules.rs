@@ -18,15 +18,16 @@ impl CoordinatorState {
         for experiment in self.metadata.running_experiments() {
             check_schedule_stays_apart(&experiment.definition, &schedule)?;
         }
-        let existing = self.metadata.schedules.get(&schedule.name);
+        let existing = self.metadata.collection.schedules.get(&schedule.name);
         if existing.is_some_and(|existing| existing.schedule == schedule) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Done));
         }
-        if existing.is_none() && self.metadata.schedules.len() >= MAX_SCHEDULES {
+        if existing.is_none() && self.metadata.collection.schedules.len() >= MAX_SCHEDULES {
             return Err(conflict(format!("there are {MAX_SCHEDULES} schedules already; remove one first")));
         }
         let new = ScheduleState { schedule, runs: 0, since_ms: now_ms, since_events: 0, last_job: None };
         self.metadata_mut()
+            .collection
             .schedules
             .entry(new.schedule.name.clone())
             .and_modify(|existing| existing.schedule = new.schedule.clone())
@@ -35,12 +36,12 @@ impl CoordinatorState {
     }
 
     pub(super) fn remove_schedule(&mut self, name: &str) -> ApplyResult {
-        if !self.metadata.schedules.contains_key(name) {
+        if !self.metadata.collection.schedules.contains_key(name) {
             return Err(schedule_not_found(name));
         }
         self.check_schedule_is_unused(name)?;
         self.bookkeeping.version_schedules.retain(|_, schedule| schedule != name);
-        self.metadata_mut().schedules.remove(name);
+        self.metadata_mut().collection.schedules.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -51,7 +52,7 @@ impl CoordinatorState {
         now_ms: i64,
         events: Option<u64>,
     ) -> ApplyResult {
-        let scheduled = self.metadata.schedules.get(name).ok_or_else(|| schedule_not_found(name))?;
+        let scheduled = self.metadata.collection.schedules.get(name).ok_or_else(|| schedule_not_found(name))?;
         if run != scheduled.runs + 1 {
             return Err(conflict(format!("cannot start run {run} of schedule {name}: it is out of sequence")));
         }
@@ -63,7 +64,7 @@ impl CoordinatorState {
         }
         let effect = self.queue_job(scheduled.schedule.settings.clone(), now_ms)?;
         let job = self.bookkeeping.last_job_id;
-        if let Some(scheduled) = self.metadata_mut().schedules.get_mut(name) {
+        if let Some(scheduled) = self.metadata_mut().collection.schedules.get_mut(name) {
             scheduled.runs = run;
             scheduled.since_ms = now_ms;
             scheduled.since_events = events.unwrap_or(scheduled.since_events);

@@ -14,7 +14,7 @@ impl CoordinatorState {
         if self.metadata.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        let current = &self.metadata.schema;
+        let current = &self.metadata.collection.schema;
         if **current == (Schema { revision: current.revision, ..schema.clone() }) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Revision(current.revision)));
         }
@@ -28,8 +28,8 @@ impl CoordinatorState {
         let replaced = current.clone();
         let revision = replaced.revision + 1;
         let metadata = self.metadata_mut();
-        metadata.schema = Arc::new(Schema { revision, ..schema });
-        metadata.earlier_schemas.insert(replaced.revision, replaced);
+        metadata.collection.schema = Arc::new(Schema { revision, ..schema });
+        metadata.collection.earlier_schemas.insert(replaced.revision, replaced);
         remove_unused_schemas(metadata);
         Ok(CommandEffect::Changed(CommandOutput::Revision(revision)))
     }
@@ -39,7 +39,7 @@ impl CoordinatorState {
 fn remove_unused_schemas(metadata: &mut ClusterMetadata) {
     let is_unfinished = |job: &&TrainingJob| !job.state.is_finished();
     let used: BTreeSet<u64> = metadata.jobs.values().filter(is_unfinished).map(|job| job.schema_revision).collect();
-    metadata.earlier_schemas.retain(|revision, _| used.contains(revision));
+    metadata.collection.earlier_schemas.retain(|revision, _| used.contains(revision));
 }
 
 #[cfg(test)]
@@ -52,7 +52,7 @@ mod tests {
 
     /// Adds an event type to the schema, expecting it to have the given revision.
     fn declare(log: &mut MetadataFixture, name: &str, revision: u64) -> CoordinatorOutcome {
-        let mut schema = Schema { revision, ..Schema::clone(&log.state.metadata().schema) };
+        let mut schema = Schema { revision, ..Schema::clone(&log.state.metadata().collection.schema) };
         schema.types.insert(name.to_owned(), EventType::new(FeedbackKind::Positive, HidePolicy::Always));
         log.apply(CoordinatorCommand::SetSchema(schema))
     }
@@ -68,14 +68,14 @@ mod tests {
         declare(&mut log, "sniff", 1).unwrap();
         assert_eq!(log.state.metadata().index, index, "retrying a change that was already applied should succeed");
         declare(&mut log, "lick", 2).unwrap();
-        assert_eq!(log.state.metadata().schema.revision, 3);
+        assert_eq!(log.state.metadata().collection.schema.revision, 3);
     }
 
     #[test]
     fn a_job_keeps_the_schema_with_which_it_was_queued_until_it_is_over() {
         let mut log = MetadataFixture::with_nodes(2);
         log.expect_ok(CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 0 });
-        let first = log.state.metadata().schema.clone();
+        let first = log.state.metadata().collection.schema.clone();
         declare(&mut log, "sniff", 1).unwrap();
         declare(&mut log, "lick", 2).unwrap();
         let metadata = log.state.metadata();
@@ -83,6 +83,6 @@ mod tests {
         assert_eq!(metadata.schema_at_revision(2), None, "a schema revision that no job uses should be dropped");
         log.expect_ok(CoordinatorCommand::CancelJob(1));
         declare(&mut log, "bite", 3).unwrap();
-        assert!(log.state.metadata().earlier_schemas.is_empty());
+        assert!(log.state.metadata().collection.earlier_schemas.is_empty());
     }
 }

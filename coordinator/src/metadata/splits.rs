@@ -34,7 +34,7 @@ impl CoordinatorState {
             });
             let split = ShardSplit { children, state: SplitState::Queued };
             statuses.push(split.status(parent, None));
-            self.metadata_mut().shard_splits.insert(parent, split);
+            self.metadata_mut().collection.shard_splits.insert(parent, split);
         }
         self.bookkeeping.last_shard_indexes.insert(keyspace, last_index);
         Ok(CommandEffect::Changed(CommandOutput::Splits(statuses)))
@@ -46,13 +46,13 @@ impl CoordinatorState {
         if let Some(job) = self.metadata.jobs.values().find(|job| job.state == JobState::Running) {
             return Err(conflict(format!("job {} is running; the split of shard {parent} has to wait", job.id)));
         }
-        let is_queued = self.metadata.shard_splits.get(&parent).is_some_and(|split| !split.has_started());
-        let Some(placement) = self.metadata.shards.get(&parent).filter(|_| is_queued).cloned() else {
+        let is_queued = self.metadata.collection.shard_splits.get(&parent).is_some_and(|split| !split.has_started());
+        let Some(placement) = self.metadata.collection.shards.get(&parent).filter(|_| is_queued).cloned() else {
             return Err(conflict(format!("shard {parent} has no queued split")));
         };
 
         let mut replica_ids = (index << REPLICA_ID_SHIFT..).map(ReplicaId);
-        if let Some(split) = self.metadata_mut().shard_splits.get_mut(&parent) {
+        if let Some(split) = self.metadata_mut().collection.shard_splits.get_mut(&parent) {
             split.state = SplitState::Running;
             for child in &mut split.children {
                 let replicas = placement.replicas.iter().zip(&mut replica_ids);
@@ -64,11 +64,11 @@ impl CoordinatorState {
 
     /// Drops a queued split, or asks the parent to give up one that has started.
     pub(super) fn cancel_split(&mut self, parent: ShardId) -> ApplyResult {
-        let Some(split) = self.metadata.shard_splits.get(&parent) else {
+        let Some(split) = self.metadata.collection.shard_splits.get(&parent) else {
             return Err(conflict(format!("shard {parent} is not being split; there is nothing to cancel")));
         };
         let has_started = split.has_started();
-        let splits = &mut self.metadata_mut().shard_splits;
+        let splits = &mut self.metadata_mut().collection.shard_splits;
         if !has_started {
             splits.remove(&parent);
         } else if let Some(split) = splits.get_mut(&parent) {
@@ -95,7 +95,7 @@ impl CoordinatorState {
             return CommandEffect::Unchanged(CommandOutput::Done);
         }
         let metadata = self.metadata_mut();
-        for child in metadata.shard_splits.remove(&parent).into_iter().flat_map(|split| split.children) {
+        for child in metadata.collection.shard_splits.remove(&parent).into_iter().flat_map(|split| split.children) {
             delete_replicas(metadata, &child);
         }
         CommandEffect::Changed(CommandOutput::Done)
@@ -104,7 +104,7 @@ impl CoordinatorState {
 
 /// Returns true if `id` is the unfinished split of `parent`.
 pub(crate) fn has_split(metadata: &ClusterMetadata, parent: ShardId, id: SplitId) -> bool {
-    metadata.shard_splits.get(&parent).is_some_and(|split| split.id() == id)
+    metadata.collection.shard_splits.get(&parent).is_some_and(|split| split.id() == id)
 }
 
 /// Marks all replicas of a shard that no longer exists for deletion.
@@ -113,21 +113,21 @@ fn delete_replicas(metadata: &mut ClusterMetadata, shard: &ShardPlacement) {
         let deletion = PendingDeletion { shard: shard.id, node: replica.node, may_vote: false };
         metadata.pending_deletions.insert(replica.id, deletion);
     }
-    for model in metadata.models.values_mut() {
+    for model in metadata.collection.models.values_mut() {
         model.staged.retain(|(staged_shard, _)| *staged_shard != shard.id);
     }
 }
 
 /// Returns the slots of a shard's future children, or the reason why it cannot be split.
 fn splittable_halves(metadata: &ClusterMetadata, id: ShardId) -> Result<[SlotRange; 2], Error> {
-    if metadata.retired_shards.contains_key(&id) {
+    if metadata.collection.retired_shards.contains_key(&id) {
         let successors: Vec<String> = metadata.successors(id).iter().map(ToString::to_string).collect();
         return Err(conflict(format!("shard {id} has been split already, into {}", successors.join(", "))));
     }
-    let Some(shard) = metadata.shards.get(&id) else {
+    let Some(shard) = metadata.collection.shards.get(&id) else {
         return Err(not_found(format!("there is no shard {id}; see `docent shards list`")));
     };
-    if metadata.shard_splits.contains_key(&id) {
+    if metadata.collection.shard_splits.contains_key(&id) {
         return Err(conflict(format!("shard {id} is being split already; see `docent shards list`")));
     }
     halves(shard.slots).ok_or_else(|| {
@@ -137,11 +137,11 @@ fn splittable_halves(metadata: &ClusterMetadata, id: ShardId) -> Result<[SlotRan
 
 /// Returns every shard of a keyspace that can be split, with the slots of its future children, in slot order.
 fn splittable_shards(metadata: &ClusterMetadata, keyspace: Keyspace) -> Result<Vec<(ShardId, [SlotRange; 2])>, Error> {
-    if metadata.shards.is_empty() {
+    if metadata.collection.shards.is_empty() {
         return Err(super::jobs::shards_not_placed(metadata));
     }
     // Otherwise a command that is repeated by mistake would split the new shards again.
-    if let Some(parent) = metadata.shard_splits.keys().find(|parent| parent.keyspace == keyspace) {
+    if let Some(parent) = metadata.collection.shard_splits.keys().find(|parent| parent.keyspace == keyspace) {
         return Err(conflict(format!(
             "shard {parent} is being split already; wait until `docent shards list` shows no splits"
         )));

@@ -12,7 +12,7 @@ impl CoordinatorState {
         if self.metadata.cluster.is_none() {
             return Err(not_bootstrapped());
         }
-        match self.metadata.studies.get(&study.name) {
+        match self.metadata.collection.studies.get(&study.name) {
             // This is a retry after a lost response.
             Some(existing) if existing.study == study => return Ok(CommandEffect::Unchanged(CommandOutput::Done)),
             Some(_) => {
@@ -21,13 +21,13 @@ impl CoordinatorState {
                     study.name
                 )));
             }
-            None if self.metadata.studies.len() >= MAX_STUDIES => {
+            None if self.metadata.collection.studies.len() >= MAX_STUDIES => {
                 return Err(conflict(format!("there are {MAX_STUDIES} studies already; remove one first")));
             }
             None => {}
         }
         let state = StudyState { trials: Vec::new(), best_job: None, created_ms: now_ms, study };
-        self.metadata_mut().studies.insert(state.study.name.clone(), state);
+        self.metadata_mut().collection.studies.insert(state.study.name.clone(), state);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -38,7 +38,7 @@ impl CoordinatorState {
         {
             self.cancel_job(job)?;
         }
-        self.metadata_mut().studies.remove(name);
+        self.metadata_mut().collection.studies.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
@@ -56,7 +56,7 @@ impl CoordinatorState {
         let settings = if is_best { settings } else { TrainSettings { refit: false, activate: false, ..settings } };
         let effect = self.queue_job(settings, now_ms)?;
         let job = self.bookkeeping.last_job_id;
-        if let Some(state) = self.metadata_mut().studies.get_mut(name) {
+        if let Some(state) = self.metadata_mut().collection.studies.get_mut(name) {
             if is_best {
                 state.best_job = Some(job);
             } else {
@@ -73,10 +73,11 @@ impl CoordinatorState {
         if !is_job_finished(&self.metadata, existing.job) {
             return Err(conflict(format!("job {} of study {name} has not finished", existing.job)));
         }
-        let model = self.metadata.jobs.get(&existing.job).and_then(|job| self.metadata.models.get(&job.version?));
+        let model =
+            self.metadata.jobs.get(&existing.job).and_then(|job| self.metadata.collection.models.get(&job.version?));
         let score = model.and_then(|model| model.metrics.get(&state.study.metric).copied());
         if let Some(trial) =
-            self.metadata_mut().studies.get_mut(name).and_then(|state| state.trials.get_mut(trial as usize))
+            self.metadata_mut().collection.studies.get_mut(name).and_then(|state| state.trials.get_mut(trial as usize))
         {
             trial.is_finished = true;
             trial.score = score;
@@ -85,7 +86,7 @@ impl CoordinatorState {
     }
 
     fn study(&self, name: &str) -> Result<&StudyState, Error> {
-        self.metadata.studies.get(name).ok_or_else(|| not_found(format!("there is no study {name:?}")))
+        self.metadata.collection.studies.get(name).ok_or_else(|| not_found(format!("there is no study {name:?}")))
     }
 }
 

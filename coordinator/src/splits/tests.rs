@@ -23,7 +23,7 @@ fn with_stable_leaders(metadata: &ClusterMetadata) -> LivenessTracker {
         }
     };
     let mut liveness = LivenessTracker::default();
-    liveness.record_replica_reports(NodeId(101), metadata.shards.values().map(report).collect());
+    liveness.record_replica_reports(NodeId(101), metadata.collection.shards.values().map(report).collect());
     liveness
 }
 
@@ -33,7 +33,7 @@ fn startable(log: &MetadataFixture) -> Vec<CoordinatorCommand> {
 
 /// Reports for `parent`, and applies the resulting command.
 fn report(log: &mut MetadataFixture, parent: ShardId, report: fn(docent_types::split::SplitId) -> SplitReport) {
-    let report = report(log.state.metadata().shard_splits[&parent].id());
+    let report = report(log.state.metadata().collection.shard_splits[&parent].id());
     let command = command_for_report(log.state.metadata(), parent, report).unwrap();
     log.expect_ok(command);
     assert!(command_for_report(log.state.metadata(), parent, report).is_none(), "a repeated report should do nothing");
@@ -68,9 +68,14 @@ fn a_cancelled_split_deletes_its_children_unless_the_parent_has_retired_first() 
         report(&mut log, PARENT, if has_retired { SplitReport::Retired } else { SplitReport::Cancelled });
 
         let metadata = log.state.metadata();
-        assert_eq!(metadata.shards.contains_key(&PARENT), !has_retired);
+        assert_eq!(metadata.collection.shards.contains_key(&PARENT), !has_retired);
         assert_eq!(metadata.pending_deletions.len(), if has_retired { 3 } else { 6 });
-        assert!(metadata.pending_deletions.values().all(|deletion| !metadata.shards.contains_key(&deletion.shard)));
+        assert!(
+            metadata
+                .pending_deletions
+                .values()
+                .all(|deletion| !metadata.collection.shards.contains_key(&deletion.shard))
+        );
     }
 }
 

@@ -62,7 +62,7 @@ impl Gateway {
 
     async fn collect_admitted(&self, body: &[u8], kind: BodyKind) -> Result<CollectorResponse> {
         let view = self.metadata_view()?;
-        let schema = &view.cluster_metadata.schema;
+        let schema = &view.cluster_metadata.collection.schema;
         let caller = self.collector_caller();
         let now_ms = self.inner.clock.now_ms();
         let is_long = body.len() > MAX_INLINE_DECODE_BYTES;

@@ -264,12 +264,15 @@ impl Gateway {
             .unwrap_or(0);
         if session_epoch > view.activation_epoch() {
             let has_activation =
-                |metadata: &ClusterMetadata| metadata.live.is_some_and(|live| live.epoch >= session_epoch);
+                |metadata: &ClusterMetadata| metadata.collection.live.is_some_and(|live| live.epoch >= session_epoch);
             self.wait_for_metadata(session_wait(deadline), has_activation).await;
         }
 
         let has_scenarios = |metadata: &ClusterMetadata| {
-            requests.iter().flat_map(|request| &request.scenario).all(|name| metadata.scenarios.contains_key(name))
+            requests
+                .iter()
+                .flat_map(|request| &request.scenario)
+                .all(|name| metadata.collection.scenarios.contains_key(name))
         };
         if !has_scenarios(&view.cluster_metadata) {
             self.wait_for_metadata(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;

@@ -107,8 +107,10 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let scenario_names = scenario_names(request, assignment);
         let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
         let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
-        let mut rules = compile_rules(request, &scenarios, &metadata.schema, now_ms)?;
-        rules.replace_user_ids(&metadata.schema.attributes.items, |named| backend.pseudonymize_owner(named))?;
+        let mut rules = compile_rules(request, &scenarios, &metadata.collection.schema, now_ms)?;
+        rules.replace_user_ids(&metadata.collection.schema.attributes.items, |named| {
+            backend.pseudonymize_owner(named)
+        })?;
 
         let scenario_revision = scenario.map_or(0, |(_, revision)| revision);
         let mut cursor = request.cursor.as_deref().map(PageCursor::parse).transpose()?.unwrap_or_default();
@@ -185,7 +187,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     /// Returns the model version that serves the request, or 0 if there is none.
     pub(crate) fn model_version(&self) -> u64 {
         let of_arm = self.assignment.and_then(ArmAssignment::model_version);
-        let live = self.backend.metadata().live.map(|live| live.version);
+        let live = self.backend.metadata().collection.live.map(|live| live.version);
         self.fixed_version.or(of_arm).or(live).unwrap_or(0)
     }
 
@@ -228,7 +230,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     }
 
     pub(crate) fn schema(&self) -> &Schema {
-        &self.backend.metadata().schema
+        &self.backend.metadata().collection.schema
     }
 
     /// Returns the number of items on earlier pages.

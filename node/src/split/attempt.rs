@@ -176,7 +176,7 @@ impl SplitAttempt<'_> {
 
     fn ensure_still_wanted(&self) -> Result<()> {
         let metadata = self.driver.cluster_metadata.borrow().clone();
-        let current = metadata.shard_splits.get(&self.replica.shard_id);
+        let current = metadata.collection.shard_splits.get(&self.replica.shard_id);
         if !current.is_some_and(|split| split.id() == self.split.id() && split.state == SplitState::Running) {
             return Err(Error::new(ErrorKind::Conflict, "the split was cancelled"));
         }
@@ -265,7 +265,11 @@ impl SplitAttempt<'_> {
 fn versions_to_load(metadata: &ClusterMetadata, parent: ShardId) -> Vec<u64> {
     let mut versions = required_versions(metadata);
     versions.retain(|version| {
-        metadata.models.get(version).is_some_and(|model| model.staged.iter().any(|(shard, _)| *shard == parent))
+        metadata
+            .collection
+            .models
+            .get(version)
+            .is_some_and(|model| model.staged.iter().any(|(shard, _)| *shard == parent))
     });
     versions.extend(metadata.serving_versions());
     versions.into_iter().collect()

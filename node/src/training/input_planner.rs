@@ -120,7 +120,7 @@ impl InputPlanner<'_> {
 
         // The pins of a shard that has been split since are of no use.
         let cluster_metadata = self.current_metadata();
-        pin_counts.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
+        pin_counts.retain(|shard, _| cluster_metadata.collection.shards.contains_key(shard));
         let mut snapshot = SnapshotHolders::new();
         for (shard, counts) in pin_counts {
             if let Some((index, _)) = counts.into_iter().max_by_key(|(index, count)| (*count, *index)) {
@@ -130,6 +130,7 @@ impl InputPlanner<'_> {
         let holders = self.pin_on_replicas(&snapshot).await;
         let is_complete = self
             .current_metadata()
+            .collection
             .shards
             .keys()
             .all(|id| holders.get(id).is_some_and(|shard| !shard.nodes.is_empty()));
@@ -154,8 +155,8 @@ impl InputPlanner<'_> {
             }
 
             let cluster_metadata = self.current_metadata();
-            let missing_shard = cluster_metadata.shards.keys().find(|shard| !leaders.contains_key(shard));
-            if missing_shard.is_none() && !cluster_metadata.shards.is_empty() {
+            let missing_shard = cluster_metadata.collection.shards.keys().find(|shard| !leaders.contains_key(shard));
+            if missing_shard.is_none() && !cluster_metadata.collection.shards.is_empty() {
                 return Ok(leaders);
             }
             if deadline.has_passed() {

@@ -331,7 +331,7 @@ fn job_schema(cluster_metadata: &ClusterMetadata, job: &TrainingJob) -> Result<A
 fn parent_version(cluster_metadata: &ClusterMetadata, algorithm: &AlgorithmSettings) -> Result<Option<ParentVersion>> {
     let Some(version) = algorithm.warm_from() else { return Ok(None) };
     // The error is retryable, because the next attempt then trains from scratch.
-    let model = cluster_metadata.models.get(&version).ok_or_else(|| {
+    let model = cluster_metadata.collection.models.get(&version).ok_or_else(|| {
         Error::new(ErrorKind::NotFound, format!("version {version}, from which the job continues, no longer exists"))
     })?;
     // If it is not known which events the version has seen, none counts as new.

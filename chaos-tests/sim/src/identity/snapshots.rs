@@ -98,7 +98,7 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let mut cipher = PseudonymKey::new(gateway.data_key()).cipher();
     let mut contents = SnapshotContents::default();
     let backup_key = BackupKey::new(gateway.data_key());
-    for placement in metadata.shards.values().filter(|shard| shard.id.keyspace == Keyspace::Users) {
+    for placement in metadata.collection.shards.values().filter(|shard| shard.id.keyspace == Keyspace::Users) {
         let shard = placement.id;
         let pages: Vec<ShardStatePage> =
             gateway.backup_shard(BACKUP_ID, shard, Some(snapshot.clone())).await?.try_collect().await?;

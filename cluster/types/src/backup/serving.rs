@@ -43,16 +43,16 @@ impl ClusterMetadata {
     /// Returns the serving state at `now_ms`, in the order in which it must be restored.
     pub fn serving_records(&self, now_ms: i64) -> Vec<ServingRecord> {
         let mut records = Vec::new();
-        for model in self.serving_versions().filter_map(|version| self.models.get(&version)) {
+        for model in self.serving_versions().filter_map(|version| self.collection.models.get(&version)) {
             let schema = self.schema_at_revision(model.schema_revision).map(|schema| Box::new(Schema::clone(schema)));
             records.push(ServingRecord::Model { model: Box::new(model.clone()), schema });
         }
-        for experiment in self.experiments.values() {
+        for experiment in self.collection.experiments.values() {
             records.push(ServingRecord::Experiment(Box::new(ExperimentState::clone(experiment))));
         }
         records.push(ServingRecord::Activation {
-            live_version: self.live.map(|live| live.version),
-            last_version: self.models.keys().next_back().copied().unwrap_or(0),
+            live_version: self.collection.live.map(|live| live.version),
+            last_version: self.collection.models.keys().next_back().copied().unwrap_or(0),
             last_experiment_id: self.last_experiment_id,
         });
         for key in self.api_keys.values() {
@@ -67,11 +67,11 @@ impl ClusterMetadata {
     /// Returns true from the start of a restore until its last step, unless a version has gone live by other means.
     /// Meanwhile, nodes keep all model parts, no restored version is retired, and no backup is taken.
     pub fn is_restore_pending(&self) -> bool {
-        self.backups.is_restoring && self.live.is_none()
+        self.backups.is_restoring && self.collection.live.is_none()
     }
 
     /// Returns a restored version that the nodes are still loading, if there is one.
     pub fn loading_restored_model(&self) -> Option<&RegisteredModel> {
-        self.models.values().find(|model| model.is_restored() && model.state == ModelState::Validated)
+        self.collection.models.values().find(|model| model.is_restored() && model.state == ModelState::Validated)
     }
 }

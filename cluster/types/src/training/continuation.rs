@@ -217,7 +217,7 @@ impl ClusterMetadata {
             let is_new = matches!(model.state, ModelState::Validated | ModelState::Staged);
             is_new && model.activate && self.held_back_reason(model).is_none()
         };
-        self.models.values().rfind(is_going_live).map(|model| model.version)
+        self.collection.models.values().rfind(is_going_live).map(|model| model.version)
     }
 
     /// Returns the version for which a queued job waits in order to continue from it. If the job continued from the

@@ -200,8 +200,8 @@ fn an_expired_chain_gets_one_full_run_that_goes_live_even_if_it_measures_worse()
     let metrics = LIVE_COMPARISON_METRICS.into_iter().map(str::to_owned).zip(lost_comparison).collect();
     let version = log.register(&job, TrainedModel { metrics, ..trained_model() });
     let metadata = log.state.metadata();
-    assert!(metadata.worse_than_live_reason(&metadata.models[&version]).is_some());
-    assert_eq!(metadata.held_back_reason(&metadata.models[&version]), None);
+    assert!(metadata.worse_than_live_reason(&metadata.collection.models[&version]).is_some());
+    assert_eq!(metadata.held_back_reason(&metadata.collection.models[&version]), None);
     log.activate(version);
     assert_eq!(log.parent_at(incremental(8), retry_ms + HOUR_MS), Ok(version));
 }

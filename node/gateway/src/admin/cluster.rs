@@ -81,8 +81,9 @@ impl Gateway {
             not_ready_reason.is_none() && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
         let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
         let mut leaders = self.inner.router.leaders.all();
-        leaders.retain(|shard, _| cluster_metadata.shards.contains_key(shard));
+        leaders.retain(|shard, _| cluster_metadata.collection.shards.contains_key(shard));
         let splits = cluster_metadata
+            .collection
             .shard_splits
             .iter()
             .map(|(parent, split)| (*parent, split.status(*parent, split_progress.get(parent).copied())))
@@ -160,7 +161,8 @@ impl Gateway {
         let mut leaders = self.inner.router.leaders.all();
         // A cached leader on a node that is down is stale, even if no call has failed yet.
         leaders.retain(|_, leader| view.is_alive(*leader));
-        let leaderless_shards = view.cluster_metadata.shards.keys().filter(|shard| !leaders.contains_key(shard));
+        let leaderless_shards =
+            view.cluster_metadata.collection.shards.keys().filter(|shard| !leaders.contains_key(shard));
         let results = join_all(leaderless_shards.map(|shard| self.find_leader(*shard))).await;
         results.iter().all(|result| result.as_ref().err().is_none_or(Error::is_shard_retired))
     }
@@ -191,7 +193,7 @@ impl Gateway {
     pub async fn list_models(&self) -> Result<Vec<ModelListing>> {
         let work = async {
             let metadata = self.inner.router.cluster_metadata.borrow().clone();
-            Ok(metadata.models.values().map(|model| ModelListing::new(&metadata, model)).collect())
+            Ok(metadata.collection.models.values().map(|model| ModelListing::new(&metadata, model)).collect())
         };
         self.admit(Operation::ListModels, work).await
     }
@@ -205,7 +207,7 @@ impl Gateway {
         let work = async {
             let metadata = self.inner.router.cluster_metadata.borrow().clone();
             if !is_forced
-                && let Some(model) = metadata.models.get(&version)
+                && let Some(model) = metadata.collection.models.get(&version)
                 && let Some(reason) = metadata.worse_than_live_reason(model)
             {
                 let message = format!("version {version} is not made live: {reason}; use force to activate it anyway");
@@ -228,7 +230,7 @@ impl Gateway {
         match self.inner.coordinators.call(request, self.write_deadline()).await? {
             CoordinatorResponse::Activated(activation) => {
                 self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                    metadata.live.is_some_and(|live| live.epoch >= activation.epoch)
+                    metadata.collection.live.is_some_and(|live| live.epoch >= activation.epoch)
                 })
                 .await;
                 Ok(activation)

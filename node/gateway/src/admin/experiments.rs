@@ -52,7 +52,7 @@ impl Gateway {
     /// `Overloaded` if too many requests are in flight.
     pub async fn list_experiments(&self) -> Result<Vec<Experiment>> {
         let work = async {
-            let mut experiments: Vec<_> = self.newest_metadata().experiments.values().cloned().collect();
+            let mut experiments: Vec<_> = self.newest_metadata().collection.experiments.values().cloned().collect();
             experiments.sort_by_key(|experiment| Reverse(experiment.id));
             let reports = join_all(experiments.iter().map(|experiment| self.report(experiment))).await;
             Ok(reports.into_iter().map(|report| Experiment { history: Vec::new(), ..report }).collect())
@@ -117,7 +117,7 @@ impl Gateway {
 
     fn find_experiment(&self, name: &str) -> Result<Arc<ExperimentState>> {
         check_name(name)?;
-        let experiment = self.newest_metadata().experiments.get(name).cloned();
+        let experiment = self.newest_metadata().collection.experiments.get(name).cloned();
         experiment.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no experiment {name:?}")))
     }
 
@@ -140,7 +140,7 @@ impl Gateway {
     }
 
     fn report_with(&self, experiment: &ExperimentState, counts: Option<&ExperimentCounts>) -> Experiment {
-        Experiment::new(experiment, counts, self.newest_metadata().live.map(|live| live.version))
+        Experiment::new(experiment, counts, self.newest_metadata().collection.live.map(|live| live.version))
     }
 
     /// Sums the counts of all user shards. Fails if any of them is missing.
@@ -174,7 +174,7 @@ impl Gateway {
             let metadata = self.newest_metadata();
             let first_alive_node = metadata.nodes.values().find(|node| node.is_alive).map(|node| node.id);
             let is_recorder = first_alive_node == Some(self.inner.router.local_node_id);
-            let unsettled = metadata.experiments.values().filter(|experiment| !experiment.is_final);
+            let unsettled = metadata.collection.experiments.values().filter(|experiment| !experiment.is_final);
             for result in join_all(unsettled.map(|experiment| self.check_experiment(experiment, is_recorder))).await {
                 if let Err(error) = result {
                     tracing::debug!(%error, "could not check an experiment");

@@ -47,7 +47,7 @@ impl ClusterStatistics {
     /// Adds up the shards that `metadata` lists, so that a split counts either the old shard or the new ones.
     fn data_counts(&self, metadata: &ClusterMetadata, now_ms: i64) -> DataCounts {
         let mut total = DataCounts::default();
-        for shard in metadata.shards.keys() {
+        for shard in metadata.collection.shards.keys() {
             let Some(counts) = self.shards.get(shard) else {
                 total.missing_shards.push(shard.to_string());
                 continue;
@@ -72,7 +72,7 @@ impl Gateway {
             let (mut status, statistics) = tokio::join!(self.read_cluster_status(), self.collect_statistics());
             report_unreachable_nodes(&mut status, &statistics.unreachable_nodes);
             let metadata = status.cluster_metadata.clone();
-            let live_model = metadata.live.and_then(|live| metadata.models.get(&live.version));
+            let live_model = metadata.collection.live.and_then(|live| metadata.collection.models.get(&live.version));
             let now_ms = self.inner.clock.now_ms();
             Ok(Overview {
                 measured_at_ms: now_ms,

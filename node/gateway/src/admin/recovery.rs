@@ -31,6 +31,7 @@ impl Gateway {
         let view = self.metadata_view()?;
         let replicas = view
             .cluster_metadata
+            .collection
             .shards
             .values()
             .flat_map(|shard| shard.replicas.iter().map(|replica| (shard.id, replica.node)));

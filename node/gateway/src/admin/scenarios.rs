@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// Returns the scenario called `name`, or a `NotFound` error for the field `scenario`.
 pub(crate) fn find_scenario<'a>(metadata: &'a ClusterMetadata, name: &str) -> Result<&'a Scenario> {
-    let Some(scenario) = metadata.scenarios.get(name) else {
+    let Some(scenario) = metadata.collection.scenarios.get(name) else {
         let message = format!("there is no scenario {name:.64}; `docent scenario show` lists them");
         return Err(Error::new(ErrorKind::NotFound, message).with_field_prefix("scenario"));
     };
@@ -42,7 +42,7 @@ impl Gateway {
 
     fn current_scenarios(&self) -> BTreeMap<String, Scenario> {
         let metadata = self.inner.router.cluster_metadata.borrow().clone();
-        metadata.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
+        metadata.collection.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
     }
 
     /// Applies all `changes` atomically, and returns the resulting scenarios.

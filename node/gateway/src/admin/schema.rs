@@ -56,7 +56,7 @@ impl Gateway {
     }
 
     pub(crate) fn current_schema(&self) -> Arc<Schema> {
-        self.inner.router.cluster_metadata.borrow().schema.clone()
+        self.inner.router.cluster_metadata.borrow().collection.schema.clone()
     }
 
     /// Replaces the schema, which takes effect immediately for all events. A dry run only reports the effect.
@@ -112,7 +112,10 @@ impl Gateway {
     }
 
     async fn wait_for_schema_revision(&self, revision: u64) {
-        self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.schema.revision >= revision).await;
+        self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+            metadata.collection.schema.revision >= revision
+        })
+        .await;
     }
 
     async fn dry_run_schema(&self, spec: SchemaSpec) -> Result<SchemaChangeResult> {

@@ -116,7 +116,8 @@ impl Gateway {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub async fn list_schedules(&self) -> Result<Vec<ScheduleState>> {
-        let work = async { Ok(self.inner.router.cluster_metadata.borrow().schedules.values().cloned().collect()) };
+        let work =
+            async { Ok(self.inner.router.cluster_metadata.borrow().collection.schedules.values().cloned().collect()) };
         self.admit(Operation::ListSchedules, work).await
     }
 
@@ -129,7 +130,7 @@ impl Gateway {
             schedule.validate()?;
             let name = schedule.name.clone();
             self.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
-            let state = self.inner.router.cluster_metadata.borrow().schedules.get(&name).cloned();
+            let state = self.inner.router.cluster_metadata.borrow().collection.schedules.get(&name).cloned();
             state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the schedule is set, but this node has not seen it yet")
             })
@@ -154,7 +155,8 @@ impl Gateway {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub async fn list_studies(&self) -> Result<Vec<StudyState>> {
-        let work = async { Ok(self.inner.router.cluster_metadata.borrow().studies.values().cloned().collect()) };
+        let work =
+            async { Ok(self.inner.router.cluster_metadata.borrow().collection.studies.values().cloned().collect()) };
         self.admit(Operation::ListStudies, work).await
     }
 
@@ -167,7 +169,7 @@ impl Gateway {
             self.inner.algorithms.check_study(&study)?;
             let name = study.name.clone();
             self.change_cluster_metadata(CoordinatorRequest::SetStudy(study)).await?;
-            let state = self.inner.router.cluster_metadata.borrow().studies.get(&name).cloned();
+            let state = self.inner.router.cluster_metadata.borrow().collection.studies.get(&name).cloned();
             state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the study has started, but this node has not seen it yet")
             })

@@ -104,10 +104,16 @@ impl Gateway {
         let timeout = if deadline_ms == 0 { DEFAULT_VERIFY_TIMEOUT } else { Duration::from_millis(deadline_ms.into()) };
         let open = async {
             let view = self.metadata_view()?;
-            if let Some(unknown) = shards.iter().find(|shard| !view.cluster_metadata.shards.contains_key(*shard)) {
+            if let Some(unknown) =
+                shards.iter().find(|shard| !view.cluster_metadata.collection.shards.contains_key(*shard))
+            {
                 return Err(Error::invalid("shards", format!("there is no shard {unknown}")));
             }
-            Ok(if shards.is_empty() { view.cluster_metadata.shards.keys().copied().collect() } else { shards })
+            Ok(if shards.is_empty() {
+                view.cluster_metadata.collection.shards.keys().copied().collect()
+            } else {
+                shards
+            })
         };
         let (shards, permit) = self.admit_export(Operation::VerifyShards, open).await?;
         let gateway = self.clone();

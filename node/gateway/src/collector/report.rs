@@ -99,7 +99,7 @@ impl Gateway {
 
         let missing_node_count = responses.iter().filter(|response| response.is_err()).count();
         let totals: Vec<UnusedTotal> = responses.into_iter().flatten().flatten().collect();
-        let mut warnings = to_warnings(&totals, &metadata.schema);
+        let mut warnings = to_warnings(&totals, &metadata.collection.schema);
         if missing_node_count > 0 {
             let note = format!(" (without {} that did not respond)", pluralize(missing_node_count as u64, "node"));
             for warning in &mut warnings {

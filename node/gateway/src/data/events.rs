@@ -344,7 +344,7 @@ impl Gateway {
     async fn ingest_admitted(&self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
         batch::check_size("events", inputs.len())?;
         let view = self.metadata_view()?;
-        let schema = &view.cluster_metadata.schema;
+        let schema = &view.cluster_metadata.collection.schema;
         let deadline = self.write_deadline();
         let now_ms = self.inner.clock.now_ms();
 

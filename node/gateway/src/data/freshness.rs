@@ -92,7 +92,7 @@ impl Gateway {
         let is_recent = |time: &Option<Instant>| time.is_some_and(|time| time.elapsed() < OVERVIEW_PROBING_PERIOD);
         tokio::select! {
             biased;
-            result = metadata.wait_for(|metadata| metadata.schema.recommendations.is_some()) => result.is_ok(),
+            result = metadata.wait_for(|metadata| metadata.collection.schema.recommendations.is_some()) => result.is_ok(),
             result = requested_at.wait_for(is_recent) => result.is_ok(),
         }
     }

@@ -25,7 +25,8 @@ impl Gateway {
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
     pub async fn list_imports(&self) -> Result<Vec<ImportEntry>> {
-        let work = async { Ok(self.inner.router.cluster_metadata.borrow().imports.values().cloned().collect()) };
+        let work =
+            async { Ok(self.inner.router.cluster_metadata.borrow().collection.imports.values().cloned().collect()) };
         self.admit(Operation::ListImports, work).await
     }
 
@@ -47,7 +48,7 @@ impl Gateway {
             };
             let import = ImportEntry { number, ..import };
             self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                metadata.imports.get(&number) == Some(&import)
+                metadata.collection.imports.get(&number) == Some(&import)
             })
             .await;
             Ok(import)
@@ -71,8 +72,11 @@ impl Gateway {
             let view = &self.metadata_view()?;
             let mut ids = self.id_translator();
             for (index, update) in updates.iter_mut().enumerate() {
-                ids.pseudonymize_item_change(&mut update.change, &view.cluster_metadata.schema.attributes.items)
-                    .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
+                ids.pseudonymize_item_change(
+                    &mut update.change,
+                    &view.cluster_metadata.collection.schema.attributes.items,
+                )
+                .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
             }
             let tenant = &self.tenant();
             let deadline = self.write_deadline();

@@ -103,10 +103,15 @@ impl Gateway {
         item: &mut Item,
         deadline: Deadline,
     ) -> Result<()> {
-        ids.pseudonymize_item(item, &view.cluster_metadata.schema.attributes.items)?;
+        ids.pseudonymize_item(item, &view.cluster_metadata.collection.schema.attributes.items)?;
         item.validate()?;
         let read_stored = async { Ok(self.find_item(&item.item_id, deadline).await?.item.attributes) };
-        check_changed_attributes(&view.cluster_metadata.schema.attributes.items, &item.attributes, read_stored).await
+        check_changed_attributes(
+            &view.cluster_metadata.collection.schema.attributes.items,
+            &item.attributes,
+            read_stored,
+        )
+        .await
     }
 
     async fn put_items_in_shard(
@@ -135,7 +140,7 @@ impl Gateway {
             batch::check_size("items", changes.len())?;
             let view = self.metadata_view()?;
             let deadline = self.write_deadline();
-            let attribute_types = &view.cluster_metadata.schema.attributes.items;
+            let attribute_types = &view.cluster_metadata.collection.schema.attributes.items;
             let mut ids = self.id_translator();
             for (index, (_, change)) in changes.iter_mut().enumerate() {
                 ids.pseudonymize_item_change(change, attribute_types)
@@ -194,7 +199,7 @@ impl Gateway {
             let deadline = self.write_deadline();
             let mut ids = self.id_translator();
             for (index, state) in items.iter_mut().enumerate() {
-                ids.pseudonymize_item(&mut state.item, &view.cluster_metadata.schema.attributes.items)
+                ids.pseudonymize_item(&mut state.item, &view.cluster_metadata.collection.schema.attributes.items)
                     .and_then(|()| state.item.validate())
                     .map_err(|error| error.with_field_prefix(&format!("items[{index}]")))?;
             }
@@ -420,7 +425,7 @@ impl Gateway {
         let metadata = self.inner.router.cluster_metadata.borrow().clone();
         let mut ancestors = metadata.ancestors(shard);
         ancestors.retain(|ancestor| {
-            metadata.shards.contains_key(ancestor)
+            metadata.collection.shards.contains_key(ancestor)
                 || metadata.pending_deletions.values().any(|deletion| deletion.shard == *ancestor)
         });
         ancestors

@@ -24,7 +24,8 @@ impl Gateway {
     /// `Unavailable` if the coordinators or a majority of the replicas do not respond.
     pub async fn agreed_time_ms(&self, shard: ShardId) -> Result<i64> {
         let view = self.metadata_view()?;
-        let replicas = view.cluster_metadata.shards.get(&shard).map_or(&[][..], |placement| &placement.replicas);
+        let replicas =
+            view.cluster_metadata.collection.shards.get(&shard).map_or(&[][..], |placement| &placement.replicas);
         let deadline = Deadline::after(CONFIRMATION_TIMEOUT);
         let calls = replicas.iter().map(|replica| self.call_node(replica.node, &ShardRequest::GetTime, deadline));
         let (responses, coordinator) = futures::join!(join_all(calls), self.read_coordinator_status(deadline));

@@ -271,7 +271,7 @@ impl Gateway {
 
     /// Tells the client whether a failed scan can be continued. Nodes keep the live version and the one before it.
     fn describe_scan_error(&self, error: Error, version: u64) -> Error {
-        let live = self.routing_metadata().live;
+        let live = self.routing_metadata().collection.live;
         if live.is_some_and(|live| live.version != version && live.previous != Some(version)) {
             let message = format!("model version {version} was unloaded during the scan; start again without a cursor");
             return Error::new(ErrorKind::Conflict, message);

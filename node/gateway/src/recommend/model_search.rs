@@ -69,7 +69,7 @@ impl Gateway {
                 let shards = shards.iter().map(|&shard| ShardExclusions {
                     shard,
                     exclude: Vec::new(),
-                    seen: Fingerprints::for_slots(excluded, view.cluster_metadata.shards[&shard].slots),
+                    seen: Fingerprints::for_slots(excluded, view.cluster_metadata.collection.shards[&shard].slots),
                 });
                 ShardRequest::Search(SearchRequest {
                     tenant: self.tenant(),

@@ -84,7 +84,7 @@ fn preview_context<'a, 'g>(
     if let Some(version) = version {
         check_is_loaded(metadata, version)?;
     }
-    let live_version = metadata.live.map_or(0, |live| live.version);
+    let live_version = metadata.collection.live.map_or(0, |live| live.version);
     let context = QueryContext::new(backend, request, ResponseDetail::Full, deadline)?;
     context.into_preview(version.unwrap_or(live_version))
 }
@@ -93,7 +93,7 @@ fn preview_context<'a, 'g>(
 /// those of experiments.
 fn check_is_loaded(metadata: &ClusterMetadata, version: u64) -> Result<()> {
     let version_error = |kind, message| Error { field: Some("version".to_owned()), ..Error::new(kind, message) };
-    let Some(model) = metadata.models.get(&version) else {
+    let Some(model) = metadata.collection.models.get(&version) else {
         return Err(version_error(ErrorKind::NotFound, format!("the cluster does not know version {version}")));
     };
     let reason = match model.state {

@@ -47,7 +47,7 @@ impl Gateway {
         let metadata = &view.cluster_metadata;
         let shard = view.user_shard(&self.tenant(), &user_id)?;
         let unknown_split = || Error::new(ErrorKind::Unavailable, format!("shard {shard} is being split"));
-        let placement = metadata.shards.get(&shard).ok_or_else(unknown_split)?;
+        let placement = metadata.collection.shards.get(&shard).ok_or_else(unknown_split)?;
         let mut replies = self.fetch_from_read_quorum(placement, &user_id, deadline).await?;
         let pending_splits: BTreeSet<_> =
             replies.iter().flat_map(|reply| reply.pending_splits.iter().copied()).collect();
@@ -55,7 +55,8 @@ impl Gateway {
             return Ok(replies);
         }
 
-        let split = metadata.shard_splits.get(&shard).filter(|split| pending_splits == BTreeSet::from([split.id()]));
+        let split =
+            metadata.collection.shard_splits.get(&shard).filter(|split| pending_splits == BTreeSet::from([split.id()]));
         let slot = view.slot(&self.tenant(), user_id.as_str());
         let child = split.and_then(|split| split.children.iter().find(|child| child.slots.contains(slot)));
         let child_replies = self.fetch_from_read_quorum(child.ok_or_else(unknown_split)?, &user_id, deadline).await?;

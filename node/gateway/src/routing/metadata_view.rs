@@ -20,7 +20,7 @@ impl MetadataView {
     /// Creates a view, or returns `Unavailable` while the cluster has no shards.
     pub(crate) fn new(cluster_metadata: Arc<ClusterMetadata>) -> Result<MetadataView> {
         let hasher = match &cluster_metadata.cluster {
-            Some(cluster) if !cluster_metadata.shards.is_empty() => SlotHasher::new(&cluster.placement_key),
+            Some(cluster) if !cluster_metadata.collection.shards.is_empty() => SlotHasher::new(&cluster.placement_key),
             _ => {
                 let message = "the cluster has no shards yet: it is waiting for its first nodes to join";
                 return Err(Error::new(ErrorKind::Unavailable, message));
@@ -82,7 +82,7 @@ impl MetadataView {
 
     /// Returns true if a split has replaced the shard.
     pub(crate) fn is_retired(&self, shard: ShardId) -> bool {
-        self.cluster_metadata.retired_shards.contains_key(&shard)
+        self.cluster_metadata.collection.retired_shards.contains_key(&shard)
     }
 
     /// Returns the nodes that host a replica of the shard.
@@ -104,16 +104,16 @@ impl MetadataView {
 
     /// Returns the live model version, or 0 if there is none.
     pub(crate) fn model_version(&self) -> u64 {
-        self.cluster_metadata.live.map_or(0, |live| live.version)
+        self.cluster_metadata.collection.live.map_or(0, |live| live.version)
     }
 
     /// Returns the epoch of the current activation, or 0 if no model is live.
     pub(crate) fn activation_epoch(&self) -> u64 {
-        self.cluster_metadata.live.map_or(0, |live| live.epoch)
+        self.cluster_metadata.collection.live.map_or(0, |live| live.epoch)
     }
 
     /// Returns whether the replica is known to have loaded the version.
     pub(crate) fn has_staged(&self, version: u64, shard: ShardId, node: NodeId) -> bool {
-        self.cluster_metadata.models.get(&version).is_some_and(|model| model.staged.contains(&(shard, node)))
+        self.cluster_metadata.collection.models.get(&version).is_some_and(|model| model.staged.contains(&(shard, node)))
     }
 }

@@ -176,7 +176,7 @@ impl ShardRouter {
         let mut attempts = 0;
         while attempts < self.settings.leader_attempts_max && !deadline.has_passed() {
             attempts += 1;
-            if self.cluster_metadata.borrow().retired_shards.contains_key(&shard) {
+            if self.cluster_metadata.borrow().collection.retired_shards.contains_key(&shard) {
                 return Err(Error::shard_retired(shard));
             }
             let replicas = self.replicas_by_health(shard);

@@ -43,11 +43,11 @@ impl RetiredShards {
 
     /// Returns `metadata` with the splits finished whose parents are known to have retired.
     pub(crate) fn apply_to(&self, metadata: Arc<ClusterMetadata>) -> Arc<ClusterMetadata> {
-        if metadata.shard_splits.is_empty() {
+        if metadata.collection.shard_splits.is_empty() {
             return metadata;
         }
         let mut state = self.0.lock();
-        if !metadata.shard_splits.keys().any(|parent| state.shards.contains(parent)) {
+        if !metadata.collection.shard_splits.keys().any(|parent| state.shards.contains(parent)) {
             return metadata;
         }
         if let Some(cached) = state.cached.as_ref().filter(|cached| cached.index == metadata.index) {

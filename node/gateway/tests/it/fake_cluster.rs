@@ -197,7 +197,10 @@ pub(crate) fn seen<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<(SlotRange
     let metadata = fake_cluster_metadata();
     let mut by_slots: BTreeMap<SlotRange, Vec<u64>> = BTreeMap::new();
     for id in ids {
-        by_slots.entry(metadata.shards[&shard_for_id(Keyspace::Items, id)].slots).or_default().push(fingerprint(id));
+        by_slots
+            .entry(metadata.collection.shards[&shard_for_id(Keyspace::Items, id)].slots)
+            .or_default()
+            .push(fingerprint(id));
     }
     by_slots.into_iter().map(|(slots, fingerprints)| (slots, Fingerprints::new(fingerprints))).collect()
 }
@@ -234,7 +237,7 @@ impl FakeCluster {
     /// Creates a cluster in which every node responds, with 60 items and the user `ann`.
     pub(crate) fn new() -> FakeCluster {
         let metadata = fake_cluster_metadata();
-        let leaders = metadata.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
+        let leaders = metadata.collection.shards.values().map(|shard| (shard.id, shard.replicas[0].node)).collect();
         let users = BTreeMap::from([user("ann", Some(vec![1.0, 0.5]))]);
         let cluster_state = FakeClusterState {
             metadata,
@@ -281,7 +284,7 @@ impl FakeCluster {
 
     /// Returns the nodes that host a shard's replicas. The first one is the initial leader.
     pub(crate) fn replica_nodes(&self, shard: ShardId) -> Vec<NodeId> {
-        self.state().metadata.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
+        self.state().metadata.collection.shards[&shard].replicas.iter().map(|replica| replica.node).collect()
     }
 
     /// Returns the node that received each matching request, in the order of the requests.
@@ -314,7 +317,7 @@ fn to_user(user_id: &UserId, state: &UserState) -> User {
 
 impl FakeClusterState {
     fn hosts_replica(&self, shard: ShardId, node: NodeId) -> bool {
-        self.metadata.shards[&shard].replicas.iter().any(|replica| replica.node == node)
+        self.metadata.collection.shards[&shard].replicas.iter().any(|replica| replica.node == node)
     }
 
     fn check_leader(&self, shard: ShardId, node: NodeId) -> Result<()> {
@@ -548,7 +551,7 @@ impl FakeClusterState {
                 })
             }
             ShardRequest::ReplicaBlocks { shard, user_id, .. } => {
-                let replicas = &self.metadata.shards[&shard].replicas;
+                let replicas = &self.metadata.collection.shards[&shard].replicas;
                 let state = self.users.get(&plain_user_id(&user_id)).filter(|_| !self.lagging.contains(&node));
                 ShardResponse::ReplicaBlocks(ReplicaBlocks {
                     pending_splits: Vec::new(),

@@ -67,7 +67,8 @@ async fn a_cursor_survives_new_leaders_and_the_deletion_of_the_items_around_it()
     let first_page = fake.gateway().list_items(PageRequest { limit: Some(10), cursor: None }).await.unwrap();
     {
         let mut state = fake.state();
-        state.leaders = state.metadata.shards.values().map(|shard| (shard.id, shard.replicas[1].node)).collect();
+        state.leaders =
+            state.metadata.collection.shards.values().map(|shard| (shard.id, shard.replicas[1].node)).collect();
         for deleted in &items[9..11] {
             state.items.remove(&deleted.item.item_id);
         }

@@ -45,7 +45,10 @@ const REQUESTS: &[(&str, &str, &str)] = &[
 
 fn cluster_with_sellers() -> FakeCluster {
     let fake = FakeCluster::new();
-    Arc::make_mut(&mut fake.state().metadata.schema).attributes.items.insert("seller".into(), AttributeType::User);
+    Arc::make_mut(&mut fake.state().metadata.collection.schema)
+        .attributes
+        .items
+        .insert("seller".into(), AttributeType::User);
     fake
 }
 

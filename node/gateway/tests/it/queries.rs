@@ -160,7 +160,7 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
     });
     let mut excluded = 0;
     for filter in filters.iter().flat_map(|(_, filters)| filters) {
-        let own_slots = fake_cluster_metadata().shards[&filter.shard].slots;
+        let own_slots = fake_cluster_metadata().collection.shards[&filter.shard].slots;
         let own = seen(items.iter().map(ItemId::as_str)).into_iter().find(|(slots, _)| *slots == own_slots);
         assert_eq!(own.map(|(_, fingerprints)| fingerprints), Some(filter.seen.clone()));
         excluded += filter.seen.as_slice().len();
@@ -171,7 +171,7 @@ async fn each_shard_is_sent_only_its_own_exclusions() {
 #[tokio::test]
 async fn without_a_live_model_popular_items_are_returned_as_version_0() {
     let fake = FakeCluster::new();
-    fake.state().metadata.live = None;
+    fake.state().metadata.collection.live = None;
     let response = fake.gateway().recommend(request_for_user("ann", 5)).await.unwrap();
     assert_eq!(response.model.version, 0);
     assert!(response.items.len() == 5 && response.items.iter().all(|item| item.source == ItemSource::Popular));
@@ -287,7 +287,7 @@ async fn paging_fails_while_the_remaining_items_are_unavailable_and_resumes_afte
 #[tokio::test]
 async fn a_session_from_a_future_epoch_or_another_cluster_is_replaced() {
     let other_cluster = FakeCluster::new();
-    other_cluster.state().metadata.live.as_mut().unwrap().epoch += 5;
+    other_cluster.state().metadata.collection.live.as_mut().unwrap().epoch += 5;
     let ahead = other_cluster.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;
     other_cluster.state().metadata.cluster.as_mut().unwrap().id.0 += 1;
     let foreign = other_cluster.gateway().recommend(request_for_user("ann", 1)).await.unwrap().session;

@@ -136,7 +136,7 @@ async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
 async fn with_one_node_down_every_query_has_full_coverage() {
     let fake = FakeCluster::new();
     fake.state().down.insert(NodeId(2));
-    let shards: Vec<ShardId> = fake.state().metadata.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = fake.state().metadata.collection.shards.keys().copied().collect();
     for shard in shards {
         let survivor = fake.replica_nodes(shard).into_iter().find(|node| *node != NodeId(2)).unwrap();
         fake.state().leaders.insert(shard, survivor);

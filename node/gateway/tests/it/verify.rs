@@ -24,7 +24,7 @@ async fn a_healthy_cluster_agrees_on_every_shard() {
 async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
     let fake = FakeCluster::new();
     let shard = shard_for_id(Keyspace::Users, "ann");
-    let replicas = fake.state().metadata.shards[&shard].replicas.clone();
+    let replicas = fake.state().metadata.collection.shards[&shard].replicas.clone();
     // The leader must stay up, because it proposes the digest command.
     fake.state().diverged.insert(replicas[1].node);
     let verdict = fake.gateway().verify_shard(shard, deadline_in_a_minute()).await.unwrap();

@@ -51,7 +51,7 @@ impl Gateway {
         let now_ms = self.inner.clock.now_ms();
 
         let mut converter = EventConverter::new(self, now_ms);
-        let schema = &view.cluster_metadata.schema;
+        let schema = &view.cluster_metadata.collection.schema;
         let retention = EventRetention::from_schema(schema);
         let mut events = IndexedEvents::with_capacity(inputs.len());
         for (batch_index, input) in inputs.into_iter().enumerate() {

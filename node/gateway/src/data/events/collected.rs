@@ -42,7 +42,7 @@ impl Gateway {
 
     async fn ingest_collected_from_browser(&self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
         let view = self.metadata_view()?;
-        let schema = &view.cluster_metadata.schema;
+        let schema = &view.cluster_metadata.collection.schema;
         let retention = EventRetention::from_schema(schema);
         let now_ms = self.inner.clock.now_ms();
 

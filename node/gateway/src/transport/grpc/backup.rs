@@ -107,7 +107,12 @@ fn encode_placement(cluster_metadata: &ClusterMetadata) -> v1::Placement {
         placement_key_fingerprint: cluster
             .map(|cluster| placement_key_fingerprint(&cluster.placement_key))
             .unwrap_or_default(),
-        shards: cluster_metadata.shards.values().map(|shard| metadata::shard_to_proto(shard, None, None)).collect(),
+        shards: cluster_metadata
+            .collection
+            .shards
+            .values()
+            .map(|shard| metadata::shard_to_proto(shard, None, None))
+            .collect(),
         data_key_fingerprint: cluster_metadata.data_key_fingerprint.map(|key| key.to_string()).unwrap_or_default(),
         live_model: cluster_metadata.live_model().map(Into::into),
         is_restoring: cluster_metadata.backups.is_restoring,

@@ -91,6 +91,7 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         coordinators: cluster_metadata.coordinators.values().map(|member| encode_member(member, status)).collect(),
         nodes: cluster_metadata.nodes.values().map(|member| encode_member(member, status)).collect(),
         shards: cluster_metadata
+            .collection
             .shards
             .values()
             .map(|shard| {
@@ -104,7 +105,7 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         metadata_index: cluster_metadata.index,
         node: status.node_id.0,
         is_ready: status.is_ready,
-        live_version: cluster_metadata.live.map_or(0, |live| live.version),
+        live_version: cluster_metadata.collection.live.map_or(0, |live| live.version),
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: cluster_metadata.format().into(),
         purge: PurgeStatus::from_metadata(cluster_metadata).map(super::purges::encode_purge_status),

@@ -68,12 +68,12 @@ impl From<schema::SchemaChangeResult> for SchemaChange {
 impl From<ClusterStatus> for Cluster {
     fn from(status: ClusterStatus) -> Cluster {
         let metadata = &status.cluster_metadata;
-        let shards = metadata.shards.values();
+        let shards = metadata.collection.shards.values();
         Cluster {
             cluster_id: metadata.cluster.as_ref().map(|cluster| cluster.id.to_string()),
             node: status.node_id.0,
             is_ready: status.is_ready,
-            live_version: metadata.live.map_or(0, |live| live.version),
+            live_version: metadata.collection.live.map_or(0, |live| live.version),
             replication: metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication),
             metadata_index: metadata.index,
             format: metadata.format().into(),

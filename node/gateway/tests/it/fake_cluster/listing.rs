@@ -14,7 +14,7 @@ impl FakeClusterState {
         request: &ListRequest,
         all_entries: impl Iterator<Item = (&'a str, T)>,
     ) -> ShardPage<T> {
-        let slots = self.metadata.shards[&request.shard].slots;
+        let slots = self.metadata.collection.shards[&request.shard].slots;
         assert!(slots.contains(request.from.slot), "the request starts at a slot of another shard");
         let hasher = SlotHasher::new(&PLACEMENT_KEY);
         let mut ordered = BTreeMap::new();

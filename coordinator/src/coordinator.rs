@@ -226,7 +226,7 @@ impl Coordinator {
         metrics: Option<MetricsExporter>,
     ) -> Result<()> {
         let Platform { clock, build, .. } = platform;
-        let proposer = CommandProposer::new(self.group.clone());
+        let proposer = CommandProposer::new(self.group.clone(), self.state_machine.watch());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);

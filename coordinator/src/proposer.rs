@@ -2,19 +2,23 @@
 
 use crate::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome};
 use docent_raft::{ProposeError, RaftGroup, RaftMember};
+use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A handle for proposing commands. Clones use the same group.
 #[derive(Clone, Debug)]
 pub struct CommandProposer {
     group: RaftGroup,
+    metadata: watch::Receiver<Arc<ClusterMetadata>>,
 }
 
 impl CommandProposer {
-    /// Creates a proposer for `group`.
-    pub fn new(group: RaftGroup) -> CommandProposer {
-        CommandProposer { group }
+    /// Creates a proposer for `group`, whose applied state is `metadata`.
+    pub fn new(group: RaftGroup, metadata: watch::Receiver<Arc<ClusterMetadata>>) -> CommandProposer {
+        CommandProposer { group, metadata }
     }
 
     /// Proposes a command and waits until this coordinator has applied it.
@@ -22,7 +26,9 @@ impl CommandProposer {
     /// # Errors
     /// `ErrorKind::Unknown` means that the command may still be applied. After any other error it had no effect.
     pub async fn propose(&self, command: &CoordinatorCommand, timeout: Duration) -> Result<CommandOutput> {
-        let outcome = match self.group.propose(codec::encode(command), timeout).await {
+        let payload = codec::encode(command);
+        self.metadata.borrow().require_format_of(&payload)?;
+        let outcome = match self.group.propose(payload, timeout).await {
             Ok(committed) => codec::decode::<CoordinatorOutcome>("a command outcome", &committed.response)
                 .and_then(|outcome| outcome),
             Err(error) => Err(from_propose_error(error)),

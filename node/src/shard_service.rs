@@ -667,9 +667,6 @@ impl ShardService {
             ReadKind::Metadata => {
                 ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(&tenant, shard, ids)))
             }
-            ReadKind::TakeDownTime => ShardResponse::TakeDownTimes(map_shards(shards, |shard, ids| {
-                self.read_take_down_times(&tenant, shard, ids)
-            })),
             ReadKind::Payload { version, payload_kind } => {
                 let payload_kind: ItemPayloadKind = payload_kind.decode()?;
                 ShardResponse::Payloads(map_shards(shards, |shard, ids| {
@@ -813,14 +810,6 @@ impl ShardService {
         self.staleness.check(&replica)?;
         ids.iter().map(|id| read_item_state(&replica, &items, tenant, id)).collect()
     }
-
-    fn read_take_down_times(&self, tenant: &TenantId, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<i64>>> {
-        let (replica, items) = self.readable_item_replica(shard)?;
-        replica.split.ensure_owns_slots()?;
-        self.staleness.check(&replica)?;
-        let view = replica.view()?;
-        ids.iter().map(|id| items.machine.take_down_time(&*view, tenant, id)).collect()
-    }
 }
 
 /// Reads an item through the record cache, and adds its current event count.
@@ -898,7 +887,7 @@ impl StalenessLimits {
 fn is_long_read(read: &ItemReadRequest) -> bool {
     let item_count: usize = read.shards.iter().map(|(_, ids)| ids.len()).sum();
     match &read.kind {
-        ReadKind::Metadata | ReadKind::TakeDownTime => item_count > MAX_INLINE_READ_ITEMS,
+        ReadKind::Metadata => item_count > MAX_INLINE_READ_ITEMS,
         ReadKind::Payload { payload_kind, .. } => payload_kind.size_bytes() > LONG_QUERY_BYTES,
         ReadKind::Features { .. } => true,
         ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,

@@ -31,7 +31,7 @@ mod tests {
         let slots = SlotRange { first: 0, end: SLOTS };
         let items = ItemTable::open(slots, Default::default(), &InMemoryView::default(), 0).unwrap();
         let [old, new] = ["old", "new"].map(|id| ItemId::new(id).unwrap());
-        let existing = ItemState { item: Item::stub(old.clone()), is_taken_down: false, events: 0 };
+        let existing = ItemState::new(Item::stub(old.clone()), false);
         items.apply_effects(&[ApplyEffects { items_upserted: vec![existing], ..ApplyEffects::default() }]);
         let create_stubs = |item_ids| ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
         assert_eq!(without_existing_items(&items, create_stubs(vec![old.clone()])), None);

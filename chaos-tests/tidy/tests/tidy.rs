@@ -133,7 +133,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("aes-siv", &["docent-security"]),
     ("p256", &["docent-security"]),
     ("rcgen", &["docent-security"]),
-    ("prost", &["docent-proto"]),
+    ("prost", &["docent-types", "docent-proto"]),
     ("tonic", &["docent-proto", "docent-rpc", "docent-client", "docent-gateway", "docent", "docent-chaos"]),
 ];
 

@@ -1,7 +1,8 @@
-//! Checks that the released layouts of stored records and internal messages only grow (decision 0088).
+//! Checks that the released layouts of stored records and internal messages only grow (decisions 0088 and 0096).
 //!
-//! `released_layouts.txt` describes the last release, with one line for each struct and each variant of an enum. All of
-//! its lines must still hold. Names are not encoded, so after a rename, change the name in that file too.
+//! `released_layouts.txt` describes the last release, with one line for each struct, each variant of an enum and each
+//! added field. All of its lines must still hold, which also fixes every field's number. Names are not encoded, so
+//! after a rename, change the name in that file too.
 
 use docent_algorithms::channels::graph::GraphQuery;
 use docent_coordinator::metadata::{CommandOutput, CoordinatorCommand, CoordinatorOutcome, CoordinatorState};
@@ -13,7 +14,7 @@ use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::item_import::{FieldName, FieldValue, PriorState, UndoRecord};
 use docent_shard::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
 use docent_shard::split::{SplitPhase, SplitRecord};
-use docent_types::codec::FORMAT_VERSION;
+use docent_types::codec::{FORMAT_VERSION, FieldSince34};
 use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
 use docent_types::experiment;
@@ -33,18 +34,20 @@ use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
 use docent_types::{ErrorKind, Keyspace};
 use serde::Deserialize;
-use serde_reflection::{ContainerFormat, Format, Named, Tracer, TracerConfig, VariantFormat};
+use serde_reflection::{ContainerFormat, Format, Named, Registry, Tracer, TracerConfig, VariantFormat};
 use std::collections::BTreeSet;
 
 const RELEASED_LAYOUTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/released_layouts.txt");
 /// The variable that makes the test record the current layouts as the released ones.
 const RECORD_VARIABLE: &str = "DOCENT_RECORD_RELEASE";
+/// The types that are read in place, or written without `codec::encode`, as model files are.
+const PACKED_TYPES: [&str; 4] = ["Event", "EventRecord", "EventSequence", "WindowFeature"];
 
 /// Describes the layout of a type and of all the types that it contains.
 fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
-    // The shortest text that every id accepts.
+    // Added fields show their numbers and types only to a human-readable format. Every id accepts the text "a".
     let config = TracerConfig::default()
-        .is_human_readable(false)
+        .is_human_readable(true)
         .default_string_value("a".to_owned())
         .default_borrowed_str_value("a");
     let mut tracer = Tracer::new(config);
@@ -114,7 +117,58 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
 
     let mut lines = BTreeSet::from([format!("value {}", describe_type(&root))]);
     for (name, container) in &registry {
-        lines.extend(describe_container(name, container));
+        if parse_added_field(name).is_none() {
+            lines.extend(describe_container(name, container));
+            lines.extend(describe_added_fields(name, container, &registry));
+        }
+    }
+    lines
+}
+
+/// The parameters of a `codec::AddedField`.
+struct FieldNumber {
+    format: u8,
+    number: usize,
+}
+
+/// Parses the name of the newtype as which an added field is traced. Returns `None` for any other type.
+fn parse_added_field(type_name: &str) -> Option<FieldNumber> {
+    let (_, rest) = type_name.split_once("AddedField<")?;
+    let (parameters, _) = rest.split_once('>')?;
+    let (format, number) = parameters.split_once(", ")?;
+    Some(FieldNumber { format: format.parse().ok()?, number: number.parse().ok()? })
+}
+
+fn is_original_field(field: &&Named<Format>) -> bool {
+    parse_added_field(&describe_type(&field.value)).is_none()
+}
+
+/// Returns one line for each added field of a struct or of an enum's variants. Panics if a number is used twice.
+fn describe_added_fields(name: &str, container: &ContainerFormat, registry: &Registry) -> Vec<String> {
+    let mut messages = Vec::new();
+    match container {
+        ContainerFormat::Struct(fields) => messages.push((name.to_owned(), fields)),
+        ContainerFormat::Enum(variants) => {
+            for variant in variants.values() {
+                if let VariantFormat::Struct(fields) = &variant.value {
+                    messages.push((format!("{name}::{}", variant.name), fields));
+                }
+            }
+        }
+        _ => {}
+    }
+
+    let mut lines = Vec::new();
+    for (message, fields) in messages {
+        let mut used_numbers: BTreeSet<usize> = (0..=fields.iter().filter(is_original_field).count()).collect();
+        for field in fields {
+            let type_name = describe_type(&field.value);
+            let Some(FieldNumber { format, number }) = parse_added_field(&type_name) else { continue };
+            assert!(used_numbers.insert(number), "{message}.{} has the number {number}, which is taken", field.name);
+            assert!(!PACKED_TYPES.contains(&name), "{name} is always packed, and cannot have added fields");
+            let ContainerFormat::NewTypeStruct(value) = &registry[&type_name] else { unreachable!("{type_name}") };
+            lines.push(format!("field {message} {number:02} {}: {} since {format}", field.name, describe_type(value)));
+        }
     }
     lines
 }
@@ -145,7 +199,8 @@ fn describe_variant(enum_name: &str, index: u32, variant: &Named<VariantFormat>)
 }
 
 fn describe_fields(fields: &[Named<Format>]) -> String {
-    let fields = fields.iter().map(|field| format!("{}: {}", field.name, describe_type(&field.value)));
+    let fields = fields.iter().filter(is_original_field);
+    let fields = fields.map(|field| format!("{}: {}", field.name, describe_type(&field.value)));
     format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
 }
 
@@ -172,6 +227,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<CoordinatorCommand>(),
         layout::<CoordinatorOutcome>(),
         layout::<CoordinatorState>(),
+        layout::<docent_types::metadata::PackedMetadata>(),
         // The shards' logs and records.
         layout::<UserCommand>(),
         layout::<UserOutcome>(),
@@ -180,7 +236,6 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<UserRecord>(),
         layout::<EventRecord<'static>>(),
         layout::<ItemRecord>(),
-        layout::<(ItemRecord, i64)>(),
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
@@ -240,4 +295,24 @@ fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
         "these layouts are new since the last release: {added:#?}\nRaise FORMAT_VERSION in cluster/types/src/codec.rs, \
          and write them only if `ClusterMetadata::format` allows it."
     );
+    for line in added.iter().filter(|line| line.starts_with("field ")) {
+        assert!(line.ends_with(&format!(" since {FORMAT_VERSION}")), "a new field needs the newest format: {line}");
+    }
+}
+
+#[test]
+fn an_added_field_is_recorded_with_its_number_type_and_format() {
+    assert!(layout::<ItemRecord>().contains("field ItemRecord 03 taken_down_ms: Option<i64> since 34"));
+}
+
+#[test]
+#[should_panic(expected = "has the number 1, which is taken")]
+fn a_reused_field_number_is_noticed() {
+    #[derive(Deserialize)]
+    struct ReusedNumber {
+        _original: u32,
+        #[serde(with = "FieldSince34::<1>")]
+        _added: Option<u32>,
+    }
+    layout::<ReusedNumber>();
 }

@@ -65,9 +65,10 @@ pub fn fingerprint(id: &str) -> u64 {
     hasher.finish()
 }
 
-/// Returns a hash that changes whenever an item's metadata or take-down status does. Its event count is ignored.
+/// Returns a hash that changes whenever an item's metadata or take-down status does. Its event count and the time of
+/// its take-down are ignored.
 pub fn item_revision(state: ItemState) -> u64 {
-    revision(&codec::encode(&ItemState { events: 0, ..state }))
+    revision(&codec::encode(&ItemState { events: 0, taken_down_ms: None, ..state }))
 }
 
 /// Returns a hash that changes whenever a user's record does. The event count is ignored.

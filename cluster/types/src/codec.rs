@@ -1,24 +1,38 @@
-//! The binary encoding of Docent's stored records and internal messages: a format version byte followed by postcard.
+//! The binary encoding of Docent's stored records and internal messages: a format byte followed by the value.
 //!
-//! postcard is not self-describing, so a released layout never changes. A later format only adds to it, for example
-//! variants at the end of an enum, and nothing new is written until the cluster has been [finalized](crate::upgrade) at
-//! that format. Decoding rejects unknown versions and variants, does work bounded by the input's length, and never
-//! panics. `docs/decisions/0088-rolling-upgrades.md` has the rules for changing a layout.
+//! A value has one of two layouts, and which one depends only on the value:
+//!
+//! - *packed* (postcard, [`BASE_FORMAT`]), if the first release could express it;
+//! - *numbered* (protobuf, a later format), if an [`AddedField`] anywhere in it is set.
+//!
+//! A released type grows only by such fields and by variants at the end of an enum, and neither is used until the
+//! cluster has been [finalized](crate::upgrade) at their format. Decoding rejects unknown formats, fields and variants,
+//! does work bounded by the input's length, and never panics. See `docs/decisions/0096-field-numbers.md`.
+
+mod added_field;
+mod decoder;
+mod encoder;
+#[cfg(test)]
+mod layout_tests;
+mod numbered;
+
+pub use added_field::{AddedField, FieldSince34};
 
 use crate::error::{Error, ErrorKind, Result};
 use bytes::Bytes;
-use serde::Serialize;
+use decoder::Decoder;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// The newest format that this binary reads and writes.
-pub const FORMAT_VERSION: u8 = TAKE_DOWN_TIME_FORMAT;
+pub const FORMAT_VERSION: u8 = NUMBERED_FIELDS_FORMAT;
 
-/// The format that records when an item was taken down.
-pub const TAKE_DOWN_TIME_FORMAT: u8 = 34;
+/// The first format with field numbers.
+pub const NUMBERED_FIELDS_FORMAT: u8 = 34;
 
 /// The format of the first release, and the oldest that this binary reads.
 ///
-/// A value starts with this number unless its type has been given another layout since. Members of different releases
+/// A value starts with this number unless it uses a field that has been added since. Members of different releases
 /// therefore encode the same value as the same bytes, which the digests of replicas rely on.
 pub const BASE_FORMAT: u8 = 33;
 
@@ -27,19 +41,29 @@ pub fn is_readable_format(format: u32) -> bool {
     (u32::from(BASE_FORMAT)..=u32::from(FORMAT_VERSION)).contains(&format)
 }
 
-/// Encodes `value`, starting with [`BASE_FORMAT`].
+/// Encodes `value` in the oldest format that has all the fields that are set in it.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let bytes = postcard::serialize_with_flavor(value, EncodeBuffer(vec![BASE_FORMAT]));
-    Bytes::from(bytes.expect("encoding into a Vec cannot fail"))
+    encoder::encode(BASE_FORMAT, &|encoder| value.serialize(encoder))
 }
 
-/// Returns the length of [`encode`]'s result without allocating it.
+/// Encodes `value` as if an added field were set in it. Tests use this to check that a type can grow.
+pub fn encode_numbered<T: Serialize>(value: &T) -> Bytes {
+    encoder::encode(NUMBERED_FIELDS_FORMAT, &|encoder| value.serialize(encoder))
+}
+
+/// Returns the format that a reader of an encoded value must support.
+pub fn format_of(encoded: &[u8]) -> u8 {
+    encoded.first().copied().unwrap_or(BASE_FORMAT)
+}
+
+/// Returns the length of [`encode`]'s result without allocating it. The keys and lengths of the numbered layout, one or
+/// two bytes for each field, are not counted.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     1 + size.expect("computing an encoded length cannot fail")
 }
 
-/// Extracts the last field of an encoded value, as if that field had been encoded alone. `Head` is the type of
+/// Extracts the last field of a packed value, as if that field had been encoded alone. `Head` is the type of
 /// everything before it, and `subject` names the value in errors.
 ///
 /// # Errors
@@ -66,49 +90,22 @@ pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
     Error::new(ErrorKind::Unsupported, message)
 }
 
-/// An output buffer that appends whole slices. postcard's own flavor for an existing buffer appends byte by byte.
-struct EncodeBuffer(Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for EncodeBuffer {
-    type Output = Vec<u8>;
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
-    }
-}
-
 /// Decodes a value that must fill `bytes` exactly. `subject` names it in errors, as in "user record".
 ///
 /// # Errors
-/// Returns `Unsupported` for a format or variant that this binary does not know, and `Corrupt` for any other invalid
-/// input.
-pub fn decode<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T> {
-    match bytes.split_first() {
-        None => Err(Error::new(ErrorKind::Corrupt, format!("{subject} is empty"))),
-        Some((&found, _)) if found != BASE_FORMAT => Err(unsupported_format_error(subject, found.into())),
-        Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
-            Ok((value, [])) => Ok(value),
-            Ok((_, rest)) => {
-                Err(Error::new(ErrorKind::Corrupt, format!("{subject} has {} unexpected trailing bytes", rest.len())))
-            }
-            Err(error) => Err(decode_error(subject, &error)),
-        },
+/// Returns `Unsupported` for a format, field or variant that this binary does not know, and `Corrupt` for any other
+/// invalid input.
+pub fn decode<'a, T: Deserialize<'a>>(subject: &str, bytes: &'a [u8]) -> Result<T> {
+    let mut decoder = Decoder::new(subject, bytes)?;
+    match T::deserialize(&mut decoder) {
+        Ok(value) => decoder.finish(subject).and(Ok(value)),
+        Err(error) => Err(decode_error(subject, &error)),
     }
 }
 
 /// Classifies a postcard error.
 ///
-/// postcard reports an unknown variant and a value that fails its type's validation in the same way. All decoded bytes
+/// An unknown field or variant and a value that fails its type's validation give the same error. All decoded bytes
 /// are protected by a checksum, so such input is not corrupt: a newer binary wrote it.
 fn decode_error(subject: &str, error: &postcard::Error) -> Error {
     match error {

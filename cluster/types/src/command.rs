@@ -3,6 +3,7 @@
 //! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
 use crate::backup::{ErasureListEntry, RestoreId};
+use crate::codec::FieldSince34;
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::experiment::{Enrollment, ExperimentId};
@@ -215,7 +216,14 @@ pub enum ItemCommand {
         items: Vec<Item>,
     },
     /// Takes an item down or lifts its take-down.
-    SetTakenDown { tenant: TenantId, item_id: ItemId, is_taken_down: bool },
+    SetTakenDown {
+        tenant: TenantId,
+        item_id: ItemId,
+        is_taken_down: bool,
+        /// The time by the proposer's clock, in milliseconds since 1970. A repeated take-down keeps the first time.
+        #[serde(with = "FieldSince34::<4>")]
+        taken_down_ms: Option<i64>,
+    },
     /// Removes an item's metadata. Events for the item are retained, and count again if `Put` recreates it.
     Delete { tenant: TenantId, item_id: ItemId },
     /// Changes some fields of items, so that concurrent changes to other fields are not lost. Items that do not exist
@@ -272,14 +280,6 @@ pub enum ItemCommand {
     },
     /// A command of a shard split.
     Split(SplitCommand),
-    /// Takes an item down like `SetTakenDown`, and records the time unless the item is taken down already. It needs
-    /// [`TAKE_DOWN_TIME_FORMAT`](crate::codec::TAKE_DOWN_TIME_FORMAT).
-    TakeDownAt {
-        tenant: TenantId,
-        item_id: ItemId,
-        /// The proposer's wall-clock time, in milliseconds since 1970.
-        now_ms: i64,
-    },
 }
 
 /// The result of applying an [`ItemCommand`].

@@ -1,5 +1,6 @@
 //! Items, with their metadata, take-down status and event counts.
 
+use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
 use crate::event::{validate_attributes_with_limit, validate_name, validate_total_size};
 use crate::id::ItemId;
@@ -148,6 +149,16 @@ pub struct ItemState {
     /// The number of stored events for this item, as last counted. A replica fills it in when it responds to a client;
     /// in stored records and commands it is 0.
     pub events: u64,
+    /// When the item was taken down, in milliseconds since 1970, if that is recorded. Imports ignore it.
+    #[serde(with = "FieldSince34::<4>")]
+    pub taken_down_ms: Option<i64>,
+}
+
+impl ItemState {
+    /// Creates the state of an item without events or any optional status.
+    pub fn new(item: Item, is_taken_down: bool) -> ItemState {
+        ItemState { item, is_taken_down, events: 0, taken_down_ms: None }
+    }
 }
 
 #[cfg(test)]

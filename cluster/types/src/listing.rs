@@ -161,7 +161,7 @@ mod tests {
 
     fn page(ids: &[&str], next_id: Option<&str>) -> PrefixPage {
         let items = ids.iter().map(|id| Item::stub(ItemId::new(*id).unwrap()));
-        let items = items.map(|item| ItemState { item, is_taken_down: false, events: 0 }).collect();
+        let items = items.map(|item| ItemState::new(item, false)).collect();
         PrefixPage { items, next_id: next_id.map(str::to_owned) }
     }
 

@@ -5,6 +5,8 @@
 
 mod layout;
 
+pub use layout::PackedMetadata;
+
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::BackupState;
@@ -28,7 +30,8 @@ use std::sync::Arc;
 
 /// The coordinators' replicated state at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "layout::PackedMetadata", into = "layout::PackedMetadata")]
+// `layout` implements the traits, and calls the derived code once the upgrade from 0.1.0 is finalized.
+#[serde(remote = "Self")]
 pub struct ClusterMetadata {
     /// The index of the last coordinator log entry that was applied to this state.
     pub index: u64,
@@ -45,6 +48,7 @@ pub struct ClusterMetadata {
     /// Who may join, and who may no longer connect.
     pub admission: MemberAdmission,
     /// The cluster's only collection.
+    #[serde(with = "layout::collection_list")]
     pub collection: CollectionState,
     /// Jobs, by id.
     pub jobs: BTreeMap<u64, TrainingJob>,
@@ -66,7 +70,7 @@ pub struct ClusterMetadata {
 /// What describes one catalog with its users and events: its shards, schema, models and rules.
 ///
 /// Jobs and the counters behind ids are not part of it, because they are shared by the whole cluster.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CollectionState {
     /// The shard map, which is empty until the initial placement. It may lag behind a shard's Raft membership, which is
     /// authoritative.

@@ -22,6 +22,8 @@ use std::fmt;
 /// A row has a description for users, a name, a type (`bool`, `u32`, `f64` or `String`), the [`AllowedValues`] and the
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
+///
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<15>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {
@@ -68,11 +70,14 @@ macro_rules! with_request_options {
 
 /// Generates [`BusinessRules`] and [`REQUEST_OPTIONS`] from the table.
 macro_rules! declare_business_rules {
-    ([$($(#[doc = $doc:literal])+ $name:ident: $type:ident { allowed: $allowed:expr, scope: $scope:ident })+]) => {
+    ([$(
+        $(#[doc = $doc:literal])+
+        $name:ident: $type:ident { allowed: $allowed:expr, scope: $scope:ident $(, stored: $stored:literal)? }
+    )+]) => {
         /// The options that shape a list. A field that is `None` has the scenario's value, or else its default.
         #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
         pub struct BusinessRules {
-            $($(#[doc = $doc])+ pub $name: Option<$type>,)+
+            $($(#[doc = $doc])+ $(#[serde(with = $stored)])? pub $name: Option<$type>,)+
             pub boost: Option<Vec<Boost>>,
             pub pins: Option<Vec<Pin>>,
             pub reserve: Option<Vec<Reserve>>,

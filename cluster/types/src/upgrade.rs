@@ -4,7 +4,7 @@
 //! *finalizes* the upgrade once all members run the new one, which raises the cluster's format for good. See
 //! `docs/decisions/0088-rolling-upgrades.md`.
 
-use crate::codec::{BASE_FORMAT, FORMAT_VERSION, unsupported_format_error};
+use crate::codec::{BASE_FORMAT, FORMAT_VERSION, format_of, unsupported_format_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::NodeId;
 use crate::limits::MAX_NAME_BYTES;
@@ -128,6 +128,14 @@ impl ClusterMetadata {
             self.format()
         );
         Err(Error::new(ErrorKind::Conflict, message))
+    }
+
+    /// Checks that an encoded command or request has no field that some member may not know.
+    ///
+    /// # Errors
+    /// The same as [`ClusterMetadata::require_format`].
+    pub fn require_format_of(&self, encoded: &[u8]) -> Result<()> {
+        self.require_format(format_of(encoded), "a field of this request")
     }
 
     /// Returns the coordinators, and the nodes that have not been removed.

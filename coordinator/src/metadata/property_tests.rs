@@ -575,10 +575,12 @@ proptest! {
             // Round-trip the command through its encoding, as the log does.
             let bytes = codec::encode(&command);
             let decoded: CoordinatorCommand = codec::decode("command", &bytes).unwrap();
+            prop_assert_eq!(codec::decode("command", &codec::encode_numbered(&command)), Ok(command.clone()));
             prop_assert_eq!(whole.apply(index, command), resumed.apply(index, decoded));
         }
         prop_assert_eq!(&whole, &resumed);
         prop_assert_eq!(codec::encode(&whole), codec::encode(&resumed));
+        prop_assert_eq!(codec::decode("state", &codec::encode_numbered(&whole)), Ok(resumed));
     }
 
     #[test]

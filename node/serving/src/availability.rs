@@ -143,7 +143,7 @@ mod tests {
 
     fn state(from_ms: Option<i64>, until_ms: Option<i64>, is_taken_down: bool) -> ItemState {
         let item = Item::stub(ItemId::new("i").unwrap());
-        ItemState { item: Item { available_from_ms: from_ms, expires_ms: until_ms, ..item }, is_taken_down, events: 0 }
+        ItemState::new(Item { available_from_ms: from_ms, expires_ms: until_ms, ..item }, is_taken_down)
     }
 
     /// Returns whether the adjusted effects hide the item, or `None` if they do not mention it.

@@ -100,11 +100,8 @@ impl ItemShard {
             ItemCommand::UndoImport { tenant, import, slots, is_dry_run } => {
                 self.undo_import(tx, tenant, import, slots, is_dry_run)
             }
-            ItemCommand::SetTakenDown { tenant, item_id, is_taken_down } => {
-                self.set_taken_down(tx, tenant, item_id, is_taken_down, None)
-            }
-            ItemCommand::TakeDownAt { tenant, item_id, now_ms } => {
-                self.set_taken_down(tx, tenant, item_id, true, Some(now_ms))
+            ItemCommand::SetTakenDown { tenant, item_id, is_taken_down, taken_down_ms } => {
+                self.set_taken_down(tx, tenant, item_id, is_taken_down, taken_down_ms)
             }
             ItemCommand::Delete { tenant, item_id } => self.delete(tx, tenant, item_id),
             ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
@@ -153,11 +150,6 @@ impl ItemShard {
         Ok(Some(to_item_state(record)))
     }
 
-    /// Returns when an item was taken down, in milliseconds since 1970, or `None` if no such time is recorded.
-    pub fn take_down_time(&self, view: &dyn StateView, tenant: &TenantId, item_id: &ItemId) -> Result<Option<i64>> {
-        Ok(self.item_record(view, tenant, item_id)?.and_then(|record| record.taken_down_ms))
-    }
-
     /// Creates a record without metadata for each item that is neither stored nor deleted.
     fn create_stubs(
         &self,
@@ -200,7 +192,7 @@ impl ItemShard {
 
     fn put_stub(&self, tx: &mut Transaction<'_>, effects: &mut ApplyEffects, item_id: ItemId) {
         let record = ItemRecord::new(Item::stub(item_id), false);
-        tx.put(self.key(&effects.tenant, RecordKind::Item, &record.item.item_id), record.encode());
+        tx.put(self.key(&effects.tenant, RecordKind::Item, &record.item.item_id), encode(&record));
         effects.items_upserted.push(to_item_state(record));
     }
 
@@ -234,7 +226,7 @@ impl ItemShard {
             let is_taken_down = take_down || was_taken_down.unwrap_or(false);
             let taken_down_ms = stored.and_then(|record| record.taken_down_ms);
             let record = ItemRecord { is_taken_down, item, taken_down_ms };
-            tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), record.encode());
+            tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
         let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
@@ -269,7 +261,7 @@ impl ItemShard {
                         return Ok((ItemOutcome::Rejected(index, error), effects));
                     }
                     bytes_read += bytes.len();
-                    ItemRecord::decode(&bytes)?
+                    decode("item", &bytes)?
                 }
             };
             change.apply_to(&mut record.item);
@@ -284,7 +276,7 @@ impl ItemShard {
         }
 
         for (item_id, ChangedItem { record, .. }) in changed {
-            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), record.encode());
+            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
         let outcome = if skipped.is_empty() { ItemOutcome::Done } else { ItemOutcome::Skipped(skipped) };
@@ -306,8 +298,8 @@ impl ItemShard {
         self.keep_taken_down(tx, &effects.tenant, &item_id, None)?;
         if record.is_taken_down != is_taken_down {
             record.is_taken_down = is_taken_down;
-            record.taken_down_ms = taken_down_ms;
-            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), record.encode());
+            record.taken_down_ms = taken_down_ms.filter(|_| is_taken_down);
+            tx.put(self.key(&effects.tenant, RecordKind::Item, &item_id), encode(&record));
             if is_taken_down {
                 effects.items_taken_down.push(item_id);
             } else {
@@ -352,7 +344,7 @@ impl ItemShard {
         tenant: &TenantId,
         item_id: &ItemId,
     ) -> Result<Option<ItemRecord>> {
-        view.get(&self.key(tenant, RecordKind::Item, item_id))?.map(|bytes| ItemRecord::decode(&bytes)).transpose()
+        view.get(&self.key(tenant, RecordKind::Item, item_id))?.map(|bytes| decode("item", &bytes)).transpose()
     }
 
     pub(crate) fn tombstone(
@@ -369,7 +361,8 @@ impl ItemShard {
 /// Converts a record to an item's state. The `events` count is left at zero, because only the user shards know it; see
 /// [`crate::popularity_counts`].
 pub(crate) fn to_item_state(record: ItemRecord) -> ItemState {
-    ItemState { item: record.item, is_taken_down: record.is_taken_down, events: 0 }
+    let ItemRecord { is_taken_down, item, taken_down_ms } = record;
+    ItemState { item, is_taken_down, events: 0, taken_down_ms }
 }
 
 /// Visits the items of `slots`, ordered by slot and then by id, with their `events` counts at zero.
@@ -413,7 +406,7 @@ pub fn scan_item_records(
     let (from, to) = key::slot_bounds(Keyspace::Items, slots);
     view.scan(&from, Some(&to), &mut |key, value| match key::parse(key) {
         Some(ParsedKey { slot, tenant: key_tenant, kind: RecordKind::Item, .. }) if key_tenant == tenant.as_str() => {
-            visit(slot, ItemRecord::decode(value)?)
+            visit(slot, decode("item", value)?)
         }
         _ => Ok(ControlFlow::Continue(())),
     })

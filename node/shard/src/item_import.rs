@@ -216,6 +216,7 @@ impl UndoRecord {
         record.item = item;
         if entry.took_down {
             record.is_taken_down = false;
+            record.taken_down_ms = None;
         }
 
         if entry.prior_state == PriorState::Present {
@@ -299,11 +300,7 @@ impl ItemShard {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
             }
-            let after = ItemRecord {
-                is_taken_down: before.is_taken_down || take_down,
-                item,
-                taken_down_ms: before.taken_down_ms,
-            };
+            let after = ItemRecord { is_taken_down: before.is_taken_down || take_down, item, ..before };
             if take_down && before.is_taken_down {
                 self.keep_taken_down(tx, &tenant, &item_id, import_id)?;
             }
@@ -321,7 +318,7 @@ impl ItemShard {
             if tombstone.is_some() {
                 tx.delete(self.key(&tenant, RecordKind::Deleted, &item_id));
             }
-            tx.put(self.key(&tenant, RecordKind::Item, &item_id), after.encode());
+            tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&after));
             changed.insert(item_id, after);
         }
         let items_upserted = changed.into_values().map(to_item_state).collect();
@@ -382,7 +379,7 @@ impl ItemShard {
                 effects.items_deleted.push(item_id);
             } else {
                 self.put_undo_record(tx, &tenant, &item_id, &undo_log);
-                tx.put(self.key(&tenant, RecordKind::Item, &item_id), record.encode());
+                tx.put(self.key(&tenant, RecordKind::Item, &item_id), encode(&record));
                 effects.items_upserted.push(to_item_state(record));
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::item::to_item_state;
 use crate::key::{self, RecordKind};
-use crate::record::{EventRecord, ItemRecord, UserRecord, check_stored_id, decode};
+use crate::record::{EventRecord, UserRecord, check_stored_id, decode};
 use crate::user::UserShard;
 use crate::view::StateView;
 use docent_types::item::ItemState;
@@ -40,7 +40,7 @@ pub fn list_items(view: &dyn StateView, scope: ListScope<'_>) -> Result<ShardPag
         if budget.is_exhausted() {
             return Ok(ControlFlow::Break(()));
         }
-        let item = to_item_state(ItemRecord::decode(value)?);
+        let item = to_item_state(decode("item", value)?);
         budget.charge(&item);
         items.push(item);
         Ok(ControlFlow::Continue(()))
@@ -120,7 +120,7 @@ pub fn find_items(view: &dyn StateView, scope: PrefixScope<'_>) -> Result<Prefix
             break;
         }
         if let Some(value) = view.get(&record_key)? {
-            let item = to_item_state(ItemRecord::decode(&value)?);
+            let item = to_item_state(decode("item", &value)?);
             budget.charge(&item);
             page.items.push(item);
         }

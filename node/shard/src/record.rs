@@ -1,11 +1,11 @@
-//! The layout of a shard's values: a format version byte followed by the record in postcard encoding.
+//! The records that are a shard's values. They are encoded as [`codec`] describes, and events are always packed.
 //!
 //! Event records borrow from the stored bytes, because a scan decodes hundreds of thousands of them and retains little
 //! of each.
 
 use crate::event_view::EventView;
 use bytes::Bytes;
-use docent_types::codec::{BASE_FORMAT, TAKE_DOWN_TIME_FORMAT, encoded_len, unsupported_format_error};
+use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::item::Item;
@@ -14,6 +14,8 @@ use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+pub use docent_types::codec::encode;
 
 /// An event's position in the shard's log. Later means newer, regardless of timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -121,6 +123,14 @@ impl<'a> EventRecord<'a> {
         }
     }
 
+    /// Returns the same bytes as [`encode`], with a single allocation.
+    pub(crate) fn encode(&self) -> Bytes {
+        // A vector without spare capacity becomes `Bytes` without a second allocation.
+        let mut bytes = vec![BASE_FORMAT; encoded_len(self)];
+        postcard::to_slice(self, &mut bytes[1..]).expect("the buffer has the record's encoded length");
+        Bytes::from(bytes)
+    }
+
     /// Rebuilds the event, given the ids from its key.
     pub fn into_event(self, user_id: UserId, event_id: EventId) -> Result<Event> {
         Ok(Event {
@@ -139,44 +149,21 @@ impl<'a> EventRecord<'a> {
     }
 }
 
-/// An item's metadata and take-down flag. Use [`ItemRecord::encode`] and [`ItemRecord::decode`], because it has two
-/// layouts.
+/// An item's metadata and take-down flag.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemRecord {
     /// The item is never recommended while this is set.
     pub is_taken_down: bool,
     pub item: Item,
-    /// When the item was taken down, in milliseconds since 1970, if the command said so. It is ignored unless
-    /// `is_taken_down` is set.
-    #[serde(skip)]
+    /// When the item was taken down, in milliseconds since 1970, if it is and the command had the time.
+    #[serde(with = "FieldSince34::<3>")]
     pub taken_down_ms: Option<i64>,
 }
 
 impl ItemRecord {
-    /// Creates a record without the time of a take-down.
+    /// Creates a record without any optional status.
     pub fn new(item: Item, is_taken_down: bool) -> ItemRecord {
         ItemRecord { is_taken_down, item, taken_down_ms: None }
-    }
-
-    /// Encodes the record. Only one with the time of a take-down needs [`TAKE_DOWN_TIME_FORMAT`], in which that time
-    /// follows the other fields.
-    pub fn encode(&self) -> Bytes {
-        match self.taken_down_ms {
-            Some(taken_down_ms) if self.is_taken_down => {
-                encode_in_format(TAKE_DOWN_TIME_FORMAT, &(self, taken_down_ms))
-            }
-            _ => encode(self),
-        }
-    }
-
-    /// Decodes a record of either layout.
-    ///
-    /// # Errors
-    /// As for [`decode`].
-    pub fn decode(bytes: &[u8]) -> Result<ItemRecord> {
-        let Some(body) = bytes.strip_prefix(&[TAKE_DOWN_TIME_FORMAT]) else { return decode("item", bytes) };
-        let (record, taken_down_ms): (ItemRecord, i64) = decode_body("item", body)?;
-        Ok(ItemRecord { taken_down_ms: Some(taken_down_ms), ..record })
     }
 }
 
@@ -189,18 +176,6 @@ pub struct DeletedRecord {
     pub is_undone_import: bool,
 }
 
-/// Encodes a record whose layout is that of [`BASE_FORMAT`].
-pub fn encode<T: Serialize>(record: &T) -> Bytes {
-    encode_in_format(BASE_FORMAT, record)
-}
-
-fn encode_in_format<T: Serialize>(format: u8, record: &T) -> Bytes {
-    // A vector without spare capacity becomes `Bytes` without a second allocation.
-    let mut bytes = vec![format; encoded_len(record)];
-    postcard::to_slice(record, &mut bytes[1..]).expect("the buffer has the record's encoded length");
-    Bytes::from(bytes)
-}
-
 /// Decodes a value that borrows from `bytes`, or returns `None` unless they are exactly a `T` in the base format.
 pub fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     let body = bytes.strip_prefix(&[BASE_FORMAT])?;
@@ -211,23 +186,16 @@ pub fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
 /// Decodes a record. `description` names it in error messages.
 ///
 /// # Errors
-/// Returns `Unsupported` for another format version, and `Corrupt` for malformed bytes.
+/// Returns `Unsupported` for an unknown format or field, and `Corrupt` for malformed bytes.
 pub fn decode<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Result<T> {
     match bytes.split_first() {
         None => Err(corruption_error(format!("a stored {description} is empty"))),
-        Some((&version, _)) if version != BASE_FORMAT => {
-            Err(unsupported_format_error(&format!("a stored {description}"), version.into()))
-        }
-        Some((_, body)) => decode_body(description, body),
-    }
-}
-
-/// Decodes what follows a record's format number.
-fn decode_body<'a, T: Deserialize<'a>>(description: &str, body: &'a [u8]) -> Result<T> {
-    match postcard::take_from_bytes::<T>(body) {
-        Ok((record, [])) => Ok(record),
-        Ok((_, rest)) => Err(corruption_error(format!("a stored {description} has {} trailing bytes", rest.len()))),
-        Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
+        Some((&version, _)) if version != BASE_FORMAT => codec::decode(&format!("a stored {description}"), bytes),
+        Some((_, body)) => match postcard::take_from_bytes::<T>(body) {
+            Ok((record, [])) => Ok(record),
+            Ok((_, rest)) => Err(corruption_error(format!("a stored {description} has {} trailing bytes", rest.len()))),
+            Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
+        },
     }
 }
 
@@ -277,7 +245,7 @@ mod tests {
             for bytes in [&bytes, &versioned] {
                 let _ = decode::<UserRecord>("user", bytes);
                 let _ = decode::<EventRecord<'_>>("event", bytes);
-                let _ = ItemRecord::decode(bytes);
+                let _ = decode::<ItemRecord>("item", bytes);
                 let _ = decode::<ErasedRecord>("mark of an erased user", bytes);
             }
         }
@@ -304,6 +272,7 @@ mod tests {
             let sequence = EventSequence { log_index: u64::MAX, offset: u32::MAX };
             let bytes = encode(&EventRecord::from_event(&event, sequence));
             let record: EventRecord<'_> = decode("event", &bytes).unwrap();
+            prop_assert_eq!(&record.encode(), &bytes);
             prop_assert_eq!(record.sequence, sequence);
             prop_assert_eq!(record.into_event(event.user_id.clone(), event.event_id.clone()).unwrap(), event);
         }

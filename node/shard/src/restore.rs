@@ -325,7 +325,7 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         RecordKind::Event => {
             decode::<EventRecord<'_>>("event", value).is_ok_and(|event| ItemId::new(event.item_id).is_ok())
         }
-        RecordKind::Item => ItemRecord::decode(value).is_ok(),
+        RecordKind::Item => decode::<ItemRecord>("item", value).is_ok(),
         RecordKind::Deleted => decode::<DeletedRecord>("deleted item", value).is_ok(),
         RecordKind::ImportUndo => decode::<UndoRecord>("undo log", value).is_ok(),
         RecordKind::Erased | RecordKind::ImportedErasure => {

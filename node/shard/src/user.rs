@@ -280,7 +280,7 @@ impl UserShard {
                 continue;
             }
 
-            let is_new = tx.put_if_absent(event_key, state.is_in_base, || encode(&record))?;
+            let is_new = tx.put_if_absent(event_key, state.is_in_base, || record.encode())?;
             let outcome = if is_new {
                 EventOutcome::Accepted
             } else {

@@ -69,7 +69,7 @@ fn model_version(request: &ShardRequest) -> Option<u64> {
             | ReadKind::Payload { version, .. }
             | ReadKind::SimilarItemsQuery { version, .. }
             | ReadKind::RerankFeatures { version } => Some(*version),
-            ReadKind::Metadata | ReadKind::TakeDownTime => None,
+            ReadKind::Metadata => None,
         },
         _ => None,
     }

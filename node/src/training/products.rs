@@ -141,7 +141,7 @@ pub(crate) fn read_variants(
             let is_on_earlier_page = slot == from.slot && position.offset < from.offset;
             if !is_on_earlier_page && product_id(&item, attribute).is_some() {
                 page_bytes += codec::encode(&item).len();
-                variants.push(ItemState { item, is_taken_down, events: 0 });
+                variants.push(ItemState::new(item, is_taken_down));
             }
             position.offset += 1;
             Ok(ControlFlow::Continue(()))

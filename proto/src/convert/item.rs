@@ -56,7 +56,7 @@ impl TryFrom<v1::Item> for ItemState {
     fn try_from(item: v1::Item) -> Result<ItemState, Error> {
         let is_taken_down = item.is_taken_down;
         let events = item.events;
-        Ok(ItemState { item: item.try_into()?, is_taken_down, events })
+        Ok(ItemState { events, ..ItemState::new(item.try_into()?, is_taken_down) })
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
             expires_ms: Some(6),
             attributes: BTreeMap::from([("year".to_owned(), "1995".to_owned())]),
         };
-        let state = ItemState { item, is_taken_down: true, events: 12 };
+        let state = ItemState { events: 12, ..ItemState::new(item, true) };
         assert_eq!(ItemState::try_from(v1::Item::from(state.clone())).unwrap(), state);
     }
 }

@@ -191,11 +191,19 @@ pub enum ShardRequest {
 
 impl ShardRequest {
     /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to
-    /// the log without encoding it again.
+    /// the log. A packed command, such as any batch of events, is not encoded again.
     ///
     /// # Errors
     /// `Corrupt` if `body` is too short.
+    // Inlined, so that only the node compiles the decoding of requests.
+    #[inline]
     pub fn user_command(body: &[u8]) -> Result<Bytes, Error> {
+        if codec::format_of(body) != codec::BASE_FORMAT {
+            return match codec::decode("a write to a user shard", body)? {
+                ShardRequest::WriteUsers { command, .. } => Ok(codec::encode(&command)),
+                _ => Err(Error::new(docent_types::ErrorKind::Corrupt, "the request is not a write to a user shard")),
+            };
+        }
         // The command follows the variant's number and the shard.
         codec::encoded_tail::<(u32, ShardId)>("a write to a user shard", body)
     }
@@ -313,8 +321,6 @@ pub enum ReadKind {
     RerankFeatures {
         version: u64,
     },
-    /// When each item was taken down. It needs [`codec::TAKE_DOWN_TIME_FORMAT`].
-    TakeDownTime,
 }
 
 /// The data by which items are compared with each other.
@@ -438,8 +444,6 @@ pub enum ShardResponse {
     AddedTrainingVariants,
     /// Reply to `GetTime`, in milliseconds since 1970.
     Time(i64),
-    /// Reply to [`ReadKind::TakeDownTime`], in milliseconds since 1970, with `None` where no time is recorded.
-    TakeDownTimes(PerShard<Vec<Option<i64>>>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.
@@ -708,5 +712,6 @@ mod tests {
             command: command.clone(),
         };
         assert_eq!(ShardRequest::user_command(&codec::encode(&request)), Ok(codec::encode(&command)));
+        assert_eq!(ShardRequest::user_command(&codec::encode_numbered(&request)), Ok(codec::encode(&command)));
     }
 }

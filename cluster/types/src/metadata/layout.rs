@@ -1,4 +1,7 @@
-//! The encoded layout of [`ClusterMetadata`].
+//! The two encoded layouts of [`ClusterMetadata`], the only type whose fields were rearranged after release 0.1.0.
+//!
+//! It is encoded as a message with one of two fields: [`PackedMetadata`] as field 1 until the upgrade from that release
+//! is finalized, and its own fields as the added field 2 afterwards. Adding a field needs no change here.
 
 use super::{
     ClusterConfig, ClusterMember, ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement,
@@ -7,6 +10,7 @@ use super::{
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::BackupState;
+use crate::codec::{FieldSince34, NUMBERED_FIELDS_FORMAT};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::id::{NodeId, ReplicaId};
 use crate::import::ImportEntry;
@@ -20,15 +24,17 @@ use crate::shard::{ShardId, SlotRange};
 use crate::split::ShardSplit;
 use crate::study::StudyState;
 use crate::upgrade::UpgradeState;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::mem::swap;
 use std::sync::Arc;
 
 /// The metadata as release 0.1.0 encodes it, without a collection. This struct never changes.
 #[derive(Default, Serialize, Deserialize)]
-#[serde(rename = "ClusterMetadata")]
-pub(super) struct PackedMetadata {
+pub struct PackedMetadata {
     index: u64,
     cluster: Option<ClusterConfig>,
     data_key_fingerprint: Option<DataKeyFingerprint>,
@@ -93,18 +99,89 @@ impl PackedMetadata {
     }
 }
 
-impl From<PackedMetadata> for ClusterMetadata {
-    fn from(mut packed: PackedMetadata) -> ClusterMetadata {
-        let mut metadata = ClusterMetadata::default();
-        packed.swap_fields(&mut metadata);
-        metadata
+/// The metadata with its fields as they are declared.
+#[derive(PartialEq)]
+struct DeclaredLayout<'a>(Cow<'a, ClusterMetadata>);
+
+// These two call the inherent functions that `#[serde(remote = "Self")]` derives, and not those of the traits.
+impl Serialize for DeclaredLayout<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        ClusterMetadata::serialize(&self.0, serializer)
     }
 }
 
-impl From<ClusterMetadata> for PackedMetadata {
-    fn from(mut metadata: ClusterMetadata) -> PackedMetadata {
-        let mut packed = PackedMetadata::default();
+impl<'de> Deserialize<'de> for DeclaredLayout<'_> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(DeclaredLayout(Cow::Owned(ClusterMetadata::deserialize(deserializer)?)))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct DeclaredLayoutField<'a>(#[serde(with = "FieldSince34::<2>")] Option<DeclaredLayout<'a>>);
+
+impl Serialize for ClusterMetadata {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let declared = DeclaredLayout(Cow::Borrowed(self));
+        if serializer.is_human_readable() {
+            return declared.serialize(serializer);
+        }
+        if self.format() < NUMBERED_FIELDS_FORMAT {
+            let mut packed = PackedMetadata::default();
+            let mut remainder = self.clone();
+            packed.swap_fields(&mut remainder);
+            // What remains is in a field that the packed layout lacks, and must not be dropped.
+            if remainder == ClusterMetadata::default() {
+                return (packed,).serialize(serializer);
+            }
+        }
+        (DeclaredLayoutField(Some(declared)),).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ClusterMetadata {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ClusterMetadata, D::Error> {
+        if deserializer.is_human_readable() {
+            return Ok(DeclaredLayout::deserialize(deserializer)?.0.into_owned());
+        }
+        deserializer.deserialize_tuple(2, EitherLayoutVisitor)
+    }
+}
+
+struct EitherLayoutVisitor;
+
+impl<'de> Visitor<'de> for EitherLayoutVisitor {
+    type Value = ClusterMetadata;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("cluster metadata")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<ClusterMetadata, A::Error> {
+        if let Some(DeclaredLayoutField(Some(declared))) = fields.next_element()? {
+            return Ok(declared.0.into_owned());
+        }
+        let mut packed: PackedMetadata = fields.next_element()?.ok_or_else(|| Error::invalid_length(1, &self))?;
+        let mut metadata = ClusterMetadata::default();
         packed.swap_fields(&mut metadata);
-        packed
+        Ok(metadata)
+    }
+}
+
+/// Encodes the only collection as a list, so that the layout can hold several.
+pub(super) mod collection_list {
+    use crate::metadata::CollectionState;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(collection: &CollectionState, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq([collection])
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CollectionState, D::Error> {
+        match <[CollectionState; 1]>::try_from(Vec::deserialize(deserializer)?) {
+            Ok([collection]) => Ok(collection),
+            Err(collections) => Err(Error::invalid_length(collections.len(), &"one collection")),
+        }
     }
 }

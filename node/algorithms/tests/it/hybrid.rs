@@ -166,7 +166,7 @@ fn build_shard_retriever(
         outcome.parts[..64].iter().map(|part| PartBytes { name: String::new(), bytes: stored[&part.blake3].clone() });
     let items = &|visit: &mut dyn FnMut(&ItemState)| {
         let own = data.metadata().filter(|item| crate::slot(item.item_id.as_str()) / 1_024 == shard);
-        own.for_each(|item| visit(&ItemState { item, is_taken_down: false, events: 0 }));
+        own.for_each(|item| visit(&ItemState::new(item, false)));
         Ok(())
     };
     let settings = IndexSettings::default();

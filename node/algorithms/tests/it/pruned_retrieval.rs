@@ -68,7 +68,7 @@ async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -
 }
 
 fn visible(item: Item) -> ItemState {
-    ItemState { item, is_taken_down: false, events: 0 }
+    ItemState::new(item, false)
 }
 
 fn top_items(index: &dyn Retriever, query: &EncodedQuery, allowed: Option<&ItemSubset>, limit: usize) -> Vec<String> {

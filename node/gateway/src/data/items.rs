@@ -16,9 +16,7 @@ use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
 use docent_placement::hash::item_revision;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::shard::{
-    ItemReadRequest, PerShard, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse,
-};
+use docent_proto::internal::shard::{ItemReadRequest, PopularityCountsChunk, ReadKind, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange, ItemState};
@@ -41,33 +39,12 @@ pub(crate) struct WrittenItems {
 }
 
 /// Builds the request for one item's metadata.
-/// An item as `GetItem` returns it.
-#[derive(Clone, Debug)]
-pub struct ItemDetails {
-    pub state: ItemState,
-    /// The revision that conditional writes compare.
-    pub revision: u64,
-    /// When the item was taken down, in milliseconds since 1970, if that is recorded.
-    pub taken_down_ms: Option<i64>,
-}
-
-fn item_read_request(tenant: TenantId, kind: ReadKind, shard: ShardId, item_id: &ItemId) -> ShardRequest {
-    ShardRequest::ReadItems(ItemReadRequest { tenant, kind, shards: vec![(shard, vec![item_id.clone()])] })
-}
-
-fn extract_take_down_times(response: ShardResponse) -> Option<PerShard<Vec<Option<i64>>>> {
-    match response {
-        ShardResponse::TakeDownTimes(results) => Some(results),
-        _ => None,
-    }
-}
-
-/// Returns the error for a shard that gave no result: its `cause`, if one is known.
-fn missing_shard_error(shard: ShardId, cause: Option<&Error>) -> Error {
-    match cause {
-        Some(error) => error.clone(),
-        None => Error::new(ErrorKind::Unavailable, format!("no replica of shard {shard} answered")),
-    }
+fn item_metadata_request(tenant: TenantId, shard: ShardId, item_id: &ItemId) -> ShardRequest {
+    ShardRequest::ReadItems(ItemReadRequest {
+        tenant,
+        kind: ReadKind::Metadata,
+        shards: vec![(shard, vec![item_id.clone()])],
+    })
 }
 
 impl Gateway {
@@ -242,50 +219,18 @@ impl Gateway {
     /// # Errors
     /// `NotFound` if there is no such item; `Unavailable` if no replica responded.
     pub async fn get_item(&self, item_id: ItemId) -> Result<ItemState> {
-        Ok(self.get_item_details(item_id).await?.state)
+        Ok(self.get_item_with_revision(item_id).await?.0)
     }
 
-    /// Like [`Gateway::get_item`], but also returns the item's revision and the time of its take-down.
+    /// Like [`Gateway::get_item`], but also returns the revision that conditional writes compare.
     ///
     /// # Errors
     /// The same as [`Gateway::get_item`].
-    pub async fn get_item_details(&self, item_id: ItemId) -> Result<ItemDetails> {
-        let work = async {
-            let deadline = self.query_deadline(0);
-            let mut state = self.find_item(&item_id, deadline).await?;
-            let mut taken_down_ms = None;
-            if state.is_taken_down && self.records_take_down_times() {
-                taken_down_ms = retry_after_splits(|| self.read_take_down_time(&item_id, deadline)).await?;
-            }
-            let revision = item_revision(state.clone());
-            self.id_translator().present_item(&mut state.item);
-            Ok(ItemDetails { state, revision, taken_down_ms })
-        };
-        self.admit(Operation::GetItem, work).await
-    }
-
-    /// Returns false until the upgrade to the format with these times is finalized. Some node may not know it before.
-    fn records_take_down_times(&self) -> bool {
-        self.routing_metadata().format() >= codec::TAKE_DOWN_TIME_FORMAT
-    }
-
-    async fn read_take_down_time(&self, item_id: &ItemId, deadline: Deadline) -> Result<Option<i64>> {
-        let view = &self.metadata_view()?;
-        let tenant = self.tenant();
-        let shard = view.item_shard(&tenant, item_id)?;
-        let leader = self.inner.router.leaders.get(shard);
-        let request = ScatterRequest {
-            shards: vec![shard],
-            build_request: &|_| item_read_request(tenant.clone(), ReadKind::TakeDownTime, shard, item_id),
-            extract_results: extract_take_down_times,
-            is_preferred: &|_, node| Some(node) == leader,
-        };
-        let results =
-            self.inner.router.scatter_gather(view, &request, self.inner.id_generator.next_u64(), deadline).await;
-        match results.by_shard.get(&shard) {
-            Some(result) => Ok(result.value.first().copied().flatten()),
-            None => Err(missing_shard_error(shard, results.missing.get(&shard))),
-        }
+    pub async fn get_item_with_revision(&self, item_id: ItemId) -> Result<(ItemState, u64)> {
+        let mut state = self.admit(Operation::GetItem, self.find_item(&item_id, self.query_deadline(0))).await?;
+        let revision = item_revision(state.clone());
+        self.id_translator().present_item(&mut state.item);
+        Ok((state, revision))
     }
 
     pub(crate) async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
@@ -299,7 +244,7 @@ impl Gateway {
         let leader = self.inner.router.leaders.get(shard);
         let request = ScatterRequest {
             shards: vec![shard],
-            build_request: &|_| item_read_request(tenant.clone(), ReadKind::Metadata, shard, item_id),
+            build_request: &|_| item_metadata_request(tenant.clone(), shard, item_id),
             extract_results: hydrate::extract_item_states,
             is_preferred: &|_, node| Some(node) == leader,
         };
@@ -307,7 +252,11 @@ impl Gateway {
             self.inner.router.scatter_gather(view, &request, self.inner.id_generator.next_u64(), deadline).await;
         let found = match (results.by_shard.get(&shard), results.missing.get(&shard)) {
             (Some(result), _) => result.value.first().cloned().flatten(),
-            (None, error) => return Err(missing_shard_error(shard, error)),
+            (None, error) => {
+                let no_response =
+                    || Error::new(ErrorKind::Unavailable, format!("no replica of shard {shard} answered"));
+                return Err(error.cloned().unwrap_or_else(no_response));
+            }
         };
         match found {
             Some(state) => Ok(state),
@@ -323,7 +272,7 @@ impl Gateway {
         item_id: &ItemId,
         deadline: Deadline,
     ) -> Result<ItemState> {
-        let request = item_read_request(self.tenant(), ReadKind::Metadata, shard, item_id);
+        let request = item_metadata_request(self.tenant(), shard, item_id);
         let body = codec::encode(&request);
         let call_deadline = deadline.at_most(Duration::from_millis(self.settings().force_hedge_after_ms));
         let calls = view.replica_nodes(shard).into_iter().map(|node| {
@@ -365,12 +314,11 @@ impl Gateway {
     /// `NotFound` if there is no such item. `Unknown` if the change is committed but a reachable replica did not apply
     /// it in time, in which case the client should retry.
     pub async fn set_taken_down(&self, item_id: ItemId, is_taken_down: bool) -> Result<()> {
-        let tenant = self.tenant();
-        let command = if is_taken_down && self.records_take_down_times() {
-            ItemCommand::TakeDownAt { tenant, item_id: item_id.clone(), now_ms: self.inner.clock.now_ms() }
-        } else {
-            ItemCommand::SetTakenDown { tenant, item_id: item_id.clone(), is_taken_down }
-        };
+        // A take-down must also work during an upgrade, so it goes without its time until that is finalized.
+        let has_time = is_taken_down && self.routing_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
+        let taken_down_ms = has_time.then(|| self.inner.clock.now_ms());
+        let command =
+            ItemCommand::SetTakenDown { tenant: self.tenant(), item_id: item_id.clone(), is_taken_down, taken_down_ms };
         self.admit(Operation::TakeDownItem, self.write_and_wait_for_replicas(&item_id, command)).await
     }
 

@@ -107,6 +107,7 @@ impl ShardRouter {
     ) -> Result<ShardResponse> {
         let mut search = LeaderSearch::new(shard, retry_policy);
         let mut body = codec::encode(request);
+        self.cluster_metadata.borrow().require_format_of(&body)?;
         loop {
             let call = |node: NodeId, attempt_deadline: Deadline| {
                 self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)

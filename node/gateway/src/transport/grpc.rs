@@ -262,8 +262,8 @@ impl Docent for GrpcService {
 
     async fn get_item(&self, request: Request<v1::GetItemRequest>) -> GrpcResult<v1::Item> {
         let item_id = parse_item_id(request.into_inner().item_id)?;
-        let result = self.gateway.get_item_details(item_id).await;
-        to_grpc_response(result, |item| v1::Item { taken_down_ms: item.taken_down_ms, ..item.state.into() })
+        let result = self.gateway.get_item(item_id).await;
+        to_grpc_response(result, |state| v1::Item { taken_down_ms: state.taken_down_ms, ..state.into() })
     }
 
     async fn list_items(&self, request: Request<v1::ListItemsRequest>) -> GrpcResult<v1::ListItemsResponse> {

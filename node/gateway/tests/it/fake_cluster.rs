@@ -113,7 +113,7 @@ pub(crate) fn item_id(id: &str) -> ItemId {
 impl FakeItem {
     /// Creates an item that has no events and is not in the model.
     fn new(item: Item) -> FakeItem {
-        FakeItem { state: ItemState { item, is_taken_down: false, events: 0 }, embedding: None }
+        FakeItem { state: ItemState::new(item, false), embedding: None }
     }
 
     /// Returns the dot product of the item's embedding with `query`, or `None` if the item has no embedding.
@@ -164,7 +164,7 @@ pub(crate) fn fake_items(count: u32) -> BTreeMap<ItemId, FakeItem> {
     for i in 0..count {
         let id = item_id(&format!("i{i}"));
         let item = Item { title: Some(format!("Title {i}")), ..Item::stub(id.clone()) };
-        let state = ItemState { item, is_taken_down: false, events: u64::from(i % 7) };
+        let state = ItemState { events: u64::from(i % 7), ..ItemState::new(item, false) };
         let embedding = Some(vec![(i % 5) as f32, (i % 3) as f32]);
         items.insert(id, FakeItem { state, embedding });
     }

@@ -66,7 +66,10 @@ async fn an_imported_take_down_is_not_acknowledged_while_a_replica_may_show_the_
     let fake = FakeCluster::new();
     let lagging = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];
     fake.state().lagging.insert(lagging);
-    let state = |is_taken_down| item::ItemState { item: item::Item::stub(item_id("i1")), is_taken_down, events: 9 };
+    let state = |is_taken_down| item::ItemState {
+        events: 9,
+        ..item::ItemState::new(item::Item::stub(item_id("i1")), is_taken_down)
+    };
     fake.gateway().import_items(vec![state(false)], false).await.unwrap();
     let error = fake.gateway().import_items(vec![state(true)], false).await.unwrap_err();
     assert_eq!(
@@ -144,7 +147,7 @@ async fn an_import_leaves_deleted_items_out_and_names_them() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     gateway.delete_item(item_id("i1")).await.unwrap();
-    let state = |id| item::ItemState { item: item::Item::stub(item_id(id)), is_taken_down: false, events: 0 };
+    let state = |id| item::ItemState::new(item::Item::stub(item_id(id)), false);
     let items = || ["i1", "i2", "i3"].map(state).to_vec();
     assert_eq!(gateway.import_items(items(), false).await.unwrap(), [item_id("i1")]);
     assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);

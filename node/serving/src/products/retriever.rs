@@ -230,7 +230,7 @@ impl VariantTable {
             return None;
         }
         let item = Item { item_id: product.id.clone(), ..item.clone() };
-        Some(ItemState { item, is_taken_down: product.visible_count == 0, events: 0 })
+        Some(ItemState::new(item, product.visible_count == 0))
     }
 }
 

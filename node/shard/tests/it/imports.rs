@@ -161,7 +161,12 @@ fn an_undo_lifts_only_the_take_down_of_its_own_import() {
     assert!(!shard.state().unwrap().is_taken_down);
 
     shard.import_take_down(3);
-    shard.apply(ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true });
+    shard.apply(ItemCommand::SetTakenDown {
+        tenant: tenant(),
+        item_id: item_id(1),
+        is_taken_down: true,
+        taken_down_ms: None,
+    });
     shard.undo(3);
     assert!(shard.state().unwrap().is_taken_down);
 }

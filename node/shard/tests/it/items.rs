@@ -60,9 +60,6 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
             Some(item) if !item.is_deleted => item.is_taken_down = is_taken_down,
             _ => return ItemOutcome::NotFound,
         },
-        ItemCommand::TakeDownAt { tenant, item_id, .. } => {
-            return model(items, ItemCommand::SetTakenDown { tenant, item_id, is_taken_down: true });
-        }
         ItemCommand::Delete { item_id, .. } => match items.get_mut(&item_id) {
             Some(item) if !item.is_deleted => item.is_deleted = true,
             _ => return ItemOutcome::NotFound,
@@ -104,13 +101,14 @@ fn any_command() -> impl Strategy<Value = ItemCommand> {
             ItemCommand::Put { tenant: tenant(), items }
         }),
         (id(), any::<[bool; 2]>()).prop_map(|(item_id, [is_taken_down, restore_deleted])| {
-            let items = vec![ItemState { item: titled(item_id, None), is_taken_down, events: 7 }];
+            let items = vec![ItemState { events: 7, ..ItemState::new(titled(item_id, None), is_taken_down) }];
             ItemCommand::Import { tenant: tenant(), items, restore_deleted }
         }),
         (id(), any::<bool>()).prop_map(|(item_id, is_taken_down)| ItemCommand::SetTakenDown {
             tenant: tenant(),
             item_id,
-            is_taken_down
+            is_taken_down,
+            taken_down_ms: None
         }),
         id().prop_map(|item_id| ItemCommand::Delete { tenant: tenant(), item_id }),
         proptest::collection::vec((id(), proptest::option::of(proptest::option::of("[ab]{1,2}"))), 0..4).prop_map(
@@ -166,7 +164,7 @@ proptest! {
         let existing = expected.into_iter().filter(|(_, item)| !item.is_deleted);
         let expected: BTreeMap<ItemId, ItemState> = existing.map(|(item_id, item)| {
             let is_taken_down = item.is_taken_down;
-            (item_id.clone(), ItemState { item: titled(item_id, item.title), is_taken_down, events: 0 })
+            (item_id.clone(), ItemState::new(titled(item_id, item.title), is_taken_down))
         }).collect();
         prop_assert_eq!(&all_items(&state), &expected);
         for id in (0..8).map(item_id) {
@@ -187,12 +185,12 @@ fn put(title: &str) -> ItemCommand {
 
 fn import(title: &str, restore_deleted: bool) -> ItemCommand {
     let item = titled(item_id(1), Some(title.into()));
-    let items = vec![ItemState { item, is_taken_down: false, events: 0 }];
+    let items = vec![ItemState::new(item, false)];
     ItemCommand::Import { tenant: tenant(), items, restore_deleted }
 }
 
 fn take_down() -> ItemCommand {
-    ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true }
+    ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true, taken_down_ms: None }
 }
 
 fn delete() -> ItemCommand {
@@ -245,15 +243,25 @@ fn a_deletion_does_not_lift_a_take_down() {
 fn new_metadata_does_not_lift_a_take_down() {
     let mut state = InMemoryView::default();
     let results = apply_items(&mut state, &[put("a"), take_down(), put("b")], 1);
-    let expected = ItemState { item: titled(item_id(1), Some("b".into())), is_taken_down: true, events: 0 };
+    let expected = ItemState::new(titled(item_id(1), Some("b".into())), true);
     assert_eq!(all_items(&state)[&item_id(1)], expected);
     assert_eq!(results[2].effects.items_upserted, [expected]);
 }
 
 #[test]
 fn the_time_of_a_take_down_lasts_until_it_is_lifted() {
-    let take_down_at = |now_ms| ItemCommand::TakeDownAt { tenant: tenant(), item_id: item_id(1), now_ms };
-    let restore = || ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: false };
+    let take_down_at = |now_ms| ItemCommand::SetTakenDown {
+        tenant: tenant(),
+        item_id: item_id(1),
+        is_taken_down: true,
+        taken_down_ms: Some(now_ms),
+    };
+    let restore = || ItemCommand::SetTakenDown {
+        tenant: tenant(),
+        item_id: item_id(1),
+        is_taken_down: false,
+        taken_down_ms: None,
+    };
     let cases = [
         (vec![put("a"), take_down()], None),
         (vec![put("a"), take_down_at(5), put("b"), import("c", false), take_down_at(9)], Some(5)),
@@ -263,7 +271,7 @@ fn the_time_of_a_take_down_lasts_until_it_is_lifted() {
     for (commands, expected) in cases {
         let mut state = InMemoryView::default();
         apply_items(&mut state, &commands, 1);
-        assert_eq!(item_shard().take_down_time(&state, &tenant(), &item_id(1)).unwrap(), expected, "{commands:?}");
+        assert_eq!(all_items(&state)[&item_id(1)].taken_down_ms, expected, "{commands:?}");
     }
 }
 
@@ -271,7 +279,8 @@ fn the_time_of_a_take_down_lasts_until_it_is_lifted() {
 fn a_retried_take_down_does_not_undo_a_later_restore() {
     let mut state = InMemoryView::default();
     let idempotent = |key, is_taken_down| {
-        let command = ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down };
+        let command =
+            ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down, taken_down_ms: None };
         ItemCommand::Idempotent { idempotency_key: key, command: Box::new(command) }
     };
     let put = ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), None)] };

@@ -299,7 +299,7 @@ mod tests {
     fn state(id: &str, categories: &[&str], is_taken_down: bool) -> ItemState {
         let mut item = Item::stub(ItemId::new(id).unwrap());
         item.categories = categories.iter().map(|name| (*name).to_owned()).collect();
-        ItemState { item, is_taken_down, events: 0 }
+        ItemState::new(item, is_taken_down)
     }
 
     fn index(version: &dyn ServingModel, trained: u32, states: &[ItemState]) -> ModelIndex {

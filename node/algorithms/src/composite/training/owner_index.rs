@@ -255,7 +255,7 @@ impl IndexSegment {
             for (virtual_worker, rows) in &virtual_workers {
                 let ids: Vec<&str> = input.side.items[rows.clone()].iter().map(|(_, id)| &**id).collect();
                 let visited = visit_trained_items(input.metadata, *virtual_worker, &ids, &mut |item| {
-                    visit(&ItemState { item: item.clone(), is_taken_down: false, events: 0 });
+                    visit(&ItemState::new(item.clone(), false));
                 });
                 visited.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
             }

@@ -327,9 +327,10 @@ pub(super) async fn patch_item(
 }
 
 pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
-    let details = app.gateway.get_item_details(parse_item_id(path)?).await?;
-    let item = Item::from_state(details.state, &app.gateway.current_schema().attributes.items);
-    Ok((preconditions::etag(details.revision), axum::Json(item.with_take_down_time(details.taken_down_ms))))
+    let (state, revision) = app.gateway.get_item_with_revision(parse_item_id(path)?).await?;
+    let taken_down_ms = state.taken_down_ms;
+    let item = Item::from_state(state, &app.gateway.current_schema().attributes.items);
+    Ok((preconditions::etag(revision), axum::Json(item.with_take_down_time(taken_down_ms))))
 }
 
 pub(super) async fn delete_item(

@@ -1,34 +1,35 @@
 //! Starts a node by building and connecting its components, and shuts it down gracefully.
 
-use crate::certificates::NodeCertificates;
-use crate::disk_monitor;
-use crate::erasure_list::ErasureListTask;
-use crate::export::ExportService;
-use crate::histories::HistoryReader;
-use crate::identity::NodeIdentity;
+use crate::handlers::export::ExportService;
+use crate::handlers::monitoring::{self, NodeGauges};
+use crate::handlers::readiness::{self, ReadinessMonitor};
+use crate::handlers::shard_service::{ShardService, StalenessLimits};
+use crate::handlers::statistics::{CollectorService, StatisticsService};
+use crate::housekeeping::disk_monitor;
+use crate::housekeeping::erasure_list::ErasureListTask;
+use crate::housekeeping::purge::{PurgeReadiness, Purger};
+use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
+use crate::housekeeping::scheduled_backup::{BackupWriter, ScheduledBackupTask};
 use crate::internal_error;
-use crate::item_rows::ItemRowFetcher;
-use crate::local_replica::{LocalReplica, LocalReplicas};
-use crate::membership::{
+use crate::live_counts::popularity_counter::PopularityCounter;
+use crate::live_counts::popularity_refresher::PopularityRefresher;
+use crate::membership::certificates::NodeCertificates;
+use crate::membership::coordinators::{
     self, CLUSTER_METADATA_KEY, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver,
 };
-use crate::monitoring::{self, NodeGauges};
-use crate::part_store::{PartStore, PartsHandler};
-use crate::popularity_counter::PopularityCounter;
-use crate::popularity_refresher::PopularityRefresher;
-use crate::product_refresher::ProductRefresher;
-use crate::purge::{PurgeReadiness, Purger};
-use crate::query_tls;
-use crate::readiness::{self, ReadinessMonitor};
-use crate::recommendation_store::RecommendationExpiry;
-use crate::registration::{NodeRegistration, WARNING_INTERVAL};
-use crate::replica_manager::ReplicaManager;
-use crate::scheduled_backup::{BackupWriter, ScheduledBackupTask};
+use crate::membership::identity::NodeIdentity;
+use crate::membership::query_tls;
+use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
+use crate::membership::stale_data_dir;
+use crate::models::item_rows::ItemRowFetcher;
+use crate::models::part_store::{PartStore, PartsHandler};
+use crate::models::product_refresher::ProductRefresher;
+use crate::models::staging::ModelStager;
+use crate::queries::histories::HistoryReader;
+use crate::queries::user_query::UserQueryService;
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use crate::replicas::replica_manager::ReplicaManager;
 use crate::settings::NodeSettings;
-use crate::shard_service::{ShardService, StalenessLimits};
-use crate::staging::ModelStager;
-use crate::stale_data_dir;
-use crate::statistics::{CollectorService, StatisticsService};
 use crate::training::checkpoints::DiskCheckpoints;
 use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
@@ -37,7 +38,6 @@ use crate::training::live_recommender::ServingRecommender;
 use crate::training::memory_monitor::{MemoryMonitor, TrainingMemory};
 use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
-use crate::user_query::UserQueryService;
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
 use docent_gateway::{ConsoleFiles, Gateway, GatewaySettings};
@@ -166,7 +166,7 @@ impl Node {
         settings.validate()?;
         monitoring::register_counters();
         let settings = Arc::new(settings);
-        let data_key = crate::data_key::load(&settings, &*platform.disk)?;
+        let data_key = crate::membership::data_key::load(&settings, &*platform.disk)?;
         let certificate_files = query_tls::load_certificate_files(&settings.gateway)?;
 
         // Bind the ports first, so that a port in use is reported before anything is written or joined.
@@ -312,7 +312,8 @@ impl NodeDependencies {
     async fn watch_cluster_metadata(&self, stored: ClusterMetadata) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
         self.peers.identity().apply_metadata(&stored);
         let (sender, mut receiver) = watch::channel(Arc::new(stored));
-        let watch_task = membership::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
+        let watch_task =
+            coordinators::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
         self.supervisor.spawn_cancellable("metadata watch", OnExit::Fatal, watch_task);
 
         while receiver.borrow_and_update().cluster.is_none() {
@@ -326,7 +327,7 @@ impl NodeDependencies {
 
     fn record_data_key(&self, metadata: &ClusterMetadata) -> Result<()> {
         let dir = &self.settings.data_dir;
-        crate::data_key::record(&self.data_key, metadata.data_key_fingerprint, dir, &*self.platform.disk)
+        crate::membership::data_key::record(&self.data_key, metadata.data_key_fingerprint, dir, &*self.platform.disk)
     }
 
     /// Builds the node's services, starts serving on both ports, and spawns the background tasks.
@@ -767,7 +768,7 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("recommendation expiry", OnExit::Fatal, expiry.run());
 
-        let event_expiry = crate::event_expiry::EventExpiry {
+        let event_expiry = crate::housekeeping::event_expiry::EventExpiry {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             gateway: gateway.clone(),
@@ -776,7 +777,7 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("event expiry", OnExit::Fatal, event_expiry.run());
 
-        let split_driver = crate::split::SplitDriver {
+        let split_driver = crate::housekeeping::split::SplitDriver {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             gateway: gateway.clone(),
@@ -785,7 +786,7 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("splits", OnExit::Fatal, split_driver.run());
 
-        let merge_recovery = crate::merge_recovery::run(shared.replicas.clone(), gateway.clone());
+        let merge_recovery = crate::housekeeping::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
         supervisor.spawn_cancellable(
             "recommendation writer",
@@ -793,7 +794,7 @@ impl NodeDependencies {
             gateway.clone().run_recommendation_writer(),
         );
         supervisor.spawn_cancellable("experiment monitor", OnExit::Fatal, gateway.clone().monitor_experiments());
-        let enrollment_sweeper = crate::experiments::EnrollmentSweeper {
+        let enrollment_sweeper = crate::live_counts::experiments::EnrollmentSweeper {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             threads: self.platform.threads,
@@ -802,7 +803,7 @@ impl NodeDependencies {
         supervisor.spawn_cancellable("freshness", OnExit::Fatal, gateway.clone().probe_freshness());
 
         if self.settings.verify_interval_s > 0 {
-            let verify = crate::digest::verify_periodically(
+            let verify = crate::replicas::digest::verify_periodically(
                 shared.replicas.clone(),
                 gateway.clone(),
                 Duration::from_secs(self.settings.verify_interval_s),

@@ -1,6 +1,6 @@
 //! Checkpoint storage for this node's worker.
 
-use crate::part_store::part_file_name;
+use crate::models::part_store::part_file_name;
 use docent_runtime::Platform;
 use docent_runtime::disk::{Disk, atomic_file};
 use docent_train::{CheckpointStore, TrainError};

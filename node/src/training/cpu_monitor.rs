@@ -2,7 +2,7 @@
 //!
 //! The monitor runs on the serving runtime, so it is not itself held up by the niceness of training.
 
-use crate::membership::RemoteCoordinators;
+use crate::membership::coordinators::RemoteCoordinators;
 use docent_model::parallel;
 use docent_proto::internal::coordinator::{CoordinatorRequest, JobReport, JobUpdate};
 use docent_runtime::Deadline;

@@ -4,7 +4,7 @@
 use super::item_cache::TrainingItemCache;
 use super::products::TrainingProducts;
 use super::snapshot::{PinnedShard, TrainingSnapshots};
-use crate::part_store::PartStore;
+use crate::models::part_store::PartStore;
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_rpc::PeerClient;

@@ -1,7 +1,7 @@
 //! Lets the training worker query the live version, which the nodes already serve from memory.
 
-use crate::item_rows::ItemRowFetcher;
-use crate::user_query::UserQueryService;
+use crate::models::item_rows::ItemRowFetcher;
+use crate::queries::user_query::UserQueryService;
 use docent_gateway::Gateway;
 use docent_runtime::Deadline;
 use docent_serving::models::LoadedModels;

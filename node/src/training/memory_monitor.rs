@@ -3,7 +3,7 @@
 
 use super::cpu_monitor::{running_job, wait_for_running_job};
 use super::system_memory::{MemoryHeadroom, read_headroom, read_resident_bytes};
-use crate::local_replica::LocalReplicas;
+use crate::replicas::local_replica::LocalReplicas;
 use docent_runtime::BlockingExecutor;
 use docent_train::memory::{MemoryBudget, format_bytes};
 use docent_train::{NodeMemory, TrainError, TrainingWorker};

@@ -6,7 +6,7 @@
 //! without coordinating, and any of them can take over from a failed worker.
 
 use super::products::TrainingProducts;
-use crate::local_replica::{LocalReplica, LocalReplicas};
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_proto::internal::products::TrainingVariants;
 use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;

@@ -1,0 +1,19 @@
+//! Responds to other members' calls and to probes, by combining the services of the other folders.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `shard_service` | handles gateways' requests to shards |
+//! | `stubs` | filters out requests to create items that already exist |
+//! | `rejected_events` | keeps the events of erased and opted-out users out of the log |
+//! | `export` | exports of a shard |
+//! | `statistics` | reports this node's traffic and shard sizes for the overview, and its collector's counts |
+//! | `monitoring` | creates the counters at zero, and reports this node's own view of its health |
+//! | `readiness` | decides whether this node is ready for requests |
+
+pub mod export;
+pub(crate) mod monitoring;
+pub(crate) mod readiness;
+pub(crate) mod rejected_events;
+pub mod shard_service;
+pub(crate) mod statistics;
+pub(crate) mod stubs;

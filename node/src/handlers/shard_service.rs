@@ -1,0 +1,962 @@
+//! Handles the requests that gateways send to the shards on this node. They are defined in
+//! `docent_proto::internal::shard`.
+
+mod product_search;
+mod request_span;
+
+use crate::handlers::rejected_events::RejectedEvents;
+use crate::handlers::stubs;
+use crate::housekeeping::recommendation_expiry;
+use crate::internal_error;
+use crate::live_counts::experiments::ExperimentCounter;
+use crate::live_counts::popularity_counter::PopularityCounter;
+use crate::queries::audience::AudienceReader;
+use crate::queries::listing;
+use crate::queries::replica_blocks;
+use crate::queries::user_query::UserQueryService;
+use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
+use crate::replicas::digest::Digester;
+use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
+use crate::replicas::user_snapshots;
+use crate::training::products::read_variants;
+use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
+use bytes::Bytes;
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{
+    ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest,
+    ShardExclusions, ShardHits, ShardRequest, ShardResponse,
+};
+use docent_rpc::RpcHandler;
+use docent_runtime::threads::block_in_place_if;
+use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_serving::algorithm::{self, ItemPayloadKind};
+use docent_serving::cache::CacheVersion;
+use docent_serving::filter_evaluator::{EvaluatedFilter, is_quick_to_evaluate};
+use docent_serving::index::ModelIndex;
+use docent_serving::popularity;
+use docent_serving::products::ProductDirectories;
+use docent_serving::scan_pool::{ScanPool, ScanPriority};
+use docent_serving::search_batcher::SearchBatcher;
+use docent_shard::erasure_list::FilteredChunk;
+use docent_shard::event_view::{AppendView, UserCommandView};
+use docent_shard::purge::read_receipt;
+use docent_shard::record::try_decode;
+use docent_shard::split::SplitPhase;
+use docent_types::backup::{BackupRecords, RestoreId};
+use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::item::ItemState;
+use docent_types::query::ScoredItem;
+use docent_types::{Error, ErrorKind, ItemId, LogPosition, Result, ShardId, TenantId, UserId, codec};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// The maximum number of hits that one shard returns for a search.
+const MAX_HITS_PER_SHARD: u32 = docent_types::limits::MAX_RESPONSE_ITEMS;
+/// The approximate stored size of one page of a user's events.
+const EVENTS_PAGE_BYTES: usize = 1 << 20;
+
+/// The number of items whose metadata may be read and encoded on the serving thread; see [`is_long_read`].
+const MAX_INLINE_READ_ITEMS: usize = 64;
+/// The size above which a query counts as long: about 500 history items and a vector. Most users have a few dozen
+/// items.
+const LONG_QUERY_BYTES: usize = 6 << 10;
+
+/// The most work that a search may do on the serving thread, measured as passes × items × query bytes. The query's size
+/// stands in for its dimensions. This allows 65,000 items of 64 dimensions, or about 0.3 ms (decision 0044).
+const MAX_INLINE_WORK: usize = 1 << 24;
+/// The work per item that is assumed for even the shortest query, because it may still scan all items.
+const MIN_WORK_PER_ITEM: usize = 128;
+/// A search for more hits than this scores so many candidates that its cost is no longer that of an ordinary one.
+const MAX_SHORT_LIST_HITS: u32 = 64;
+/// A search that needs more passes over the items than this, one for each tier of boosts, runs at low priority.
+const MAX_SCAN_PASSES: usize = 8;
+
+/// Serves requests about this node's shards.
+#[derive(Clone)]
+pub struct ShardService {
+    replicas: Arc<LocalReplicas>,
+    user_queries: UserQueryService,
+    staleness: StalenessLimits,
+    training_snapshots: Arc<TrainingSnapshots>,
+    product_directories: Arc<ProductDirectories>,
+    digester: Digester,
+    threads: BlockingExecutor,
+    search_batcher: Arc<SearchBatcher<PendingSearch, PerShard<ShardHits>>>,
+    scan_pool: Arc<ScanPool>,
+    popularity_counter: PopularityCounter,
+    clock: Arc<dyn Clock>,
+}
+
+/// The lags at which a replica marks its results as stale, and at which it stops serving.
+#[derive(Clone, Copy, Debug)]
+pub struct StalenessLimits {
+    /// Results are marked as stale once the last contact with the leader is older than this.
+    pub stale_after_ms: u64,
+    /// Requests are rejected once the last contact with the leader is older than this.
+    pub refuse_after_ms: u64,
+}
+
+impl ShardService {
+    /// Creates the service. Long reads and searches run on `threads`.
+    pub fn new(
+        replicas: Arc<LocalReplicas>,
+        user_queries: UserQueryService,
+        staleness: StalenessLimits,
+        training_snapshots: Arc<TrainingSnapshots>,
+        product_directories: Arc<ProductDirectories>,
+        popularity_counter: PopularityCounter,
+        threads: BlockingExecutor,
+        clock: Arc<dyn Clock>,
+    ) -> ShardService {
+        ShardService {
+            replicas,
+            user_queries,
+            staleness,
+            training_snapshots,
+            product_directories,
+            digester: Digester::new(threads),
+            threads,
+            search_batcher: Arc::default(),
+            scan_pool: Arc::new(ScanPool::new(threads)),
+            popularity_counter,
+            clock,
+        }
+    }
+
+    /// Dispatches a request. `body` is its encoded form, from which a user command is proposed without encoding it
+    /// again.
+    async fn handle_request(&self, request: ShardRequest, body: &[u8], deadline: Deadline) -> Result<ShardResponse> {
+        match request {
+            ShardRequest::WriteUsers { shard, command } => {
+                self.write_users(shard, command.into(), body, deadline).await
+            }
+            ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
+            ShardRequest::GetUser { shard, tenant, user_id } => self.get_user(shard, tenant, user_id, deadline).await,
+            ShardRequest::GetReceipt { shard, tenant, id } => {
+                let (replica, _) = self.readable_user_replica(shard)?;
+                let (receipt, _) = replica.read_at_leader(deadline, |view| read_receipt(view, &tenant, id)).await?;
+                Ok(ShardResponse::Receipt(receipt))
+            }
+            ShardRequest::MergeState { shard, tenant, user_id } => {
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let (state, _) =
+                    replica.read_at_leader(deadline, |view| users.machine.merge_state(view, &tenant, &user_id)).await?;
+                Ok(ShardResponse::MergeState(state))
+            }
+            ShardRequest::Snapshot { shard, snapshot_id, step } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let activity = user_snapshots::apply_step(&replica, &users, snapshot_id, step, deadline).await?;
+                Ok(ShardResponse::MergeActivity(activity))
+            }
+            ShardRequest::UserEvents { shard, tenant, user_id, after, n } => {
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let limits = (n as usize, EVENTS_PAGE_BYTES);
+                let read = replica.read_at_leader(deadline, |view| {
+                    users.machine.events_after(view, &tenant, &user_id, after.as_ref(), limits)
+                });
+                let ((events, next), _) = read.await?;
+                Ok(ShardResponse::UserEvents(events, next))
+            }
+            ShardRequest::UserState {
+                shard,
+                tenant,
+                user_id,
+                max_history_sample,
+                attribute_names,
+                version,
+                schema_revision,
+                context,
+                at_ms,
+                experiment,
+            } => {
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let requested = CacheVersion { schema_revision, model_version: version };
+                let mut state = self
+                    .user_queries
+                    .user_state(
+                        &replica,
+                        &users,
+                        &tenant,
+                        &user_id,
+                        max_history_sample,
+                        &attribute_names,
+                        requested,
+                        deadline,
+                    )
+                    .await?;
+                if let Some(experiment) = experiment {
+                    let now_ms = self.clock.now_ms();
+                    state.enrollment =
+                        users.machine.enrollment_status(&*replica.view()?, &tenant, &user_id, experiment, now_ms)?;
+                }
+                Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
+            }
+            ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read = move || replica_blocks::read(&replica, &users, &tenant, &user_id);
+                Ok(ShardResponse::ReplicaBlocks(self.scan_pool.run(ScanPriority::Normal, read).await??))
+            }
+            ShardRequest::GetPopularityCounts { shard, known_digests } => {
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let led_shard_count = self.replicas.led_user_shard_count();
+                let chunks = self
+                    .popularity_counter
+                    .changed_counts(&replica, &users, led_shard_count, &known_digests, deadline)
+                    .await?;
+                Ok(ShardResponse::PopularityCounts(chunks))
+            }
+            ShardRequest::Explain { shard, tenant, user_id, version, candidates, reasons } => {
+                let (replica, users) = self.readable_user_replica(shard)?;
+                let contributions = self
+                    .user_queries
+                    .explain(&replica, &users, &tenant, &user_id, version, &candidates, reasons, deadline)
+                    .await?;
+                Ok(ShardResponse::Contributions(contributions))
+            }
+            ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read =
+                    recommendation_expiry::read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                        users
+                            .machine
+                            .stored_recommendations(&tenant, &user_id)
+                            .read_with_events(view, since_ms, n as usize)
+                    });
+                Ok(ShardResponse::StoredRecommendations(read.await?))
+            }
+            ShardRequest::ExportUser { shard, tenant, user_id, after } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read =
+                    recommendation_expiry::read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                        users.machine.export_user(view, &tenant, &user_id, after.as_ref())
+                    });
+                Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
+            }
+            ShardRequest::GetTime => Ok(ShardResponse::Time(self.clock.now_ms())),
+            ShardRequest::CountExperiment { shard, tenant, request } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let counter = ExperimentCounter {
+                    schema: self.user_queries.schema(),
+                    product_directories: &self.product_directories,
+                    clock: self.clock.clone(),
+                    threads: self.threads,
+                };
+                let counts = counter.count(&replica, users, tenant, request, deadline).await?;
+                Ok(ShardResponse::ExperimentCounts(counts))
+            }
+
+            // Listings.
+            ShardRequest::ListItems(list) => listing::list_items(&self.replicas, list, self.threads, deadline).await,
+            ShardRequest::ListUsers(list) => listing::list_users(&self.replicas, list, self.threads, deadline).await,
+            ShardRequest::FindItems(find) => listing::find_items(&self.replicas, find, self.threads, deadline).await,
+            ShardRequest::SampleEvents(list) => {
+                listing::sample_events(&self.replicas, list, self.threads, deadline).await
+            }
+
+            // Audiences.
+            ShardRequest::ScanAudience(scan) => {
+                Ok(ShardResponse::AudiencePage(self.audience_reader().scan(scan, deadline).await?))
+            }
+            ShardRequest::CheckAudience { shard, tenant, item_id, user_ids } => {
+                let eligible_ids =
+                    self.audience_reader().eligible_users(shard, tenant, item_id, user_ids, deadline).await?;
+                Ok(ShardResponse::EligibleUsers(eligible_ids))
+            }
+
+            // Reads of item shards.
+            ShardRequest::Search(mut search) => {
+                for exclusions in &search.shards {
+                    self.wait_for_activation(exclusions.shard, deadline).await;
+                }
+                match search.products.take() {
+                    // The future is boxed so that those of other requests stay small.
+                    Some(grouping) => {
+                        Box::pin(self.search_products(search, grouping, deadline)).await.map(ShardResponse::Hits)
+                    }
+                    None => self.search(search, deadline).await,
+                }
+            }
+            ShardRequest::ReadProducts { shard, attribute, known_digests, first_bucket } => {
+                let buckets = self.read_products(shard, &attribute, &known_digests, first_bucket);
+                Ok(ShardResponse::ProductBuckets(vec![(shard, buckets)]))
+            }
+            ShardRequest::ReadItems(read) => {
+                for (shard, _) in &read.shards {
+                    self.wait_for_activation(*shard, deadline).await;
+                }
+                block_in_place_if(is_long_read(&read), || self.read_items(read))
+            }
+            ShardRequest::ListPurchases(request) => {
+                let (replica, users) = self.readable_user_replica(request.shard)?;
+                let read = crate::queries::purchases::read(
+                    &replica,
+                    users,
+                    &self.user_queries,
+                    &self.scan_pool,
+                    request,
+                    deadline,
+                );
+                read.await.map(ShardResponse::Purchases)
+            }
+            ShardRequest::FoldIn { shard, basket } => {
+                let result = self.user_queries.fold_in(basket, deadline).await;
+                Ok(ShardResponse::FoldIn(vec![(shard, result)]))
+            }
+            ShardRequest::GetAppliedIndexes { shards } => {
+                let indexes = shards.into_iter().map(|shard| (shard, self.applied_index(shard))).collect();
+                Ok(ShardResponse::AppliedIndexes(indexes))
+            }
+
+            ShardRequest::IsReadyToServe { shard, versions } => {
+                let replica = self.replicas.get(shard)?;
+                Ok(ShardResponse::IsReadyToServe(crate::housekeeping::split::is_ready_to_serve(&replica, &versions)))
+            }
+
+            // Verification and recovery.
+            ShardRequest::Digest { shard, index } => {
+                let replica = self.replicas.get(shard)?;
+                Ok(ShardResponse::Digest(self.digester.compute(&replica, index, deadline).await?))
+            }
+            ShardRequest::RestoreUsers { shard, restore, chunk_number, page } => {
+                self.restore_users(shard, restore, chunk_number, page, deadline).await
+            }
+            ShardRequest::GetRestoreStatus { shard } => {
+                let replica = self.replicas.get(shard)?;
+                Ok(ShardResponse::RestoreStatus(read_restore_status(&replica, deadline).await?))
+            }
+            ShardRequest::ReplicaLog { shard } => Ok(ShardResponse::ReplicaLog(self.replicas.get(shard)?.log_status())),
+            ShardRequest::Recover { shard, replica, last_index } => {
+                Ok(ShardResponse::Recovered(self.replicas.recover(shard, replica, last_index, deadline).await?))
+            }
+
+            // Training snapshots.
+            ShardRequest::CreateTrainingSnapshot { job, epoch, schema } => {
+                for replica in self.replicas.owning_slots() {
+                    ensure_not_restoring(&replica)?;
+                }
+                let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
+                let positions = self.training_snapshots.create(&self.replicas, attempt, deadline).await?;
+                Ok(ShardResponse::SnapshotPositions(positions))
+            }
+            ShardRequest::PinTrainingSnapshot { job, epoch, positions, schema } => {
+                let attempt = AttemptSpec { job_id: job, job_epoch: epoch, schema };
+                let pinned = self.training_snapshots.pin(&self.replicas, attempt, &positions, deadline).await?;
+                Ok(ShardResponse::SnapshotPositions(pinned))
+            }
+            ShardRequest::ReadTrainingVariants { job, epoch, from } => {
+                let snapshots = self.training_snapshots.clone();
+                let read = self.threads.run_blocking(move || read_variants(&snapshots, job, epoch, from)).await;
+                let (variants, next_page) = read.map_err(internal_error)??;
+                Ok(ShardResponse::TrainingVariants(variants, next_page))
+            }
+            ShardRequest::AddTrainingVariants { job, epoch, variants } => {
+                block_in_place_if(true, || self.training_snapshots.add_variants(job, epoch, variants))?;
+                Ok(ShardResponse::AddedTrainingVariants)
+            }
+            ShardRequest::ListPinnedShards { job } => {
+                Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
+            }
+        }
+    }
+
+    fn audience_reader(&self) -> AudienceReader<'_> {
+        AudienceReader {
+            replicas: &self.replicas,
+            user_queries: &self.user_queries,
+            product_directories: &self.product_directories,
+            threads: self.threads,
+        }
+    }
+
+    /// Waits briefly if the shard is the child of a split and a gateway has learned of its parent's retirement first.
+    async fn wait_for_activation(&self, shard: ShardId, deadline: Deadline) {
+        if let Ok(replica) = self.replicas.get(shard) {
+            replica.split.wait_for_activation(deadline).await;
+        }
+    }
+
+    /// Returns the replica of a user shard, unless it is being restored.
+    fn readable_user_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<UserReplicaState>)> {
+        let (replica, users) = self.replicas.user_replica(shard)?;
+        ensure_not_restoring(&replica)?;
+        Ok((replica, users))
+    }
+
+    /// Returns the replica of an item shard, unless it is being restored.
+    fn readable_item_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
+        let (replica, items) = self.replicas.item_replica(shard)?;
+        ensure_not_restoring(&replica)?;
+        Ok((replica, items))
+    }
+
+    /// Proposes `command` by copying it out of `body`, the encoded request that it was read from.
+    async fn write_users(
+        &self,
+        shard: ShardId,
+        command: UserCommandView<'_>,
+        body: &[u8],
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
+        let (replica, users) = self.replicas.user_replica(shard)?;
+        if let UserCommandView::Owned(command) = &command {
+            users.snapshots.wait_if_merges_paused(command).await;
+        }
+        if !matches!(command, UserCommandView::Owned(UserCommand::Split(_))) {
+            replica.wait_until_writable(deadline).await?;
+        }
+        let rejected = match &command {
+            UserCommandView::Append(append) => RejectedEvents::find(&replica, &users, append, deadline).await?,
+            UserCommandView::Owned(_) => RejectedEvents::default(),
+        };
+        // The memory is freed while it is still in the processor's cache, and is not held during replication.
+        drop(command);
+        let payload = rejected.remove_from(ShardRequest::user_command(body)?)?;
+        let (position, bytes) = replica.propose(payload, deadline).await?;
+        match codec::decode("a write's outcome", &bytes)? {
+            UserOutcome::Restoring => Err(restoring_error(shard)),
+            UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
+            outcome => Ok(ShardResponse::WroteUsers { position, outcome: rejected.insert_into(outcome) }),
+        }
+    }
+
+    /// Proposes a page of a backup without the records of erased users, which must not enter the log.
+    async fn restore_users(
+        &self,
+        shard: ShardId,
+        restore: RestoreId,
+        chunk_number: u64,
+        page: BackupRecords,
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
+        let (replica, users) = self.replicas.user_replica(shard)?;
+        replica.wait_until_writable(deadline).await?;
+        let (filtered, index) = replica
+            .read_at_leader(deadline, |view| users.machine.filter_restore_chunk(view, restore, chunk_number, &page))
+            .await?;
+        let chunk = match filtered {
+            FilteredChunk::Propose(chunk) => chunk,
+            FilteredChunk::Respond(outcome) => {
+                let position = LogPosition { shard, index };
+                return Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Restore(outcome) });
+            }
+        };
+        let (position, bytes) = replica.propose(codec::encode(&UserCommand::Restore(chunk)), deadline).await?;
+        match codec::decode("a write's outcome", &bytes)? {
+            UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
+            outcome => Ok(ShardResponse::WroteUsers { position, outcome }),
+        }
+    }
+
+    async fn write_items(&self, shard: ShardId, command: ItemCommand, deadline: Deadline) -> Result<ShardResponse> {
+        let (replica, items) = self.replicas.item_replica(shard)?;
+        if !matches!(command, ItemCommand::Split(_)) {
+            replica.wait_until_writable(deadline).await?;
+        }
+        let Some(command) = stubs::without_existing_items(&items.serving, command) else {
+            let position = LogPosition { shard, index: replica.group.applied_index() };
+            return Ok(ShardResponse::WroteItems {
+                position,
+                outcome: ItemOutcome::Done,
+                holders: replica.item_holders(),
+            });
+        };
+        let (position, bytes) = replica.propose(codec::encode(&command), deadline).await?;
+        match codec::decode("a write's outcome", &bytes)? {
+            ItemOutcome::Restoring => Err(restoring_error(shard)),
+            ItemOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
+            outcome => Ok(ShardResponse::WroteItems { position, outcome, holders: replica.item_holders() }),
+        }
+    }
+
+    /// Reads a user as the API shows it. This counts the user's events, which may be many, so it runs on a blocking
+    /// thread.
+    async fn get_user(
+        &self,
+        shard: ShardId,
+        tenant: TenantId,
+        user_id: UserId,
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
+        let (replica, users) = self.readable_user_replica(shard)?;
+        let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
+        let machine = users.machine;
+        let read = self.threads.run_blocking(move || machine.user(&*view, &tenant, &user_id)).await;
+        let user = read.map_err(internal_error)??;
+        Ok(ShardResponse::User(user))
+    }
+
+    /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
+    async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<ShardResponse> {
+        let service = self.clone();
+        let priority = self.search_priority(&search);
+        let hits = match search.source.clone() {
+            RetrievalSource::Popular(scope) => {
+                self.scan_pool.run(priority, move || service.search_popular(&scope, &search, deadline)).await
+            }
+            RetrievalSource::Scored(scored) => {
+                self.scan_pool.run(priority, move || service.search_scored(&scored, &search, deadline)).await
+            }
+            RetrievalSource::Unliked { seed } => {
+                self.scan_pool.run(priority, move || service.sample_unliked(seed, &search, deadline)).await
+            }
+            // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
+            // sooner than a batch would form.
+            RetrievalSource::Model { .. } if priority != ScanPriority::Normal => {
+                let search = PendingSearch { search, deadline };
+                self.scan_pool.run(priority, move || service.scan(&[search], priority).swap_remove(0)).await
+            }
+            RetrievalSource::Model { .. } => {
+                let search = PendingSearch { search, deadline };
+                self.search_batcher
+                    .submit(search, &self.scan_pool, move |searches| service.scan(searches, priority))
+                    .await
+            }
+        };
+        hits.map(ShardResponse::Hits)
+    }
+
+    /// Chooses where a search runs from its estimated cost, so that expensive searches do not delay ordinary ones.
+    fn search_priority(&self, search: &SearchRequest) -> ScanPriority {
+        let Some(pass_count) = self.estimate_passes(search).filter(|count| *count <= MAX_SCAN_PASSES) else {
+            return ScanPriority::Low;
+        };
+        match &search.source {
+            RetrievalSource::Popular(PopularitySearch { window: None, category: None })
+                if search.scan_filter.is_none() =>
+            {
+                ScanPriority::Inline
+            }
+            RetrievalSource::Popular(PopularitySearch { window: None, .. }) => ScanPriority::Normal,
+            // The first search in a window builds its ranking, for which all items are examined.
+            RetrievalSource::Popular(_) => ScanPriority::Low,
+            RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => ScanPriority::Normal,
+            RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
+            RetrievalSource::Model { version, query } => {
+                let indexes =
+                    search.shards.iter().filter_map(|exclusions| self.model_index(*version, exclusions.shard).ok());
+                let is_plain = search.scan_filter.is_none() && search.n <= MAX_SHORT_LIST_HITS;
+                let mut work = 0;
+                for index in indexes {
+                    let retriever = index.retriever();
+                    let full_scan = pass_count * retriever.len() * query.size_bytes().max(MIN_WORK_PER_ITEM);
+                    work += retriever.unfiltered_work().filter(|_| is_plain).unwrap_or(full_scan);
+                }
+                if work <= MAX_INLINE_WORK { ScanPriority::Inline } else { ScanPriority::Normal }
+            }
+        }
+    }
+
+    /// Estimates the number of passes over a shard's items that the search's filter and boosts need.
+    ///
+    /// Returns `None` if there is no bound: a filter with many clauses that has not been evaluated yet may take one
+    /// pass for each clause.
+    fn estimate_passes(&self, search: &SearchRequest) -> Option<usize> {
+        let Some(scan_filter) = &search.scan_filter else { return Some(1) };
+        let passes_if_uncached = is_quick_to_evaluate(scan_filter).then_some(MAX_SCAN_PASSES);
+        let mut max_passes = 1;
+        for exclusions in &search.shards {
+            let (_, items) = self.replicas.item_replica(exclusions.shard).ok()?;
+            let passes = match items.serving.cached_filter(scan_filter) {
+                Some(filter) => filter.search_count(),
+                None => passes_if_uncached?,
+            };
+            max_passes = max_passes.max(passes);
+        }
+        Some(max_passes)
+    }
+
+    fn search_popular(
+        &self,
+        scope: &PopularitySearch,
+        search: &SearchRequest,
+        deadline: Deadline,
+    ) -> PerShard<ShardHits> {
+        search
+            .shards
+            .iter()
+            .map(|exclusions| (exclusions.shard, self.search_popular_in_shard(scope, search, exclusions, deadline)))
+            .collect()
+    }
+
+    fn search_popular_in_shard(
+        &self,
+        scope: &PopularitySearch,
+        search: &SearchRequest,
+        exclusions: &ShardExclusions,
+        deadline: Deadline,
+    ) -> Result<ShardHits> {
+        let popularity_filter = popularity::PopularityFilter {
+            exclude: &exclusions.exclude,
+            seen_fingerprints: exclusions.seen.as_slice(),
+            window: scope.window,
+            category: scope.category.as_deref(),
+            ..Default::default()
+        };
+        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
+        let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
+        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+            items.serving.popular_items(limit, &popularity_filter, filter.as_deref(), deadline)
+        })?;
+        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
+    }
+
+    fn search_scored(&self, scored: &[ScoredItem], search: &SearchRequest, deadline: Deadline) -> PerShard<ShardHits> {
+        search
+            .shards
+            .iter()
+            .map(|exclusions| (exclusions.shard, self.search_scored_in_shard(scored, search, exclusions, deadline)))
+            .collect()
+    }
+
+    fn search_scored_in_shard(
+        &self,
+        scored: &[ScoredItem],
+        search: &SearchRequest,
+        exclusions: &ShardExclusions,
+        deadline: Deadline,
+    ) -> Result<ShardHits> {
+        let not_excluded = popularity::PopularityFilter {
+            exclude: &exclusions.exclude,
+            seen_fingerprints: exclusions.seen.as_slice(),
+            ..Default::default()
+        };
+        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
+        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+            Ok(items.serving.top_scored_items(search.n as usize, scored, &not_excluded, filter.as_deref()))
+        })?;
+        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
+    }
+
+    /// Draws a random sample of the items without likes from each shard.
+    fn sample_unliked(&self, seed: u64, search: &SearchRequest, deadline: Deadline) -> PerShard<ShardHits> {
+        let shards = search.shards.iter();
+        shards
+            .map(|exclusions| (exclusions.shard, self.sample_unliked_in_shard(seed, search, exclusions, deadline)))
+            .collect()
+    }
+
+    fn sample_unliked_in_shard(
+        &self,
+        seed: u64,
+        search: &SearchRequest,
+        exclusions: &ShardExclusions,
+        deadline: Deadline,
+    ) -> Result<ShardHits> {
+        let excluded = popularity::PopularityFilter {
+            exclude: &exclusions.exclude,
+            seen_fingerprints: exclusions.seen.as_slice(),
+            ..Default::default()
+        };
+        let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
+        let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
+        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+            items.serving.sample_unliked_items(limit, &excluded, filter.as_deref(), seed)
+        })?;
+        Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
+    }
+
+    fn evaluate_filter(
+        &self,
+        shard: ShardId,
+        scan_filter: Option<&EncodedQuery>,
+        deadline: Deadline,
+    ) -> Result<Option<Arc<EvaluatedFilter>>> {
+        let Some(scan_filter) = scan_filter else { return Ok(None) };
+        let (_, items) = self.replicas.item_replica(shard)?;
+        items.serving.evaluate_filter(scan_filter, deadline).map(Some)
+    }
+
+    /// Reads one kind of data for the given items of each shard. Each shard succeeds or fails separately.
+    fn read_items(&self, ItemReadRequest { tenant, kind, shards }: ItemReadRequest) -> Result<ShardResponse> {
+        Ok(match kind {
+            ReadKind::Metadata => {
+                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(&tenant, shard, ids)))
+            }
+            ReadKind::Payload { version, payload_kind } => {
+                let payload_kind: ItemPayloadKind = payload_kind.decode()?;
+                ShardResponse::Payloads(map_shards(shards, |shard, ids| {
+                    self.model_index(version, shard)?.item_payloads(ids, &payload_kind)
+                }))
+            }
+            ReadKind::Features { version, query } => ShardResponse::Features(map_shards(shards, |shard, ids| {
+                let index = self.model_index(version, shard)?;
+                ids.iter().map(|id| index.retriever().feature_contributions(&query, id.as_str())).collect()
+            })),
+            ReadKind::RerankFeatures { version } => ShardResponse::RerankFeatures(map_shards(shards, |shard, ids| {
+                self.rerank_features(version, shard, ids)
+            })),
+            ReadKind::SimilarItemsQuery { version, evidence } => {
+                ShardResponse::SimilarItemsQueries(map_shards(shards, |shard, ids| {
+                    let index = self.model_index(version, shard)?;
+                    Ok(ids.iter().map(|id| index.retriever().similar_items_query(id.as_str(), evidence)).collect())
+                }))
+            }
+        })
+    }
+
+    /// Returns each item's event count and, if `version` is not 0 and the model has one, its row.
+    fn rerank_features(&self, version: u64, shard: ShardId, ids: &[ItemId]) -> Result<Vec<RerankFeatures>> {
+        let (_, items) = self.replicas.item_replica(shard)?;
+        let rows = if version == 0 {
+            Vec::new()
+        } else {
+            // This fails for an algorithm that has no item rows. Re-ranking then does without them.
+            self.model_index(version, shard)?.item_payloads(ids, &ItemPayloadKind::Row).unwrap_or_default()
+        };
+        let mut rows = rows.into_iter();
+        Ok(ids
+            .iter()
+            .map(|id| RerankFeatures { row: rows.next().flatten(), events: items.serving.event_count(id) })
+            .collect())
+    }
+
+    /// Returns the replica's applied log index. Fails if the replica is too stale to serve its items.
+    fn applied_index(&self, shard: ShardId) -> Result<u64> {
+        let replica = self.replicas.get(shard)?;
+        // A child that is not active yet reports its index, because it may be activated before it has caught up.
+        if matches!(replica.split.record().phase, SplitPhase::Retired(_)) {
+            return Err(replica.split.not_serving_error());
+        }
+        self.staleness.check(&replica)?;
+        Ok(replica.group.applied_index())
+    }
+
+    /// Runs a batch of model searches and returns the hits of each, by shard. Compatible searches of a shard share one
+    /// pass over its rows.
+    fn scan(&self, searches: &[PendingSearch], priority: ScanPriority) -> Vec<PerShard<ShardHits>> {
+        let mut results: Vec<PerShard<ShardHits>> = searches.iter().map(|_| Vec::new()).collect();
+        let mut shard_searches: Vec<ShardSearch<'_>> = Vec::new();
+        for (search_index, &PendingSearch { ref search, deadline }) in searches.iter().enumerate() {
+            let RetrievalSource::Model { version, query } = &search.source else { continue };
+            let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
+            for &ShardExclusions { shard, ref exclude, ref seen } in &search.shards {
+                let key = ScanKey { shard, version: *version, limit };
+                let request = algorithm::RetrievalRequest {
+                    query,
+                    exclude,
+                    seen_fingerprints: seen.as_slice(),
+                    allowed_items: None,
+                };
+                match self.evaluate_filter(shard, search.scan_filter.as_ref(), deadline) {
+                    Ok(filter) => shard_searches.push(ShardSearch { search_index, key, request, filter, deadline }),
+                    Err(error) => results[search_index].push((shard, Err(error))),
+                }
+            }
+        }
+
+        shard_searches.sort_by_key(|search| search.key);
+        for group in shard_searches.chunk_by(|a, b| a.key == b.key) {
+            if priority == ScanPriority::Low {
+                // A thread that waits for this processor would otherwise wait for the rest of a time slice.
+                std::thread::yield_now();
+            }
+            for (search, hits) in group.iter().zip(self.scan_group(group)) {
+                let hits = hits.map(|hits| with_attribute_summary(hits, search.filter.as_deref()));
+                results[search.search_index].push((search.key.shard, hits));
+            }
+        }
+        results
+    }
+
+    /// Runs searches that have the same key in one pass, and returns a result for each. `group` must not be empty.
+    fn scan_group(&self, group: &[ShardSearch<'_>]) -> Vec<Result<ShardHits>> {
+        let ScanKey { shard, version, limit } = group[0].key;
+        // The shared pass continues for as long as any of its callers is waiting.
+        let deadline = group.iter().map(|search| search.deadline).fold(group[0].deadline, Deadline::max);
+        let requests: Vec<_> = group.iter().map(|search| (search.request, search.filter.as_deref())).collect();
+        match self.search_shard(shard, |items| items.serving.scan(version, &requests, limit, deadline)) {
+            Ok((all_hits, template)) => {
+                all_hits.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..template.clone() })).collect()
+            }
+            Err(error) => vec![Err(error); requests.len()],
+        }
+    }
+
+    /// Returns a shard's search index for a model version.
+    fn model_index(&self, version: u64, shard: ShardId) -> Result<Arc<ModelIndex>> {
+        let (_, items) = self.readable_item_replica(shard)?;
+        items.serving.index(version)
+    }
+
+    /// Checks that a shard is fresh enough to serve, and runs `search` on it. `search` returns its result and the
+    /// shard's item count.
+    ///
+    /// Returns that result, and a [`ShardHits`] in which everything but the hits and the attribute summary is filled
+    /// in.
+    fn search_shard<T>(
+        &self,
+        shard: ShardId,
+        search: impl FnOnce(&ItemReplicaState) -> Result<(T, u64)>,
+    ) -> Result<(T, ShardHits)> {
+        let (replica, items) = self.readable_item_replica(shard)?;
+        replica.split.ensure_owns_slots()?;
+        let is_stale = self.staleness.check(&replica)?;
+        let applied_index = replica.group.applied_index();
+
+        let started_at = tokio::time::Instant::now();
+        let (result, item_count) = search(&items)?;
+        metrics::histogram!("docent_index_search_seconds").record(started_at.elapsed().as_secs_f64());
+
+        let template = ShardHits {
+            hits: Vec::new(),
+            variant_ranks: Vec::new(),
+            items: item_count,
+            applied_index,
+            is_stale,
+            missing_attributes: Vec::new(),
+            value_kinds: Vec::new(),
+        };
+        Ok((result, template))
+    }
+
+    fn read_item_states(&self, tenant: &TenantId, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
+        let (replica, items) = self.readable_item_replica(shard)?;
+        replica.split.ensure_owns_slots()?;
+        self.staleness.check(&replica)?;
+        ids.iter().map(|id| read_item_state(&replica, &items, tenant, id)).collect()
+    }
+}
+
+/// Reads an item through the record cache, and adds its current event count.
+fn read_item_state(
+    replica: &LocalReplica,
+    items: &ItemReplicaState,
+    tenant: &TenantId,
+    id: &ItemId,
+) -> Result<Option<ItemState>> {
+    let state = match items.record_cache.get(id.as_arc(), CacheVersion::default()) {
+        Some(cached) => cached,
+        None => {
+            let read_start = items.record_cache.start_read();
+            let stored = items.machine.item(&*replica.view()?, tenant, id)?.map(Arc::new);
+            items.record_cache.put(read_start, id.as_arc().clone(), CacheVersion::default(), stored.clone());
+            stored
+        }
+    };
+    Ok(state.map(|state| ItemState { events: items.serving.event_count(id), ..(*state).clone() }))
+}
+
+/// A model search that waits for a thread.
+struct PendingSearch {
+    search: SearchRequest,
+    deadline: Deadline,
+}
+
+/// Searches with equal keys can share one pass over a shard's rows.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ScanKey {
+    shard: ShardId,
+    version: u64,
+    limit: usize,
+}
+
+/// The part of a search that addresses one shard.
+struct ShardSearch<'a> {
+    /// The index of the search in its batch.
+    search_index: usize,
+    key: ScanKey,
+    request: algorithm::RetrievalRequest<'a>,
+    filter: Option<Arc<EvaluatedFilter>>,
+    deadline: Deadline,
+}
+
+/// Adds which of the filter's attributes the shard lacks, and the kinds of values that the others have. The gateway
+/// turns this into warnings about likely mistakes in the filter.
+fn with_attribute_summary(hits: ShardHits, filter: Option<&EvaluatedFilter>) -> ShardHits {
+    match filter {
+        Some(filter) => ShardHits {
+            missing_attributes: filter.absent_attributes.clone(),
+            value_kinds: filter.value_kinds.clone(),
+            ..hits
+        },
+        None => hits,
+    }
+}
+
+impl StalenessLimits {
+    /// Returns true if the replica's results must be marked as stale, and `Unavailable` if it must not serve at all.
+    fn check(self, replica: &LocalReplica) -> Result<bool> {
+        let shard = replica.shard_id;
+        let message = match replica.group.millis_since_leader_contact() {
+            Some(lag_ms) if lag_ms <= self.refuse_after_ms => return Ok(lag_ms > self.stale_after_ms),
+            Some(lag_ms) => {
+                format!("shard {shard}: this replica is {lag_ms} ms behind its leader; try another replica")
+            }
+            None => format!("shard {shard}: this replica has not caught up with its leader yet"),
+        };
+        Err(Error::new(ErrorKind::Unavailable, message))
+    }
+}
+
+/// Returns true if reading or encoding the response would noticeably delay other requests on the serving thread.
+fn is_long_read(read: &ItemReadRequest) -> bool {
+    let item_count: usize = read.shards.iter().map(|(_, ids)| ids.len()).sum();
+    match &read.kind {
+        ReadKind::Metadata => item_count > MAX_INLINE_READ_ITEMS,
+        ReadKind::Payload { payload_kind, .. } => payload_kind.size_bytes() > LONG_QUERY_BYTES,
+        ReadKind::Features { .. } => true,
+        ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
+        ReadKind::SimilarItemsQuery { .. } => false,
+    }
+}
+
+fn map_shards<T>(
+    shards: Vec<(ShardId, Vec<ItemId>)>,
+    read: impl Fn(ShardId, &[ItemId]) -> Result<T>,
+) -> Vec<(ShardId, Result<T>)> {
+    shards.into_iter().map(|(shard, ids)| (shard, read(shard, &ids))).collect()
+}
+
+/// The first variant of [`ShardRequest`], if its command appends events. Variants and fields are encoded by position.
+#[derive(serde::Deserialize)]
+enum AppendRequest<'a> {
+    WriteUsers {
+        shard: ShardId,
+        #[serde(borrow)]
+        command: AppendView<'a>,
+    },
+}
+
+impl RpcHandler for ShardService {
+    fn call(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let service = self.clone();
+        async move {
+            // Events are checked in place, which costs a fraction of decoding them.
+            if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
+                request_span::describe_user_write(shard);
+                let response = service.write_users(shard, UserCommandView::Append(command), &body, deadline).await?;
+                return Ok(codec::encode(&response));
+            }
+            let request: ShardRequest = codec::decode("a request to a shard", &body)?;
+            request_span::describe(&request);
+            let is_long = matches!(&request, ShardRequest::ReadItems(read) if is_long_read(read));
+            let response = service.handle_request(request, &body, deadline).await?;
+            Ok(block_in_place_if(is_long, || codec::encode(&response)))
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::Keyspace;
+
+    fn shard_of_append(body: &[u8]) -> Option<ShardId> {
+        let AppendRequest::WriteUsers { shard, .. } = try_decode(body)?;
+        Some(shard)
+    }
+
+    #[test]
+    fn only_an_append_is_read_in_place() {
+        let shard = ShardId { keyspace: Keyspace::Users, index: 300 };
+        let append = UserCommand::Append { tenant: TenantId::default(), events: Vec::new(), received_ms: 7 };
+        let body = codec::encode(&ShardRequest::WriteUsers { shard, command: append });
+        assert_eq!(shard_of_append(&body), Some(shard));
+        assert_eq!(shard_of_append(&body[..body.len() - 1]), None);
+        let digest = codec::encode(&ShardRequest::WriteUsers { shard, command: UserCommand::Digest });
+        assert_eq!(shard_of_append(&digest), None);
+        assert_eq!(shard_of_append(&codec::encode(&ShardRequest::ReplicaLog { shard })), None);
+    }
+}

@@ -1,0 +1,167 @@
+//! The task that deletes expired events from the user shards that this node leads.
+//!
+//! A pass over a shard consists of bounded steps, each of which is one log entry. The shards take turns, and the task
+//! pauses after each step for as long as the step took. While the schema has no retention period, it only waits for the
+//! schema to change.
+
+use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
+use crate::internal_error;
+use crate::replicas::backup::{ensure_not_restoring, restoring_error};
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use docent_gateway::Gateway;
+use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_shard::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_progress};
+use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
+use docent_types::{Keyspace, ReplicaId, Result, TenantId, codec};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The interval between checks whether a pass is due. A check reads one record of each shard.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before a shard is tried again after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// Timeout for one read or one proposal.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The task that deletes expired events.
+pub(crate) struct EventExpiry {
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    pub(crate) gateway: Gateway,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) threads: BlockingExecutor,
+}
+
+/// What the task remembers about a shard that this node leads.
+enum ShardExpiryState {
+    Idle,
+    Running(ExpiryProgress, ExpiryCursor),
+    /// Nothing is tried before this deadline.
+    Paused(Deadline),
+}
+
+impl EventExpiry {
+    /// Runs for the life of the node.
+    pub(crate) async fn run(mut self) -> Result<()> {
+        let mut states: BTreeMap<ReplicaId, ShardExpiryState> = BTreeMap::new();
+        loop {
+            if self.cluster_metadata.wait_for(|metadata| has_retention(metadata)).await.is_err() {
+                return Ok(());
+            }
+            let mut previous_states = std::mem::take(&mut states);
+            for replica in self.replicas.owning_slots() {
+                if replica.shard_id.keyspace != Keyspace::Users || !replica.group.status().is_leader() {
+                    continue;
+                }
+                let state = previous_states.remove(&replica.replica_id).unwrap_or(ShardExpiryState::Idle);
+                let state = self.advance(&replica, state).await.unwrap_or_else(|error| {
+                    metrics::counter!("docent_event_expiry_errors_total").increment(1);
+                    tracing::debug!(shard = %replica.shard_id, %error, "could not delete expired events; retrying");
+                    ShardExpiryState::Paused(Deadline::after(RETRY_PAUSE))
+                });
+                states.insert(replica.replica_id, state);
+            }
+            if !states.values().any(|state| matches!(state, ShardExpiryState::Running(..))) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn advance(&self, replica: &LocalReplica, state: ShardExpiryState) -> Result<ShardExpiryState> {
+        match state {
+            ShardExpiryState::Paused(until) if !until.has_passed() => Ok(ShardExpiryState::Paused(until)),
+            ShardExpiryState::Idle | ShardExpiryState::Paused(_) => self.begin_if_due(replica).await,
+            ShardExpiryState::Running(progress, cursor) => {
+                let started_at = Instant::now();
+                let state = self.run_step(replica, progress, cursor).await?;
+                tokio::time::sleep(started_at.elapsed()).await; // Leaves the processor and the log to serving.
+                Ok(state)
+            }
+        }
+    }
+
+    /// Begins or resumes a pass if one is due. This node's own clock only decides when to ask for the agreed time.
+    async fn begin_if_due(&self, replica: &LocalReplica) -> Result<ShardExpiryState> {
+        let stored = read_expiry_progress(&*replica.view()?)?;
+        let by_own_clock = self.current_pass(self.clock.now_ms());
+        let is_due = ExpiryProgress::due(stored.clone(), by_own_clock.clone()).is_some();
+        if !is_due || ensure_not_restoring(replica).is_err() {
+            return Ok(ShardExpiryState::Idle);
+        }
+
+        let started_ms = self.gateway.agreed_time_ms(replica.shard_id).await?;
+        Ok(match ExpiryProgress::due(stored, ExpiryPass { started_ms, ..by_own_clock }) {
+            Some(progress) => {
+                let cursor = ExpiryCursor::at_slot(progress.next_slot);
+                ShardExpiryState::Running(progress, cursor)
+            }
+            None => ShardExpiryState::Paused(Deadline::after(RETRY_PAUSE)),
+        })
+    }
+
+    /// Scans the next events of a pass, and proposes the deletion of the expired ones together with the progress.
+    async fn run_step(
+        &self,
+        replica: &LocalReplica,
+        mut progress: ExpiryProgress,
+        cursor: ExpiryCursor,
+    ) -> Result<ShardExpiryState> {
+        let current = self.current_pass(progress.pass.started_ms);
+        if !progress.pass.may_continue(&current) {
+            return Ok(ShardExpiryState::Idle);
+        }
+        let slots = replica.slots;
+        let pass = progress.pass.clone();
+        let found = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
+            find_expired_events(view, &TenantId::default(), slots, &pass, cursor)
+        })
+        .await?;
+        if !found.events.is_empty() {
+            // A node that is cut off from the coordinators must not go on with a period that has been corrected.
+            self.gateway.ensure_newest_schema(current.schema_revision).await?;
+        }
+
+        match &found.next {
+            Some(next) => progress.next_slot = next.slot,
+            None => progress.finish(),
+        }
+        let command =
+            UserCommand::ExpireEvents { tenant: TenantId::default(), events: found.events, progress: progress.clone() };
+        let (_, outcome) = replica.propose(codec::encode(&command), Deadline::after(STEP_TIMEOUT)).await?;
+        match codec::decode("a write's outcome", &outcome)? {
+            UserOutcome::Deleted(count) => metrics::counter!("docent_events_expired_total").increment(count),
+            UserOutcome::Restoring => return Err(restoring_error(replica.shard_id)),
+            UserOutcome::NotServing => return Err(replica.split.not_serving_error()),
+            _ => return Err(internal_error("a shard did not report how many expired events it deleted")),
+        }
+        Ok(found.next.map_or(ShardExpiryState::Idle, |next| ShardExpiryState::Running(progress, next)))
+    }
+
+    /// Returns the pass that this node's cluster metadata asks for.
+    fn current_pass(&self, started_ms: i64) -> ExpiryPass {
+        let metadata = self.cluster_metadata.borrow();
+        ExpiryPass {
+            retention: EventRetention::from_schema(&metadata.collection.schema),
+            started_ms,
+            schema_revision: metadata.collection.schema.revision,
+            purge: metadata.purges.latest,
+        }
+    }
+}
+
+fn has_retention(metadata: &ClusterMetadata) -> bool {
+    EventRetention::from_schema(&metadata.collection.schema).is_enabled()
+}
+
+/// Returns true if the replica has applied the deletion of all events that had expired when purge `number` began.
+pub(crate) fn has_expired_for_purge(replica: &LocalReplica, metadata: &ClusterMetadata, number: u64) -> Result<bool> {
+    if !has_retention(metadata) {
+        return Ok(true);
+    }
+    Ok(read_expiry_progress(&*replica.view()?)?.is_some_and(|progress| progress.finished_purge >= number))
+}

@@ -1,0 +1,23 @@
+//! Background work that no request waits for: expiry, purges, backups, splits and the care of the disk.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `purge` | removes erased and deleted personal data from this node's files |
+//! | `erasure_list` | writes the list of erasures and opt-outs to the backup location |
+//! | `recommendation_expiry` | removes expired stored recommendations |
+//! | `event_expiry` | deletes events at the end of their retention period |
+//! | `merge_recovery` | finishes interrupted merges and erasures |
+//! | `scheduled_backup` | takes the backups that the coordinators assign to this node |
+//! | `disk_monitor` | handles a full or corrupt disk |
+//! | `split` | splits the shards that this node leads |
+//! | `data_dir_search` | searches all files of a stopped member for a text |
+
+pub mod data_dir_search;
+pub(crate) mod disk_monitor;
+pub(crate) mod erasure_list;
+pub(crate) mod event_expiry;
+pub(crate) mod merge_recovery;
+pub(crate) mod purge;
+pub(crate) mod recommendation_expiry;
+pub mod scheduled_backup;
+pub mod split;

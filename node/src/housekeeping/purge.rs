@@ -1,0 +1,414 @@
+//! This node's part of a purge, which removes erased and deleted personal data from all its files (decision 0066).
+//!
+//! 1. All user shards are marked with the purge's number, and the erasures that are half done are finished.
+//! 2. Each local replica catches up, including the deletion of the events that have expired. If it has deleted anything
+//!    since its last purge, it replaces its Raft snapshot and truncates its log.
+//! 3. The journal is compacted and the store is rewritten.
+//! 4. The old store is deleted once the jobs, backups and exports that read it have ended, or after `purge_wait_s`.
+//! 5. The node reports to the coordinators.
+//!
+//! Every step can be repeated, and nothing is recorded before the last, so after a crash the purge simply starts again.
+
+use crate::housekeeping::event_expiry::has_expired_for_purge;
+use crate::internal_error;
+use crate::membership::coordinators::RemoteCoordinators;
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use crate::replicas::membership_reconciler::replica_key;
+use docent_gateway::Gateway;
+use docent_journal::Journal;
+use docent_meta::LocalMetaStore;
+use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_runtime::disk::{DiskReserve, DiskSpaceLevel};
+use docent_runtime::{BlockingExecutor, Deadline, Supervisor};
+use docent_shard::purge::read_purge_record;
+use docent_store::StateStore;
+use docent_train::TrainingWorker;
+use docent_types::metadata::ClusterMetadata;
+use docent_types::purge::{PurgeProgress, PurgeReport};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+
+/// The meta store's key for the number of the last purge that this data directory went through.
+const PURGED_THROUGH_KEY: &str = "purged_through";
+
+/// The pause after an attempt that failed before it wrote anything, and between attempts to report.
+const SHORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after an attempt that failed while it rewrote files, which is expensive to repeat.
+const LONG_RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// A purge that has been blocked for this long is reported as failing, and no longer delays readiness.
+const FAILING_AFTER: Duration = Duration::from_secs(10);
+/// The time that a replica gets to catch up in one attempt.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between checks for readers of the old store, whose end no event signals.
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for which a state that was pinned for a digest or a training snapshot can still be claimed.
+const UNCLAIMED_PIN_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// The number of the last purge that need not delay this node's readiness, because it has finished here or is blocked.
+#[derive(Clone, Default)]
+pub(crate) struct PurgeReadiness(Arc<AtomicU64>);
+
+impl PurgeReadiness {
+    /// Returns the reason why a starting node is not ready, if it has yet to purge.
+    pub(crate) fn not_ready_reason(&self, metadata: &ClusterMetadata) -> Option<String> {
+        let number = metadata.purges.latest;
+        (self.0.load(Ordering::Relaxed) < number).then(|| format!("this node has not finished purge {number} yet"))
+    }
+
+    fn stop_waiting_for(&self, number: u64) {
+        self.0.fetch_max(number, Ordering::Relaxed);
+    }
+
+    /// Ends the wait for all purges. One that ran since the node started covers what the node missed, and waiting for
+    /// newer ones could keep a slow node from ever becoming ready.
+    fn stop_waiting(&self) {
+        self.stop_waiting_for(u64::MAX);
+    }
+}
+
+/// The task that runs this node's part of each purge.
+pub(crate) struct Purger {
+    pub(crate) node: NodeId,
+    pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    pub(crate) coordinators: RemoteCoordinators,
+    pub(crate) gateway: Gateway,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) meta_store: LocalMetaStore,
+    pub(crate) journal: Journal,
+    pub(crate) store: StateStore,
+    pub(crate) reserve: DiskReserve,
+    pub(crate) worker: Arc<TrainingWorker>,
+    pub(crate) threads: BlockingExecutor,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) readiness: PurgeReadiness,
+    /// The longest wait for jobs, backups and exports that began before the purge.
+    pub(crate) reader_timeout: Duration,
+}
+
+/// The work of one purge on this node.
+struct PurgePlan {
+    number: u64,
+    /// The local replicas of user shards. All have applied the purge's mark.
+    hosted: Vec<ReplicaId>,
+    /// Those among them that may have deleted something since they were last purged.
+    to_truncate: Vec<Arc<LocalReplica>>,
+    /// Replicas that were deleted here, and whose records may remain in the journal and the store.
+    deleted: Vec<ReplicaId>,
+    /// False if no file can hold anything that the purge would remove.
+    must_rewrite: bool,
+}
+
+impl Purger {
+    /// Purges whenever the cluster metadata asks for it, for the life of the node.
+    pub(crate) async fn run(self) -> Result<()> {
+        let mut metadata_watch = self.cluster_metadata.clone();
+        let mut purged_through: u64 = self.meta_store.get(PURGED_THROUGH_KEY).map_err(internal_error)?.unwrap_or(0);
+        self.readiness.stop_waiting_for(purged_through);
+        let mut blocked_since = None;
+
+        loop {
+            metrics::gauge!("docent_purge_number").set(purged_through as f64);
+            let metadata = metadata_watch.borrow_and_update().clone();
+            let number = metadata.purges.latest;
+            let is_due = purged_through < number || metadata.purges.pending_nodes().contains(&self.node);
+            if !is_due {
+                blocked_since = None;
+                if metadata_watch.changed().await.is_err() {
+                    return Ok(());
+                }
+                continue;
+            }
+
+            let started_at = Instant::now();
+            let plan = match self.plan(&metadata, purged_through).await {
+                Ok(plan) => plan,
+                Err(error) => {
+                    let is_failing = blocked_since.get_or_insert(started_at).elapsed() >= FAILING_AFTER;
+                    self.report_failure(number, &error, is_failing).await;
+                    tokio::time::sleep(SHORT_RETRY_PAUSE).await;
+                    continue;
+                }
+            };
+            blocked_since = None;
+            if plan.must_rewrite
+                && let Err(error) = self.rewrite_files(&plan).await
+            {
+                self.report_failure(number, &error, true).await;
+                tokio::time::sleep(LONG_RETRY_PAUSE).await;
+                continue;
+            }
+
+            self.meta_store.put(PURGED_THROUGH_KEY, &number).map_err(internal_error)?;
+            purged_through = number;
+            self.readiness.stop_waiting();
+            let outcome = if plan.must_rewrite { "rewritten" } else { "nothing_to_remove" };
+            metrics::counter!("docent_purges_total", "outcome" => outcome).increment(1);
+            metrics::histogram!("docent_purge_seconds").record(started_at.elapsed().as_secs_f64());
+            tracing::info!(number, outcome, elapsed = ?started_at.elapsed(), "finished a purge");
+            self.report_finished(plan).await;
+        }
+    }
+
+    /// Brings the local replicas up to the purge's mark, and finds out what must be rewritten.
+    async fn plan(&self, metadata: &ClusterMetadata, purged_through: u64) -> Result<PurgePlan> {
+        let number = metadata.purges.latest;
+        let mut hosted = Vec::new();
+        let mut deleted = Vec::new();
+        for (id, state) in metadata.purges.replicas.iter().filter(|(_, state)| state.node == self.node) {
+            if metadata.is_replica_hosted(state.shard, *id) {
+                hosted.push((self.serving_replica(state.shard, *id)?, state.purged_through));
+            } else {
+                self.ensure_deleted(metadata, state.shard, *id)?;
+                deleted.push(*id);
+            }
+        }
+        // An old copy of the data directory can bring back replicas that the cluster metadata has forgotten.
+        for shard in self.journal.group_ids().into_iter().filter_map(ShardId::from_group) {
+            if shard.keyspace == Keyspace::Users && !hosted.iter().any(|(replica, _)| replica.shard_id == shard) {
+                return Err(waiting_error(format!("the former replica of shard {shard} is deleted")));
+            }
+        }
+
+        if !hosted.is_empty() {
+            self.gateway.prepare_purge(number).await?;
+        }
+        let mut to_truncate = Vec::new();
+        for (replica, reported_through) in &hosted {
+            self.catch_up(replica, number).await?;
+            // The data directory's own number is the lower one if it was restored from an old copy.
+            if read_purge_record(&*replica.view()?)?.needed > purged_through.min(*reported_through) {
+                to_truncate.push(replica.clone());
+            }
+        }
+
+        let has_missed_purges = purged_through < metadata.purges.completed;
+        let must_rewrite = !to_truncate.is_empty() || !deleted.is_empty() || has_missed_purges;
+        if must_rewrite {
+            self.ensure_free_space().await?;
+        }
+        let hosted = hosted.iter().map(|(replica, _)| replica.replica_id).collect();
+        Ok(PurgePlan { number, hosted, to_truncate, deleted, must_rewrite })
+    }
+
+    /// Waits until a replica has applied the purge's mark, and the deletion of all events that had expired before it.
+    async fn catch_up(&self, replica: &LocalReplica, number: u64) -> Result<()> {
+        let started_at = Instant::now();
+        loop {
+            // Repeating the mark ends the wait with an error if the shard loses its leader or this replica its contact.
+            let index = self.gateway.mark_purge(replica.shard_id, number).await?;
+            let catching_up = format!("catching up with the leader of shard {}", replica.shard_id);
+            Deadline::after(CATCH_UP_TIMEOUT).run_with_timeout(&catching_up, replica.wait_until_applied(index)).await?;
+            let metadata = self.cluster_metadata.borrow().clone();
+            if has_expired_for_purge(replica, &metadata, number)? {
+                return Ok(());
+            }
+
+            if started_at.elapsed() >= FAILING_AFTER {
+                self.readiness.stop_waiting();
+            }
+            self.report_step("waiting until the expired events are deleted").await;
+            tokio::time::sleep(SHORT_RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns a replica that owns its slots. The child of an unfinished split may lack its parent's latest erasures.
+    fn serving_replica(&self, shard: ShardId, id: ReplicaId) -> Result<Arc<LocalReplica>> {
+        match self.replicas.get(shard) {
+            Ok(replica) if replica.replica_id == id && replica.split.owns_slots() => Ok(replica),
+            Ok(replica) if replica.replica_id == id => {
+                Err(waiting_error(format!("the split that shard {shard} is part of has ended")))
+            }
+            _ => Err(waiting_error(format!("the replica of shard {shard} is open"))),
+        }
+    }
+
+    fn ensure_deleted(&self, metadata: &ClusterMetadata, shard: ShardId, id: ReplicaId) -> Result<()> {
+        let recorded_id: Option<ReplicaId> = self.meta_store.get(&replica_key(shard)).map_err(internal_error)?;
+        let is_open = self.replicas.get(shard).is_ok_and(|replica| replica.replica_id == id);
+        let is_lost = self.replicas.lost_replica(shard) == Some(id);
+        if is_open || is_lost || recorded_id == Some(id) || metadata.pending_deletions.contains_key(&id) {
+            return Err(waiting_error(format!("the former replica of shard {shard} is deleted")));
+        }
+        Ok(())
+    }
+
+    /// Fails unless the disk can hold a second copy of the store in addition to its reserve.
+    async fn ensure_free_space(&self) -> Result<()> {
+        let store = self.store.clone();
+        let reserve = self.reserve.clone();
+        let check = self.threads.run_blocking(move || {
+            let needed_bytes = store.usage()?.disk_bytes + reserve.bytes();
+            let free_bytes = reserve.poll().map_err(internal_error)?.free_bytes;
+            if free_bytes >= needed_bytes {
+                return Ok(());
+            }
+            let message = format!(
+                "rewriting the store needs {} MiB of free disk space; free some, or move replicas to other nodes",
+                needed_bytes.div_ceil(1 << 20)
+            );
+            Err(Error::new(ErrorKind::Unavailable, message))
+        });
+        check.await.map_err(internal_error)?
+    }
+
+    async fn rewrite_files(&self, plan: &PurgePlan) -> Result<()> {
+        // A job that has started may hold the state from before the mark, in its snapshot and in its checkpoints.
+        let metadata = self.cluster_metadata.borrow().clone();
+        let started_jobs = metadata.jobs.values().filter(|job| !job.state.is_finished() && job.epoch > 0);
+        let earlier_jobs: Vec<u64> = started_jobs.map(|job| job.id).collect();
+
+        self.report_step("step 1 of 3: replacing Raft snapshots and compacting the journal").await;
+        for replica in &plan.to_truncate {
+            let truncated = replica.group.truncate_applied_log().await;
+            truncated
+                .map_err(|error| internal_error(format!("cannot truncate the log of {}: {error}", replica.shard_id)))?;
+        }
+        self.compact_journal().await?;
+
+        self.report_step("step 2 of 3: rewriting the store").await;
+        self.rewrite_store().await?;
+
+        // Waiting for readers must not keep a node that has just started from serving.
+        if !earlier_jobs.is_empty() {
+            self.readiness.stop_waiting();
+        }
+        self.report_step("step 3 of 3: waiting for the jobs, backups and exports that began before the purge").await;
+        let deadline = Deadline::after(self.reader_timeout);
+        self.wait_for_jobs(&earlier_jobs, deadline).await?;
+        self.remove_old_store(deadline).await?;
+        self.clear_caches()
+    }
+
+    async fn compact_journal(&self) -> Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.journal.compact(Box::new(move |result| drop(sender.send(result))));
+        receiver.await.map_err(internal_error)?.map_err(internal_error)
+    }
+
+    async fn rewrite_store(&self) -> Result<()> {
+        let store = self.store.clone();
+        let reserve = self.reserve.clone();
+        let supervisor = self.supervisor.clone();
+        let rewrite = self.threads.run_blocking(move || store.rewrite(&|| ensure_may_continue(&reserve, &supervisor)));
+        Ok(rewrite.await.map_err(internal_error)??)
+    }
+
+    /// Waits until `jobs` have finished, and cancels those that have not by `deadline`.
+    async fn wait_for_jobs(&self, jobs: &[u64], deadline: Deadline) -> Result<()> {
+        let mut metadata_watch = self.cluster_metadata.clone();
+        for &job in jobs {
+            let finished = metadata_watch.wait_for(|metadata| !is_job_unfinished(metadata, job));
+            if tokio::time::timeout(deadline.remaining(), finished).await.is_ok() {
+                continue;
+            }
+            tracing::warn!(job, "cancelling a training job that has held up a purge for purge_wait_s; train again");
+            self.coordinators.call(&CoordinatorRequest::CancelJob(job), Deadline::after(COORDINATOR_TIMEOUT)).await?;
+            metadata_watch.wait_for(|metadata| !is_job_unfinished(metadata, job)).await.map_err(internal_error)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the old store once nothing reads it. After `deadline`, the remaining readers fail instead.
+    async fn remove_old_store(&self, deadline: Deadline) -> Result<()> {
+        // Unclaimed pins would otherwise last for minutes. Each is dropped by the second call that sees it.
+        self.expire_unclaimed_pins();
+        let mut second_expiry = Some(Deadline::after(UNCLAIMED_PIN_GRACE_PERIOD));
+        loop {
+            let store = self.store.clone();
+            let should_revoke_pins = deadline.has_passed();
+            let removal = self.threads.run_blocking(move || store.remove_replaced_files(should_revoke_pins));
+            if removal.await.map_err(internal_error)?? {
+                return Ok(());
+            }
+            tokio::time::sleep(READER_POLL_INTERVAL).await;
+            if second_expiry.take_if(|expiry| expiry.has_passed()).is_some() {
+                self.expire_unclaimed_pins();
+            }
+        }
+    }
+
+    fn expire_unclaimed_pins(&self) {
+        for replica in self.replicas.all() {
+            replica.store.digests().expire_pins();
+        }
+    }
+
+    /// Drops the histories that training has cached, and deletes the checkpoints of finished jobs.
+    fn clear_caches(&self) -> Result<()> {
+        let metadata = self.cluster_metadata.borrow().clone();
+        let has_finished = |job| metadata.jobs.get(&job).is_some_and(|job| job.state.is_finished());
+        self.worker.purge(|job| !has_finished(job)).map_err(internal_error)
+    }
+
+    async fn report_step(&self, message: &str) {
+        self.report_progress(PurgeProgress { message: message.to_owned(), is_failing: false }).await;
+    }
+
+    async fn report_failure(&self, number: u64, error: &Error, is_failing: bool) {
+        tracing::debug!(number, %error, "a purge cannot continue yet and will be tried again");
+        if is_failing {
+            metrics::counter!("docent_purges_total", "outcome" => "failed").increment(1);
+            self.readiness.stop_waiting();
+        }
+        self.report_progress(PurgeProgress { message: error.message.clone(), is_failing }).await;
+    }
+
+    /// Reports progress if it is new. A purge does not depend on these reports, so a failure is ignored.
+    async fn report_progress(&self, progress: PurgeProgress) {
+        let is_new = self.cluster_metadata.borrow().purges.progress.get(&self.node) != Some(&progress);
+        if is_new && let Err(error) = self.send_report(PurgeReport::Progress(progress)).await {
+            tracing::debug!(%error, "could not report the progress of a purge");
+        }
+    }
+
+    /// Reports a finished purge, and waits until the local cluster metadata shows it, so that it is not repeated.
+    async fn report_finished(&self, plan: PurgePlan) {
+        let report = PurgeReport::Finished { number: plan.number, hosted: plan.hosted, deleted: plan.deleted };
+        drop(plan.to_truncate);
+        loop {
+            match self.send_report(report.clone()).await {
+                Ok(index) => {
+                    // This fails only if the node is stopping.
+                    drop(self.cluster_metadata.clone().wait_for(|metadata| metadata.index >= index).await);
+                    return;
+                }
+                Err(error) => tracing::debug!(%error, "could not report a finished purge; retrying"),
+            }
+            tokio::time::sleep(SHORT_RETRY_PAUSE).await;
+        }
+    }
+
+    /// Sends a report, and returns the index of the cluster metadata that includes it.
+    async fn send_report(&self, report: PurgeReport) -> Result<u64> {
+        let request = CoordinatorRequest::ReportPurge { node: self.node, report };
+        match self.coordinators.call(&request, Deadline::after(COORDINATOR_TIMEOUT)).await? {
+            CoordinatorResponse::MetadataIndex(index) => Ok(index),
+            _ => Err(internal_error("the coordinator sent an unexpected response")),
+        }
+    }
+}
+
+fn is_job_unfinished(metadata: &ClusterMetadata, job: u64) -> bool {
+    metadata.jobs.get(&job).is_some_and(|job| !job.state.is_finished())
+}
+
+fn waiting_error(condition: String) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("waiting until {condition}"))
+}
+
+/// Ends a rewrite of the store that would delay a shutdown or take the disk space that writes need.
+fn ensure_may_continue(reserve: &DiskReserve, supervisor: &Supervisor) -> io::Result<()> {
+    if supervisor.is_cancelled() {
+        return Err(io::Error::other("the node is stopping"));
+    }
+    if reserve.space_level() <= DiskSpaceLevel::Low {
+        return Err(io::Error::other("the disk has too little free space for a copy of the store"));
+    }
+    Ok(())
+}

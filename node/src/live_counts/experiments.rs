@@ -1,0 +1,200 @@
+//! A user shard's leader's side of experiments: counting them within a budget of CPU time, and removing the enrollments
+//! of those that are over.
+
+use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
+use crate::internal_error;
+use crate::replicas::backup::ensure_not_restoring;
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
+use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_serving::products::ProductDirectories;
+use docent_shard::enrollments::{CountContext, scan_enrollments};
+use docent_types::command::UserCommand;
+use docent_types::experiment::results::ExperimentCounts;
+use docent_types::experiment::{CountRequest, ExperimentId};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::schema::Schema;
+use docent_types::{ItemId, Keyspace, Result, TenantId, codec};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// A count is paid for by this many times its duration, which limits an experiment to 2 % of a core for each shard.
+const COUNT_COST_FACTOR: u32 = 50;
+/// How far counting may run ahead of its budget. Small experiments therefore always report their latest events.
+const MAX_BUDGET_DEBT: Duration = Duration::from_secs(60);
+/// The time between sweeps for enrollments that an earlier sweep has missed, as after a change of leader.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+/// The wait before a sweep. A node that does not know the final counts yet would count the enrollments again.
+const SWEEP_DELAY: Duration = Duration::from_secs(10);
+/// Timeout for one step of a sweep.
+const SWEEP_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits the size of one log entry of a sweep.
+const MAX_USERS_PER_PROPOSAL: usize = 1_000;
+
+/// The latest count of one experiment. The lock is held while the next one is computed.
+type CountSlot = Arc<tokio::sync::Mutex<Option<CachedExperimentCounts>>>;
+
+/// A shard's latest count of each experiment.
+#[derive(Debug, Default)]
+pub(crate) struct ExperimentCountCache(parking_lot::Mutex<BTreeMap<ExperimentId, CountSlot>>);
+
+#[derive(Debug)]
+struct CachedExperimentCounts {
+    counts: ExperimentCounts,
+    /// The state of the shard and of the schema that was counted.
+    log_index: u64,
+    schema_revision: u64,
+    /// Whether the experiment had ended when it was counted.
+    has_ended: bool,
+    /// The monotonic time at which all counts so far are paid for.
+    paid_until: Duration,
+}
+
+/// Counts experiments on the shards that this node leads.
+pub(crate) struct ExperimentCounter<'a> {
+    pub(crate) schema: Arc<Schema>,
+    pub(crate) product_directories: &'a ProductDirectories,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) threads: BlockingExecutor,
+}
+
+impl ExperimentCounter<'_> {
+    /// Returns a shard's counts: current ones if the budget allows, and otherwise the latest. If the caller times out,
+    /// the count still finishes and is cached for the next call.
+    pub(crate) async fn count(
+        self,
+        replica: &LocalReplica,
+        users: Arc<UserReplicaState>,
+        tenant: TenantId,
+        request: CountRequest,
+        deadline: Deadline,
+    ) -> Result<ExperimentCounts> {
+        let ExperimentCounter { schema, product_directories, clock, threads } = self;
+        ensure_not_restoring(replica)?;
+        let slot = users.experiment_counts.0.lock().entry(request.id).or_default().clone();
+        let lock = async { Ok(slot.lock_owned().await) };
+        let mut cached = deadline.run_with_timeout("counting an experiment", lock).await?;
+
+        let counted_at_ms = clock.now_ms();
+        let (view, log_index) = replica.read_at_leader(deadline, |_| replica.view()).await?;
+        if let Some(cached) = cached.as_mut() {
+            if (cached.log_index, cached.schema_revision) == (log_index, schema.revision) {
+                cached.counts.counted_at_ms = counted_at_ms;
+                return Ok(cached.counts.clone());
+            }
+            let is_over_budget = cached.paid_until > clock.monotonic() + MAX_BUDGET_DEBT;
+            let needs_final_count = request.has_ended && !cached.has_ended;
+            if is_over_budget && !needs_final_count {
+                return Ok(cached.counts.clone());
+            }
+        }
+
+        let directory = match &schema.product_attribute {
+            Some(attribute) => Some(product_directories.wait_for(attribute, deadline).await?),
+            None => None,
+        };
+        let slots = replica.slots;
+        let count_and_cache = move || {
+            let started_at = clock.monotonic();
+            let product_id = |item_id: ItemId| match &directory {
+                Some(directory) => directory.product_id(&item_id),
+                None => item_id,
+            };
+            let context = CountContext { request: &request, schema: &schema, product_id: &product_id };
+            let arms = users.machine.count_experiment(&*view, &tenant, slots, context)?;
+            let counts = ExperimentCounts { counted_at_ms, arms };
+
+            let cost = clock.monotonic().saturating_sub(started_at) * COUNT_COST_FACTOR;
+            let paid_until = cached.as_ref().map_or(started_at, |cached| cached.paid_until.max(started_at)) + cost;
+            *cached = Some(CachedExperimentCounts {
+                counts: counts.clone(),
+                log_index,
+                schema_revision: schema.revision,
+                has_ended: request.has_ended,
+                paid_until,
+            });
+            Ok(counts)
+        };
+        threads.run_blocking(count_and_cache).await.map_err(internal_error)?
+    }
+}
+
+/// The task that removes the enrollments of experiments whose results are final, from the shards that this node leads.
+pub(crate) struct EnrollmentSweeper {
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    pub(crate) threads: BlockingExecutor,
+}
+
+impl EnrollmentSweeper {
+    /// Sweeps at intervals, and soon after an experiment has become final or was removed.
+    pub(crate) async fn run(mut self) -> Result<()> {
+        let mut known = unsettled_experiments(&self.cluster_metadata.borrow());
+        loop {
+            let changed = self.cluster_metadata.wait_for(|metadata| unsettled_experiments(metadata) != known);
+            let is_node_stopping = matches!(tokio::time::timeout(SWEEP_INTERVAL, changed).await, Ok(Err(_)));
+            if is_node_stopping {
+                return Ok(());
+            }
+            let metadata = self.cluster_metadata.borrow().clone();
+            known = unsettled_experiments(&metadata);
+            if metadata.last_experiment_id == ExperimentId::default() {
+                continue;
+            }
+
+            tokio::time::sleep(SWEEP_DELAY).await; // Lets every node learn of the final counts.
+            for replica in self.replicas.owning_slots() {
+                if replica.shard_id.keyspace == Keyspace::Users
+                    && let Err(error) = self.sweep_shard(&replica, metadata.clone()).await
+                {
+                    tracing::debug!(shard = %replica.shard_id, %error, "could not remove enrollments");
+                }
+            }
+        }
+    }
+
+    async fn sweep_shard(&self, replica: &LocalReplica, metadata: Arc<ClusterMetadata>) -> Result<()> {
+        let (_, users) = self.replicas.user_replica(replica.shard_id)?;
+        users.experiment_counts.0.lock().retain(|id, _| !metadata.is_experiment_settled(*id));
+        if !replica.group.status().is_leader() {
+            return Ok(());
+        }
+
+        let slots = replica.slots;
+        let scan = read_blocking_at_leader(replica, self.threads, Deadline::after(SWEEP_STEP_TIMEOUT), move |view| {
+            let mut user_ids = Vec::new();
+            let mut experiments = BTreeSet::new();
+            scan_enrollments(view, &TenantId::default(), slots, |user_id, mut enrollments| {
+                enrollments.retain(|enrollment| metadata.is_experiment_settled(enrollment.experiment));
+                if !enrollments.is_empty() {
+                    user_ids.push(user_id);
+                    experiments.extend(enrollments.iter().map(|enrollment| enrollment.experiment));
+                }
+                Ok(())
+            })?;
+            Ok((user_ids, experiments))
+        });
+        let (user_ids, experiments) = scan.await?;
+
+        for user_ids in user_ids.chunks(MAX_USERS_PER_PROPOSAL) {
+            let command = UserCommand::RemoveEnrollments {
+                tenant: TenantId::default(),
+                user_ids: user_ids.to_vec(),
+                experiments: experiments.iter().copied().collect(),
+            };
+            replica.propose(codec::encode(&command), Deadline::after(SWEEP_STEP_TIMEOUT)).await?;
+        }
+        Ok(())
+    }
+}
+
+fn unsettled_experiments(metadata: &ClusterMetadata) -> Vec<ExperimentId> {
+    metadata
+        .collection
+        .experiments
+        .values()
+        .filter(|experiment| !experiment.is_final)
+        .map(|experiment| experiment.id)
+        .collect()
+}

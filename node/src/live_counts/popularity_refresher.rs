@@ -1,0 +1,250 @@
+//! Keeps the popularity counts of this node's item shards current, by polling the leader of each user shard for the
+//! chunks that have changed.
+
+use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
+use docent_gateway::Gateway;
+use docent_proto::internal::shard::PopularityCountsChunk;
+use docent_runtime::threads::block_in_place_if;
+use docent_runtime::{Clock, Deadline, Supervisor};
+use docent_types::command::ItemCommand;
+use docent_types::metadata::ClusterMetadata;
+use docent_types::{Keyspace, Result, ShardId, TenantId, codec};
+use futures::future::{join_all, try_join_all};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Timeout for a user shard's response. A count that takes longer is picked up in the next round.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between rounds while a local replica has no counts yet, and so cannot serve popular items.
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The complete rounds after which the counts include a restore. A shard that has no CPU budget for counting does so
+/// only at the second request that finds it unchanged.
+const ROUNDS_AFTER_RESTORE: u32 = 2;
+/// The maximum number of stubs that one round creates for each shard.
+const MAX_STUBS_PER_ROUND: usize = 10_000;
+/// Larger chunks are merged off the async threads, because merging them would delay requests.
+const MAX_INLINE_MERGE_BYTES: usize = 64 << 10;
+
+struct LocalItemReplica {
+    replica: Arc<LocalReplica>,
+    items: Arc<ItemReplicaState>,
+}
+
+/// The retired user shards whose counts a local replica still has, and the shards that now own their slots.
+struct RetiredCountSources {
+    retired: BTreeSet<ShardId>,
+    successors: BTreeSet<ShardId>,
+}
+
+impl RetiredCountSources {
+    fn new(metadata: &ClusterMetadata, item_replicas: &[LocalItemReplica]) -> RetiredCountSources {
+        let counted = item_replicas.iter().flat_map(|local| local.items.serving.counted_user_shards());
+        let retired: BTreeSet<ShardId> =
+            counted.filter(|shard| metadata.collection.retired_shards.contains_key(shard)).collect();
+        let successors = retired.iter().flat_map(|shard| metadata.successors(*shard)).collect();
+        RetiredCountSources { retired, successors }
+    }
+}
+
+/// The task that refreshes popularity.
+pub(crate) struct PopularityRefresher {
+    pub(crate) replicas: Arc<LocalReplicas>,
+    /// The gateway, which knows the user shards and finds their leaders.
+    pub(crate) gateway: Gateway,
+
+    /// The clock for the decay of old likes and for the availability windows of items.
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Time between rounds.
+    pub(crate) interval: Duration,
+    /// Set while a restored version is loading, once the counts include the restored events.
+    pub(crate) has_restored_counts: Arc<AtomicBool>,
+}
+
+impl PopularityRefresher {
+    /// Refreshes the counts in rounds until the node stops.
+    pub(crate) async fn run(self, supervisor: Supervisor) -> Result<()> {
+        let mut rounds_after_restore = 0;
+        while !supervisor.is_cancelled() {
+            self.release_unused_baselines();
+            let is_after_restore = self.is_restored_version_waiting();
+            if self.refresh().await && is_after_restore {
+                rounds_after_restore += 1;
+                self.has_restored_counts.store(rounds_after_restore >= ROUNDS_AFTER_RESTORE, Ordering::Relaxed);
+            }
+            tokio::select! {
+                () = tokio::time::sleep(self.interval) => {}
+                () = self.wait_for_replica_without_counts() => {}
+                () = supervisor.cancelled() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the user shards of this node drop the states of the store that they no longer need for counting.
+    fn release_unused_baselines(&self) {
+        for replica in self.replicas.all() {
+            if let ReplicaState::Users(users) = &replica.state {
+                let is_counting = replica.group.status().is_leader() && replica.split.owns_slots();
+                users.popularity.release_unused_baseline(is_counting, self.clock.monotonic());
+            }
+        }
+    }
+
+    /// Returns true if the staging of a restored version is waiting for counts. All shards are restored by then.
+    fn is_restored_version_waiting(&self) -> bool {
+        !self.has_restored_counts.load(Ordering::Relaxed)
+            && self.gateway.routing_metadata().loading_restored_model().is_some()
+    }
+
+    /// Runs one round, and returns true if every user shard has responded.
+    async fn refresh(&self) -> bool {
+        let item_replicas = self.item_replicas();
+        if item_replicas.is_empty() {
+            return true;
+        }
+        let now_ms = self.clock.now_ms();
+        let metadata = self.gateway.routing_metadata();
+        for local in &item_replicas {
+            local.items.serving.advance_to(now_ms);
+            local.items.serving.set_anonymity_threshold(metadata.collection.schema.anonymity_threshold);
+        }
+
+        let handover = RetiredCountSources::new(&metadata, &item_replicas);
+        let user_shards = metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
+        let fetches = user_shards
+            .filter(|shard| !handover.successors.contains(shard))
+            .map(|shard| self.fetch_counts(shard, &item_replicas));
+        let (results, handover_result) =
+            tokio::join!(join_all(fetches), self.hand_over_counts(&handover, &item_replicas));
+        if let Err(error) = &handover_result {
+            tracing::debug!(%error, "could not fetch the popularity counts of the new shards of a split; retrying");
+        }
+        let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
+        for local in &item_replicas {
+            let serving = &local.items.serving;
+            block_in_place_if(serving.has_many_unpublished_counts(), || serving.publish_changed_counts());
+            serving.record_count_fetch_round(is_complete);
+        }
+        join_all(item_replicas.iter().map(create_orphan_stubs)).await;
+        is_complete
+    }
+
+    fn item_replicas(&self) -> Vec<LocalItemReplica> {
+        let mut item_replicas = Vec::new();
+        for replica in self.replicas.all() {
+            if let ReplicaState::Items(items) = &replica.state {
+                let items = items.clone();
+                item_replicas.push(LocalItemReplica { replica, items });
+            }
+        }
+        item_replicas
+    }
+
+    /// Returns once a local replica has no counts, or lacks those of a restore. A newly opened replica must not wait a
+    /// full interval, because in a new cluster no other replica can serve in its place.
+    async fn wait_for_replica_without_counts(&self) {
+        loop {
+            tokio::time::sleep(INITIAL_POLL_INTERVAL).await;
+            let lacks_counts = self.item_replicas().iter().any(|local| !local.items.serving.has_popularity_counts());
+            if lacks_counts || self.is_restored_version_waiting() {
+                return;
+            }
+        }
+    }
+
+    /// Replaces the counts of retired user shards with those of their successors. Nothing changes until all successors
+    /// have responded, or the likes of some users would be counted twice or not at all.
+    async fn hand_over_counts(&self, handover: &RetiredCountSources, item_replicas: &[LocalItemReplica]) -> Result<()> {
+        if handover.retired.is_empty() {
+            return Ok(());
+        }
+        let virtual_workers: BTreeSet<u16> =
+            item_replicas.iter().flat_map(|local| local.items.serving.counted_virtual_workers()).collect();
+        let fetches = handover.successors.iter().map(|shard| self.fetch_all_counts(*shard, &virtual_workers));
+        let successor_counts = try_join_all(fetches).await?;
+
+        for local in item_replicas {
+            for virtual_worker in local.items.serving.counted_virtual_workers() {
+                let no_counts = PopularityCountsChunk { virtual_worker, ..PopularityCountsChunk::default() };
+                let mut chunks = Vec::new();
+                for (shard, counts) in handover.successors.iter().zip(&successor_counts) {
+                    chunks.push((*shard, counts.get(&virtual_worker).unwrap_or(&no_counts)));
+                }
+                chunks.extend(handover.retired.iter().map(|shard| (*shard, &no_counts)));
+                local.items.serving.merge_counts(chunks)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches a user shard's counts for the items of these virtual workers. Those without events are left out.
+    async fn fetch_all_counts(
+        &self,
+        user_shard: ShardId,
+        virtual_workers: &BTreeSet<u16>,
+    ) -> Result<BTreeMap<u16, PopularityCountsChunk>> {
+        let deadline = Deadline::after(REQUEST_TIMEOUT);
+        let mut counts = BTreeMap::new();
+        loop {
+            let missing = virtual_workers.iter().filter(|virtual_worker| !counts.contains_key(*virtual_worker));
+            let known_digests = missing.map(|virtual_worker| (*virtual_worker, 0)).collect();
+            let chunks = self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await?;
+            if chunks.is_empty() {
+                return Ok(counts);
+            }
+            counts.extend(chunks.into_iter().map(|chunk| (chunk.virtual_worker, chunk)));
+        }
+    }
+
+    /// Fetches changed chunks from one user shard until the local replicas have all of its counts.
+    async fn fetch_counts(&self, user_shard: ShardId, item_replicas: &[LocalItemReplica]) -> Result<()> {
+        let deadline = Deadline::after(REQUEST_TIMEOUT);
+        loop {
+            let known_digests: BTreeSet<(u16, u64)> =
+                item_replicas.iter().flat_map(|local| local.items.serving.received_count_digests(user_shard)).collect();
+            let known_digests = known_digests.into_iter().collect();
+            let result = match self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await {
+                Ok(chunks) if chunks.is_empty() => return Ok(()),
+                Ok(chunks) => merge_chunks(user_shard, &chunks, item_replicas),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = result {
+                tracing::debug!(shard = %user_shard, %error, "could not fetch popularity counts; retrying");
+                return Err(error);
+            }
+        }
+    }
+}
+
+/// Offers each chunk of a user shard's popularity counts to all local item replicas. Several may need it: all need the
+/// counts of the whole catalog, and during a split both the old shard and one of the new ones hold an item.
+fn merge_chunks(
+    user_shard: ShardId,
+    chunks: &[PopularityCountsChunk],
+    item_replicas: &[LocalItemReplica],
+) -> Result<()> {
+    let bytes: usize = chunks.iter().flat_map(|chunk| &chunk.segments).map(Vec::len).sum();
+    block_in_place_if(bytes > MAX_INLINE_MERGE_BYTES, || {
+        for chunk in chunks {
+            for local in item_replicas {
+                local.items.serving.merge_counts(vec![(user_shard, chunk)])?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Creates stubs for items that have events but no record. The gateway that accepted an item's first event normally
+/// does this, but it may have crashed first.
+async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
+    let item_ids = items.serving.orphan_items(MAX_STUBS_PER_ROUND);
+    if item_ids.is_empty() || !replica.split.owns_slots() || !replica.group.status().is_leader() {
+        return;
+    }
+    let command = ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
+    if let Err(error) = replica.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
+        tracing::debug!(shard = %replica.shard_id, %error, "could not create stubs for orphan items; retrying");
+    }
+}

@@ -1,0 +1,549 @@
+//! The node's communication with the coordinators: joining the cluster, watching the cluster metadata, and sending
+//! heartbeats.
+
+use crate::internal_error;
+use crate::membership::certificates::NodeCertificates;
+use crate::membership::identity::{IdentityRecord, NodeIdentity};
+use crate::replicas::local_replica::LocalReplicas;
+use crate::settings::NodeSettings;
+use bytes::Bytes;
+use docent_meta::LocalMetaStore;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::coordinator::{
+    CoordinatorRequest, CoordinatorResponse, Heartbeat, JoinRequest, WatchRequest,
+};
+use docent_rpc::GrpcPeerClient;
+use docent_runtime::{Deadline, RecentAlerts};
+use docent_security::{JoinToken, MemberKeys};
+use docent_types::admission::{CaFingerprint, CertificateRequest};
+use docent_types::health::HealthProblem;
+use docent_types::metadata::ClusterMetadata;
+use docent_types::placement::PlacementChange;
+use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::upgrade::BuildInfo;
+use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Pause between rounds over the coordinators.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for one attempt at one coordinator.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a watch may lag behind the index that the leader reports before it switches to another coordinator.
+const MAX_WATCH_LAG: Duration = Duration::from_secs(2);
+
+/// The meta store's key for the last cluster metadata. The value is part of the on-disk format.
+pub const CLUSTER_METADATA_KEY: &str = "catalog";
+
+/// A client for the coordinators. It tries them in turn and follows their hints to the leader.
+#[derive(Clone, Debug)]
+pub struct RemoteCoordinators {
+    peers: GrpcPeerClient,
+    addresses: Arc<Vec<String>>,
+    last_good_address: Arc<Mutex<Option<String>>>,
+    /// The highest metadata index that a coordinator leader has reported in response to a heartbeat.
+    newest_metadata_index: Arc<watch::Sender<u64>>,
+    has_last_heartbeat_failed: Arc<AtomicBool>,
+    authentication: Authentication,
+}
+
+/// How a node and the coordinators authenticate each other.
+#[derive(Clone, Copy, Debug)]
+enum Authentication {
+    /// Both show their member certificates.
+    Mutual,
+    /// Only the coordinator shows one. A new node checks it against the authority that its join token names.
+    CoordinatorOnly { token_authority: Option<CaFingerprint> },
+}
+
+impl RemoteCoordinators {
+    /// Creates a client for the coordinators at these internal addresses.
+    pub fn new(peers: GrpcPeerClient, addresses: Vec<String>) -> RemoteCoordinators {
+        RemoteCoordinators {
+            peers,
+            addresses: Arc::new(addresses),
+            last_good_address: Arc::default(),
+            newest_metadata_index: Arc::new(watch::channel(0).0),
+            has_last_heartbeat_failed: Arc::default(),
+            authentication: Authentication::Mutual,
+        }
+    }
+
+    /// Returns true if no leader of the coordinators accepted this node's latest heartbeat.
+    pub(crate) fn has_last_heartbeat_failed(&self) -> bool {
+        self.has_last_heartbeat_failed.load(Ordering::Relaxed)
+    }
+
+    /// Returns a client that shows no certificate, and so can only join and renew certificates.
+    pub(crate) fn without_certificate(&self, token_authority: Option<CaFingerprint>) -> RemoteCoordinators {
+        RemoteCoordinators { authentication: Authentication::CoordinatorOnly { token_authority }, ..self.clone() }
+    }
+
+    /// Sends a request to the coordinator leader, retrying until it responds or the deadline passes.
+    ///
+    /// Most requests are safe to retry, because they carry a nonce or an epoch, or overwrite a value.
+    ///
+    /// # Errors
+    /// Returns `Unknown` if a request that is not idempotent may have been applied, `Unavailable` if no leader
+    /// responded, and otherwise the leader's own error.
+    pub async fn call(&self, request: &CoordinatorRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
+        let body = codec::encode(request);
+        let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
+        while !deadline.has_passed() {
+            let candidates = self.candidate_addresses();
+            let mut untrusted_count = 0;
+            for (i, address) in candidates.iter().enumerate() {
+                // Split the remaining time, so that a coordinator that hangs leaves time for the others.
+                let timeout = deadline.remaining() / u32::try_from(candidates.len() - i).unwrap_or(1);
+                match self.call_following_hint(address, body.clone(), deadline.at_most(timeout)).await {
+                    Ok(response) => return Ok(response),
+                    // One coordinator may have another secret than the rest, as during a rotation.
+                    Err(error) if is_untrusted_coordinator(&error) => {
+                        untrusted_count += 1;
+                        if untrusted_count == candidates.len() {
+                            return Err(error);
+                        }
+                        last_error = error;
+                    }
+                    Err(error) if is_permanent_error(error.kind) || is_queue_full(&error) => return Err(error),
+                    Err(error) if is_outcome_unknown(error.kind) && !is_idempotent(request) => {
+                        let message = format!(
+                            "the coordinator may or may not have applied the request; check before retrying: {error}"
+                        );
+                        return Err(Error::new(ErrorKind::Unknown, message));
+                    }
+                    Err(error) => last_error = error,
+                }
+                if deadline.has_passed() {
+                    break;
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL.min(deadline.remaining())).await;
+        }
+        // Only a leader reports overload, so this error is a real response.
+        if last_error.kind == ErrorKind::Overloaded {
+            return Err(last_error);
+        }
+        Err(Error::new(ErrorKind::Unavailable, format!("the coordinators have no leader that responds: {last_error}")))
+    }
+
+    /// Calls one coordinator, and then the leader if the response names one.
+    async fn call_following_hint(&self, address: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
+        let response = self.call_address(address, body.clone(), deadline).await;
+        let leader_address = match &response {
+            Err(error) if error.kind == ErrorKind::NotLeader => {
+                error.hint.and_then(|node| self.peers.identity().address(node))
+            }
+            _ => None,
+        };
+        match leader_address {
+            Some(leader) if leader != address => self.call_address(&leader, body, deadline).await,
+            _ => response,
+        }
+    }
+
+    async fn call_address(&self, address: &str, body: Bytes, deadline: Deadline) -> Result<CoordinatorResponse> {
+        let deadline = deadline.at_most(ATTEMPT_TIMEOUT);
+        let response = match self.authentication {
+            Authentication::Mutual => self.peers.call_address(address, ServiceId::Coordinator, body, deadline).await,
+            Authentication::CoordinatorOnly { token_authority } => {
+                self.peers.call_to_join(address, token_authority, body, deadline).await
+            }
+        };
+        self.update_last_good_address(address, response.is_ok());
+        codec::decode("the coordinator's response", &response?)
+    }
+
+    fn update_last_good_address(&self, address: &str, has_succeeded: bool) {
+        let mut last_good = self.last_good_address.lock();
+        if has_succeeded {
+            *last_good = Some(address.to_owned());
+        } else if last_good.as_deref() == Some(address) {
+            *last_good = None;
+        }
+    }
+
+    /// Returns all addresses, starting with the one that last responded.
+    fn candidate_addresses(&self) -> Vec<String> {
+        let last_good = self.last_good_address.lock().clone();
+        let others = self.addresses.iter().filter(|address| Some(*address) != last_good.as_ref());
+        last_good.iter().chain(others).cloned().collect()
+    }
+
+    /// Opens a stream of cluster metadata newer than `after_index`. Each `attempt` starts with a different coordinator.
+    async fn open_metadata_stream(
+        &self,
+        after_index: u64,
+        attempt: usize,
+    ) -> Result<docent_rpc::peer_client::ChunkStream> {
+        let body = codec::encode(&WatchRequest { after_index });
+        let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
+        let mut candidates = self.candidate_addresses();
+        let first = attempt % candidates.len().max(1);
+        candidates.rotate_left(first);
+        for address in candidates {
+            let deadline = Deadline::after(ATTEMPT_TIMEOUT);
+            match self.peers.fetch_address(&address, ServiceId::MetadataWatch, body.clone(), deadline).await {
+                Ok(chunks) => return Ok(chunks),
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    }
+}
+
+/// Returns true if the error says that this node did not trust the peer's certificate.
+fn is_untrusted_coordinator(error: &Error) -> bool {
+    error.kind == ErrorKind::Unauthenticated && error.field.as_deref() == Some("coordinators")
+}
+
+/// Returns true if a retry would fail in the same way.
+pub(crate) fn is_permanent_error(kind: ErrorKind) -> bool {
+    !kind.is_retryable() && !is_outcome_unknown(kind)
+}
+
+/// Returns true if the leader suggests a longer wait than this client would retry for, as it does when the job queue is
+/// full. The original caller should then decide whether to retry.
+fn is_queue_full(error: &Error) -> bool {
+    error.kind == ErrorKind::Overloaded
+        && error.retry_after_ms.is_some_and(|ms| u128::from(ms) > ATTEMPT_TIMEOUT.as_millis())
+}
+
+/// Returns true if the request may have been applied despite the error.
+fn is_outcome_unknown(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::DeadlineExceeded | ErrorKind::Unknown)
+}
+
+/// Returns true if applying the request twice has the same effect as applying it once.
+fn is_idempotent(request: &CoordinatorRequest) -> bool {
+    match request {
+        CoordinatorRequest::StartTraining(_)
+        | CoordinatorRequest::Rollback
+        | CoordinatorRequest::ChangePlacement { change: PlacementChange::Split(_), is_dry_run: false }
+        | CoordinatorRequest::RemoveSchedule(_)
+        | CoordinatorRequest::RemoveStudy(_) => false,
+        // An import without a number would be assigned a new one on each attempt.
+        CoordinatorRequest::RecordImport(import) => import.number != 0,
+        _ => true,
+    }
+}
+
+impl docent_gateway::CoordinatorClient for RemoteCoordinators {
+    fn call(&self, request: CoordinatorRequest, deadline: Deadline) -> BoxFuture<'static, Result<CoordinatorResponse>> {
+        let coordinators = self.clone();
+        Box::pin(async move { RemoteCoordinators::call(&coordinators, &request, deadline).await })
+    }
+
+    fn certificate_problem(&self) -> Option<HealthProblem> {
+        let identity = self.peers.identity();
+        identity.tls().certificate_status()?.problem(identity.node()?)
+    }
+}
+
+/// Joins the cluster, or reports the current addresses of a node that is already a member. Either way the node
+/// gets new certificates.
+///
+/// # Errors
+/// Fails if the coordinators reject the node, or with `Unavailable` if they have not responded within `timeout`.
+pub(crate) async fn join(
+    settings: &NodeSettings,
+    coordinators: &RemoteCoordinators,
+    identity: &mut NodeIdentity,
+    data_key_fingerprint: DataKeyFingerprint,
+    certificates: &NodeCertificates,
+    timeout: Duration,
+) -> Result<NodeId> {
+    let keys = MemberKeys::generate()?;
+    let certificate_request = keys.certificate_request(&certificates.server_names);
+    let request = join_request(settings, &identity.record, data_key_fingerprint, certificate_request)?;
+    let token_authority = match identity.record.member {
+        None => Some(request.token.parse::<JoinToken>()?.claims().authority),
+        Some(_) => None,
+    };
+    let coordinators = coordinators.without_certificate(token_authority);
+    match coordinators.call(&CoordinatorRequest::Join(request), Deadline::after(timeout)).await {
+        Ok(CoordinatorResponse::Joined { cluster, node, certificates: issued }) => {
+            // The certificates are stored before the id, so that a node with an id always has some.
+            match certificates.replace(keys, issued) {
+                Err(error) if identity.record.member.is_some() => {
+                    tracing::warn!(%error, "cannot use the new certificates; continuing with the stored ones");
+                }
+                replaced => replaced?,
+            }
+            identity.record_join(cluster, node)?;
+            Ok(node)
+        }
+        Ok(other) => Err(internal_error(format!("unexpected response to a join request: {other:?}"))),
+        Err(error) if is_untrusted_coordinator(&error) => {
+            let remedy = match identity.record.member {
+                None => "create the join token with `docent token create` and this cluster's current secret file",
+                Some(_) => {
+                    "check the setting coordinators. If this data directory is a copy from before a rotation of \
+                            the cluster secret, remove the node and start it with an empty directory and a new token"
+                }
+            };
+            Err(Error { message: format!("{error}; {remedy}"), ..error })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn join_request(
+    settings: &NodeSettings,
+    record: &IdentityRecord,
+    data_key_fingerprint: DataKeyFingerprint,
+    certificate_request: CertificateRequest,
+) -> Result<JoinRequest> {
+    let token = match record.member {
+        Some(_) => String::new(),
+        None => read_token(settings)?.to_string(),
+    };
+    Ok(JoinRequest {
+        token,
+        nonce: record.nonce,
+        previous: record.member,
+        name: settings.name.clone(),
+        internal_addr: settings.internal_addr(),
+        query_addr: settings.query_addr(),
+        zone: settings.zone.clone(),
+        data_key_fingerprint,
+        certificate_request,
+    })
+}
+
+/// Reads the token that a node with a new data directory needs.
+pub(crate) fn read_token(settings: &NodeSettings) -> Result<JoinToken> {
+    let Some(path) = &settings.token_file else {
+        let message = "this data directory is new and no token_file is set: create a token with `docent token create`";
+        return Err(Error::invalid("token_file", message));
+    };
+    JoinToken::read(path)
+}
+
+/// Watches the cluster metadata for the life of the process. Each update is applied to the address book, stored if a
+/// restart would need it, and published through `publisher`.
+///
+/// # Errors
+/// `Unsupported` if the cluster has a newer format than this binary.
+pub async fn watch_cluster_metadata(
+    coordinators: RemoteCoordinators,
+    meta_store: LocalMetaStore,
+    publisher: watch::Sender<Arc<ClusterMetadata>>,
+) -> Result<()> {
+    for attempt in 0.. {
+        let result = tokio::select! {
+            result = follow_metadata_stream(&coordinators, &meta_store, &publisher, attempt) => result,
+            () = wait_until_watch_lags(&coordinators, &publisher) => {
+                Err(Error::new(ErrorKind::Unavailable, "the watched coordinator lags behind its leader"))
+            }
+        };
+        match result {
+            // The upgrade has been finalized without this node. It must not serve data that it may not understand.
+            Err(error) if error.kind == ErrorKind::Unsupported => return Err(error),
+            Err(error) if error.kind == ErrorKind::Conflict => {
+                tracing::warn!(%error, "ignoring unusable cluster metadata");
+            }
+            Err(error) => tracing::debug!(%error, "the metadata watch ended; trying another coordinator"),
+            Ok(()) => {}
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Applies the updates from one coordinator until its stream ends.
+async fn follow_metadata_stream(
+    coordinators: &RemoteCoordinators,
+    meta_store: &LocalMetaStore,
+    publisher: &watch::Sender<Arc<ClusterMetadata>>,
+    attempt: usize,
+) -> Result<()> {
+    let after_index = publisher.borrow().index;
+    let mut chunks = coordinators.open_metadata_stream(after_index, attempt).await?;
+    while let Some(chunk) = chunks.next().await {
+        apply_metadata_update(coordinators, meta_store, publisher, &chunk?)?;
+    }
+    Ok(())
+}
+
+/// Returns once the leader has reported a metadata index that the watch has not delivered within [`MAX_WATCH_LAG`].
+/// This happens when the watched coordinator is partitioned from its leader.
+async fn wait_until_watch_lags(coordinators: &RemoteCoordinators, publisher: &watch::Sender<Arc<ClusterMetadata>>) {
+    let mut reported_index = coordinators.newest_metadata_index.subscribe();
+    let mut local_metadata = publisher.subscribe();
+    loop {
+        let newest_index = *reported_index.borrow_and_update();
+        let catch_up = async {
+            // This cannot fail, because the sender is borrowed for the whole call.
+            let _caught_up = local_metadata.wait_for(|metadata| metadata.index >= newest_index).await;
+        };
+        if tokio::time::timeout(MAX_WATCH_LAG, catch_up).await.is_err() {
+            return;
+        }
+        if reported_index.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+fn apply_metadata_update(
+    coordinators: &RemoteCoordinators,
+    meta_store: &LocalMetaStore,
+    publisher: &watch::Sender<Arc<ClusterMetadata>>,
+    bytes: &[u8],
+) -> Result<()> {
+    let received: ClusterMetadata = codec::decode("the cluster metadata", bytes)?;
+    let current = publisher.borrow().clone();
+    if received.index <= current.index {
+        return Ok(());
+    }
+    if is_from_another_cluster(&received, &current) {
+        let message = "the coordinators have another cluster's metadata; were they all started on empty directories? \
+                       This node keeps its data. See docs/operations.md, Replace a coordinator";
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
+    received.check_format_is_supported()?;
+
+    coordinators.peers.identity().apply_metadata(&received);
+    if !has_same_placement(&received, &current) {
+        meta_store.put(CLUSTER_METADATA_KEY, &received).map_err(internal_error)?;
+    }
+    publisher.send_replace(Arc::new(received));
+    Ok(())
+}
+
+/// Compares placement keys, which are fixed when a cluster is bootstrapped.
+fn is_from_another_cluster(received: &ClusterMetadata, current: &ClusterMetadata) -> bool {
+    let Some(current_cluster) = &current.cluster else { return false };
+    received.cluster.as_ref().is_none_or(|cluster| cluster.placement_key != current_cluster.placement_key)
+}
+
+/// Returns true if the two agree on everything that a restart needs. Jobs change often and are not needed, so they do
+/// not cause a write to disk.
+fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
+    a.cluster == b.cluster
+        && a.format() == b.format()
+        && a.nodes == b.nodes
+        && a.admission == b.admission
+        && a.coordinators == b.coordinators
+        && a.collection.shards == b.collection.shards
+        && a.collection.shard_splits == b.collection.shard_splits
+        && a.purges.latest == b.purges.latest
+        && a.purges.replicas == b.purges.replicas
+        && a.collection.live == b.collection.live
+        && a.collection.models == b.collection.models
+        && a.collection.schema == b.collection.schema
+        && a.api_keys == b.api_keys
+}
+
+/// The models staged on this node, as reported in heartbeats.
+pub type StagedModelsReceiver = watch::Receiver<StagedModels>;
+
+/// The model versions that this node has staged, and those that it has failed to stage.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StagedModels {
+    /// For each version, the local shards that can serve it.
+    pub ready_shards: BTreeMap<u64, BTreeSet<ShardId>>,
+    /// For each version that cannot be loaded, the reason.
+    pub failed_versions: BTreeMap<u64, String>,
+}
+
+/// Reports this node's liveness, replicas and staged models to the coordinators.
+pub(crate) struct HeartbeatSender {
+    pub(crate) node: NodeId,
+    pub(crate) build: BuildInfo,
+    pub(crate) interval: Duration,
+    pub(crate) coordinators: RemoteCoordinators,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) recent_alerts: RecentAlerts,
+    pub(crate) gateway: docent_gateway::Gateway,
+}
+
+impl HeartbeatSender {
+    /// Sends a heartbeat at every interval, and immediately when replicas or staged models change.
+    pub(crate) async fn send_heartbeats(
+        self,
+        mut staged: StagedModelsReceiver,
+        deleted_replicas: watch::Receiver<BTreeSet<ReplicaId>>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Result<()> {
+        let mut trigger = self.replicas.subscribe_to_heartbeat_trigger();
+        loop {
+            let staged_models = staged.borrow_and_update().clone();
+            trigger.mark_unchanged();
+            let heartbeat = self.build_heartbeat(staged_models, &deleted_replicas);
+            self.send_heartbeat(heartbeat).await;
+            let needs_event_counts = has_schedule_triggered_by_events(&cluster_metadata.borrow());
+            if needs_event_counts {
+                self.report_event_counts().await;
+            }
+            tokio::select! {
+                () = tokio::time::sleep(self.interval) => {}
+                changed = staged.changed() => if changed.is_err() { return Ok(()) },
+                changed = trigger.changed() => if changed.is_err() { return Ok(()) },
+            }
+        }
+    }
+
+    fn build_heartbeat(
+        &self,
+        staged_models: StagedModels,
+        deleted_replicas: &watch::Receiver<BTreeSet<ReplicaId>>,
+    ) -> Heartbeat {
+        let ready_shards = staged_models.ready_shards.into_iter();
+        Heartbeat {
+            node: self.node,
+            build: Some(self.build.clone()),
+            certificate: self.coordinators.peers.identity().tls().certificate_status(),
+            staged_versions: ready_shards.map(|(version, shards)| (version, shards.into_iter().collect())).collect(),
+            failed_versions: staged_models.failed_versions.into_iter().collect(),
+            replicas: self.replicas.replica_reports(),
+            deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
+            reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
+            undeclared_types: self.recent_alerts.undeclared_types(),
+            key_uses: self.gateway.unrecorded_key_uses(),
+            splits: self.replicas.split_reports(),
+            shard_sizes: self.replicas.shard_sizes(),
+        }
+    }
+
+    /// Sends one heartbeat, and records the leader's metadata index so that a lagging watch is noticed.
+    async fn send_heartbeat(&self, heartbeat: Heartbeat) {
+        let request = CoordinatorRequest::Heartbeat(heartbeat);
+        let response = self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await;
+        self.coordinators.has_last_heartbeat_failed.store(response.is_err(), Ordering::Relaxed);
+        match response {
+            Ok(CoordinatorResponse::MetadataIndex(index)) => {
+                self.gateway.record_leader_metadata_index(index);
+                self.coordinators.newest_metadata_index.send_if_modified(|newest_index| {
+                    let is_newer = index > *newest_index;
+                    *newest_index = index.max(*newest_index);
+                    is_newer
+                });
+            }
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "could not send a heartbeat"),
+        }
+    }
+
+    async fn report_event_counts(&self) {
+        let events = self.replicas.event_counts();
+        if events.is_empty() {
+            return;
+        }
+        let request = CoordinatorRequest::ReportEventCounts { node: self.node, events };
+        if let Err(error) = self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await {
+            tracing::debug!(%error, "could not report event counts");
+        }
+    }
+}
+
+fn has_schedule_triggered_by_events(cluster_metadata: &ClusterMetadata) -> bool {
+    cluster_metadata.collection.schedules.values().any(|state| state.schedule.after_events.is_some())
+}

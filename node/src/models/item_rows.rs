@@ -1,0 +1,177 @@
+//! Fetches a model version's item data: from local indexes where possible, otherwise with one call per node.
+
+use crate::replicas::local_replica::LocalReplicas;
+use docent_placement::SlotHasher;
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::fingerprints::Fingerprints;
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, ShardResponse};
+use docent_rpc::PeerClient;
+use docent_runtime::Deadline;
+use docent_serving::algorithm::{ItemPayloadKind, RowsByItem};
+use docent_types::metadata::{ClusterMetadata, ShardPlacement};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange, TenantId, codec};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The number of replicas of a shard that are tried before a fetch fails.
+const MAX_FETCH_ATTEMPTS: usize = 3;
+
+/// Finds item rows anywhere in the cluster.
+#[derive(Clone)]
+pub struct ItemRowFetcher {
+    replicas: Arc<LocalReplicas>,
+    peer_client: Arc<dyn PeerClient>,
+    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    hasher: SlotHasher,
+}
+
+impl ItemRowFetcher {
+    /// Creates a fetcher that reads from `replicas` where it can, and calls other nodes otherwise.
+    pub fn new(
+        replicas: Arc<LocalReplicas>,
+        peer_client: Arc<dyn PeerClient>,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+        hasher: SlotHasher,
+    ) -> ItemRowFetcher {
+        ItemRowFetcher { replicas, peer_client, cluster_metadata, hasher }
+    }
+
+    /// Fetches the data that model `version` stores for `ids`. Items that the model does not know are omitted.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` unless every shard responds: a vector computed from half a history would describe a
+    /// different user.
+    pub async fn fetch(
+        &self,
+        tenant: &TenantId,
+        version: u64,
+        ids: &[ItemId],
+        payload_kind: &ItemPayloadKind,
+        deadline: Deadline,
+    ) -> Result<RowsByItem> {
+        let mut rows = RowsByItem::new();
+        let mut remote: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
+        for (shard, ids) in self.group_by_shard(tenant, ids)? {
+            match self.replicas.item_replica(shard).and_then(|(_, items)| items.serving.index(version)) {
+                Ok(index) => {
+                    let payloads = index.item_payloads(&ids, payload_kind)?;
+                    insert_rows(&mut rows, ids, payloads);
+                }
+                Err(_) => {
+                    remote.insert(shard, ids);
+                }
+            }
+        }
+
+        let mut attempt = 0;
+        while let Some(missing_shard) = remote.keys().next() {
+            if attempt == MAX_FETCH_ATTEMPTS || deadline.has_passed() {
+                let message =
+                    format!("no replica of shard {missing_shard} returned its rows of model version {version}");
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            }
+            // An item shard may have been split since the ids were grouped.
+            let remaining_ids: Vec<ItemId> = remote.into_values().flatten().collect();
+            remote = self.group_by_shard(tenant, &remaining_ids)?;
+            let shards_by_node = self.group_by_node(&remote, attempt);
+            // Split the remaining time, so that a replica that hangs leaves time for the others.
+            let attempts_left = u32::try_from(MAX_FETCH_ATTEMPTS - attempt).unwrap_or(1);
+            let attempt_deadline = deadline.at_most(deadline.remaining() / attempts_left);
+            let kind = ReadKind::Payload { version, payload_kind: EncodedQuery::new(payload_kind) };
+            let calls = shards_by_node.into_iter().map(|(node, shards)| {
+                let request = ItemReadRequest { tenant: tenant.clone(), kind: kind.clone(), shards };
+                self.fetch_from_node(node, ShardRequest::ReadItems(request), attempt_deadline)
+            });
+            for (shard, payloads) in futures::future::join_all(calls).await.into_iter().flatten() {
+                if let Some(ids) = remote.remove(&shard) {
+                    insert_rows(&mut rows, ids, payloads);
+                }
+            }
+            attempt += 1;
+        }
+        Ok(rows)
+    }
+
+    /// Returns the fingerprints of `ids`, grouped by the slots of each item shard.
+    pub fn fingerprints(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<Vec<(SlotRange, Fingerprints)>> {
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
+        let mut by_shard: BTreeMap<SlotRange, Vec<u64>> = BTreeMap::new();
+        for id in ids {
+            by_shard
+                .entry(self.shard_for_item(&cluster_metadata, tenant, id)?.slots)
+                .or_default()
+                .push(fingerprint(id.as_str()));
+        }
+        Ok(by_shard.into_iter().map(|(slots, fingerprints)| (slots, Fingerprints::new(fingerprints))).collect())
+    }
+
+    fn shard_for_item<'a>(
+        &self,
+        cluster_metadata: &'a ClusterMetadata,
+        tenant: &TenantId,
+        id: &ItemId,
+    ) -> Result<&'a ShardPlacement> {
+        let shard = cluster_metadata.shard_for_slot(Keyspace::Items, self.hasher.slot(tenant, id.as_str()));
+        shard.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))
+    }
+
+    fn group_by_shard(&self, tenant: &TenantId, ids: &[ItemId]) -> Result<BTreeMap<ShardId, Vec<ItemId>>> {
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
+        let mut by_shard: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
+        for id in ids {
+            by_shard.entry(self.shard_for_item(&cluster_metadata, tenant, id)?.id).or_default().push(id.clone());
+        }
+        Ok(by_shard)
+    }
+
+    /// Picks one replica of each shard and groups the shards by node. Each attempt picks the next replica, starting
+    /// with those on alive nodes.
+    fn group_by_node(
+        &self,
+        remote: &BTreeMap<ShardId, Vec<ItemId>>,
+        attempt: usize,
+    ) -> BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> {
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
+        let mut by_node: BTreeMap<NodeId, Vec<(ShardId, Vec<ItemId>)>> = BTreeMap::new();
+        for (shard, ids) in remote {
+            let Some(replicas) = cluster_metadata.collection.shards.get(shard).map(|shard| &shard.replicas) else {
+                continue;
+            };
+            let mut nodes: Vec<NodeId> = replicas.iter().map(|replica| replica.node).collect();
+            nodes.sort_by_key(|node| !cluster_metadata.is_node_alive(*node));
+            if let Some(node) = nodes.get(attempt % nodes.len().max(1)) {
+                by_node.entry(*node).or_default().push((*shard, ids.clone()));
+            }
+        }
+        by_node
+    }
+
+    /// Returns the rows of the shards that the node could serve. The caller retries the others elsewhere.
+    async fn fetch_from_node(
+        &self,
+        node: NodeId,
+        request: ShardRequest,
+        deadline: Deadline,
+    ) -> Vec<(ShardId, Vec<Option<Vec<f32>>>)> {
+        let body = codec::encode(&request);
+        let response = self.peer_client.call(node, ServiceId::Shard, body, deadline).await;
+        match response.and_then(|bytes| codec::decode("item rows", &bytes)) {
+            Ok(ShardResponse::Payloads(rows)) => {
+                rows.into_iter().filter_map(|(shard, rows)| Some((shard, rows.ok()?))).collect()
+            }
+            Ok(_) => Vec::new(),
+            Err(error) => {
+                tracing::debug!(%node, %error, "could not fetch item rows");
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// Adds the rows that exist. `payloads` has one entry for each of `ids`.
+fn insert_rows(rows: &mut RowsByItem, ids: Vec<ItemId>, payloads: Vec<Option<Vec<f32>>>) {
+    rows.extend(ids.into_iter().zip(payloads).filter_map(|(id, row)| Some((id, row?))));
+}

@@ -1,0 +1,13 @@
+//! What this node needs to serve trained models: their files, their indexes, their item rows and the items' products.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `part_store` | stores model parts and transfers them between nodes |
+//! | `staging` | loads model versions and builds their indexes |
+//! | `item_rows` | fetches a model's item rows from local or remote replicas |
+//! | `product_refresher` | keeps this node's directory of the items' products current |
+
+pub mod item_rows;
+pub mod part_store;
+pub(crate) mod product_refresher;
+pub mod staging;

@@ -1,0 +1,311 @@
+//! Reads and caches users' histories in the form that queries need: the newest likes and dislikes, and the fingerprints
+//! of hidden items. Events are interpreted under the newest schema.
+//!
+//! A cached history stays valid until the user or the schema changes, or a hidden item becomes visible again. Most
+//! histories have a few dozen events and are read on the serving thread. A long one, such as a crawler's or a shared
+//! account's, would delay other queries there, so long histories are read on a blocking thread, one at a time.
+
+use crate::models::item_rows::ItemRowFetcher;
+use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use docent_proto::internal::fingerprints::Fingerprints;
+use docent_runtime::{BlockingExecutor, Clock, Deadline};
+use docent_serving::algorithm::UserFeedback;
+use docent_serving::cache::{CacheVersion, HeapSize};
+use docent_shard::fatigue::IgnoredItems;
+use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::schema::Schema;
+use docent_types::user::Consent;
+use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, TenantId, UserId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+
+/// The number of events that may be read on the serving thread. Reading them takes less than half a millisecond.
+pub(crate) const MAX_INLINE_EVENTS: usize = 1_000;
+/// Only this many of the newest dislikes are used, because each costs as much in fold-in as a like.
+const MAX_DISLIKES: usize = 100;
+/// Maximum time a query waits for this node to catch up with its gateway's schema.
+const MAX_SCHEMA_WAIT: Duration = Duration::from_millis(500);
+
+/// The part of a user's history that queries use. It is what the history cache stores.
+#[derive(Debug, Default)]
+pub struct HistorySummary {
+    /// A copy of the user's restrictions, so that a cache hit needs no read from the store.
+    restrictions: UserRestrictions,
+    /// The fingerprints of the items that the user's events currently hide, by the slots of each item shard.
+    pub hidden: Vec<(SlotRange, Fingerprints)>,
+    /// The expiry of `hidden`, in milliseconds since the Unix epoch.
+    hidden_until_ms: i64,
+    /// The user's likes and dislikes.
+    pub feedback: UserFeedback,
+    /// See [`UserHistoryView::ignored_items`].
+    pub ignored_items: Option<IgnoredItems>,
+}
+
+/// User state that applies regardless of the history.
+#[derive(Clone, Debug, Default)]
+pub struct UserRestrictions {
+    pub consent: Consent,
+    /// The account to query instead, if this id is an alias.
+    pub merged_into: Option<UserId>,
+    /// Blocked items, sorted.
+    pub blocks: Vec<ItemId>,
+    /// The attributes that filters can name. They are shared, because most queries read none of them.
+    pub attributes: Arc<BTreeMap<String, String>>,
+}
+
+impl UserRestrictions {
+    fn from_history(history: &UserHistoryView) -> UserRestrictions {
+        let UserHistoryView { consent, merged_into, blocks, attributes, .. } = history;
+        UserRestrictions {
+            consent: *consent,
+            merged_into: merged_into.clone(),
+            blocks: blocks.clone(),
+            attributes: Arc::new(attributes.clone()),
+        }
+    }
+}
+
+impl HeapSize for HistorySummary {
+    fn heap_bytes(&self) -> usize {
+        let hidden_bytes: usize =
+            self.hidden.iter().map(|(_, fingerprints)| size_of_val(fingerprints.as_slice())).sum();
+        let interactions = self.feedback.liked.iter().chain(&self.feedback.disliked);
+        let interaction_bytes: usize = interactions.map(interaction_bytes).sum();
+        let block_bytes: usize =
+            self.restrictions.blocks.iter().map(|item_id| size_of::<ItemId>() + id_heap_bytes(item_id)).sum();
+        let attributes = self.restrictions.attributes.iter();
+        let attribute_bytes: usize =
+            attributes.map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum();
+        size_of::<HistorySummary>()
+            + attribute_bytes
+            + size_of_val(&*self.feedback.attribute_features)
+            + hidden_bytes
+            + interaction_bytes
+            + block_bytes
+            + self.ignored_items.as_ref().map_or(0, IgnoredItems::heap_bytes)
+    }
+}
+
+fn interaction_bytes(interaction: &Interaction) -> usize {
+    size_of::<Interaction>() + id_heap_bytes(&interaction.item_id) + size_of_val(&*interaction.earlier_likes)
+}
+
+/// Returns the size of an id's allocation: two reference counts and the text.
+fn id_heap_bytes(item_id: &ItemId) -> usize {
+    16 + item_id.as_str().len()
+}
+
+/// Histories do not depend on the model, so they are cached by schema revision alone.
+fn history_cache_version(schema: &Schema) -> CacheVersion {
+    CacheVersion { schema_revision: schema.revision, model_version: 0 }
+}
+
+/// A user's restrictions and history, as returned by [`HistoryReader::read`].
+pub struct CachedUserState {
+    /// Consent and blocks. They are valid even if `history` is an error.
+    pub restrictions: UserRestrictions,
+    /// Empty if the user opted out of recommendations, and an error if a long history could not be read in time.
+    pub history: Result<Arc<HistorySummary>>,
+}
+
+/// Reads users' histories through the cache of their shard.
+#[derive(Clone)]
+pub struct HistoryReader {
+    rows: ItemRowFetcher,
+    cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    clock: Arc<dyn Clock>,
+    history_max: usize,
+    threads: BlockingExecutor,
+    /// Lets only one long history be read at a time.
+    long_read_permit: Arc<Semaphore>,
+}
+
+impl HistoryReader {
+    /// Creates a reader that keeps at most the `history_max` newest likes of each user.
+    pub fn new(
+        rows: ItemRowFetcher,
+        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+        clock: Arc<dyn Clock>,
+        history_max: usize,
+        threads: BlockingExecutor,
+    ) -> HistoryReader {
+        HistoryReader {
+            rows,
+            cluster_metadata,
+            clock,
+            history_max,
+            threads,
+            long_read_permit: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// Returns the newest schema that this node knows.
+    pub fn schema(&self) -> Arc<Schema> {
+        self.cluster_metadata.borrow().collection.schema.clone()
+    }
+
+    /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.
+    pub async fn wait_for_schema(&self, min_revision: u64, deadline: Deadline) -> Arc<Schema> {
+        let mut cluster_metadata = self.cluster_metadata.clone();
+        let schema_arrived =
+            cluster_metadata.wait_for(|cluster_metadata| cluster_metadata.collection.schema.revision >= min_revision);
+        // A timeout is acceptable: the query then uses the schema that its gateway had a moment ago.
+        let _ = tokio::time::timeout(deadline.remaining().min(MAX_SCHEMA_WAIT), schema_arrived).await;
+        self.schema()
+    }
+
+    /// Returns the cached summary of a user's history if it is still valid.
+    fn cached_summary(
+        &self,
+        users: &UserReplicaState,
+        user_id: &UserId,
+        schema: &Schema,
+    ) -> Option<Arc<HistorySummary>> {
+        let summary = users.history_cache.get(user_id.as_arc(), history_cache_version(schema));
+        summary.filter(|summary| self.clock.now_ms() < summary.hidden_until_ms)
+    }
+
+    /// Reads a user behind the leader's read barrier. Returns the user's state, which is `None` for an unknown user,
+    /// and the log index that it reflects.
+    ///
+    /// # Errors
+    /// Returns `NotLeader` on a follower. Also fails if the read barrier times out or the store cannot be read.
+    pub async fn read(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        schema: &Arc<Schema>,
+        deadline: Deadline,
+    ) -> Result<(Option<CachedUserState>, u64)> {
+        let read_start = users.history_cache.start_read();
+        let ((cached, stored), log_index) = replica
+            .read_at_leader(deadline, |view| {
+                // The cache must be checked after the read barrier, because only then has every acknowledged write
+                // invalidated it.
+                if let Some(summary) = self.cached_summary(users, user_id, schema) {
+                    return Ok((Some(summary), None));
+                }
+                let interpretation = self.event_interpretation(schema);
+                let stored = users.machine.bounded_history(view, tenant, user_id, interpretation, MAX_INLINE_EVENTS)?;
+                Ok((None, stored))
+            })
+            .await?;
+
+        let restrictions = match &cached {
+            Some(summary) => Some(summary.restrictions.clone()),
+            None => stored.as_ref().map(UserRestrictions::from_history),
+        };
+        let Some(restrictions) = restrictions else { return Ok((None, log_index)) };
+
+        let history = match (cached, stored) {
+            _ if !restrictions.consent.recommend => Ok(Arc::default()),
+            (Some(summary), _) => Ok(summary),
+            (None, Some(stored)) if stored.is_complete => {
+                let summary = self.summarize(tenant, stored).map(Arc::new);
+                if let Ok(summary) = &summary {
+                    users.history_cache.put(
+                        read_start,
+                        user_id.as_arc().clone(),
+                        history_cache_version(schema),
+                        summary.clone(),
+                    );
+                }
+                summary
+            }
+            (None, _) => self.read_long_history(replica, users, tenant, user_id, schema, deadline).await,
+        };
+        Ok((Some(CachedUserState { restrictions, history }), log_index))
+    }
+
+    /// Reads a long history on a blocking thread. The state is read after the caller's read barrier, so it is at least
+    /// as new.
+    async fn read_long_history(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        schema: &Arc<Schema>,
+        deadline: Deadline,
+    ) -> Result<Arc<HistorySummary>> {
+        let acquire = async {
+            let permit = self.long_read_permit.clone().acquire_owned().await;
+            permit.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
+        };
+        let permit = deadline.run_with_timeout("waiting to read a long history", acquire).await?;
+        // Another query may have read the same history while this one waited.
+        if let Some(summary) = self.cached_summary(users, user_id, schema) {
+            return Ok(summary);
+        }
+
+        let read_start = users.history_cache.start_read();
+        let view = replica.view()?;
+        let reader = self.clone();
+        let users = users.clone();
+        let tenant = tenant.clone();
+        let user_id = user_id.clone();
+        let schema = schema.clone();
+        // The read finishes and fills the cache even if the caller times out, so that the next query succeeds.
+        let read = async move {
+            let result = self
+                .threads
+                .run_blocking(move || {
+                    let _permit = permit;
+                    let history =
+                        users.machine.history(&*view, &tenant, &user_id, reader.event_interpretation(&schema))?;
+                    let summary = Arc::new(reader.summarize(&tenant, history.unwrap_or_default())?);
+                    users.history_cache.put(
+                        read_start,
+                        user_id.as_arc().clone(),
+                        history_cache_version(&schema),
+                        summary.clone(),
+                    );
+                    Ok(summary)
+                })
+                .await;
+            result.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
+        };
+        deadline.run_with_timeout("reading a long history", read).await
+    }
+
+    /// Reduces a history to the part that queries use.
+    pub fn summarize(&self, tenant: &TenantId, history: UserHistoryView) -> Result<HistorySummary> {
+        let hidden = self.rows.fingerprints(tenant, &history.hidden)?;
+        let hidden_until_ms = history.hidden_until_ms;
+        let restrictions = UserRestrictions::from_history(&history);
+        let feedback = UserFeedback {
+            attribute_features: history.attribute_features,
+            ..self.build_feedback(history.positives, history.negatives)
+        };
+        Ok(HistorySummary { restrictions, hidden, hidden_until_ms, feedback, ignored_items: history.ignored_items })
+    }
+
+    /// Keeps the newest likes and dislikes, up to their limits.
+    pub fn build_feedback(&self, positives: Vec<Interaction>, negatives: Vec<Interaction>) -> UserFeedback {
+        UserFeedback {
+            liked: keep_newest(positives, self.history_max),
+            disliked: keep_newest(negatives, MAX_DISLIKES),
+            attribute_features: Vec::new(),
+        }
+    }
+
+    /// Returns the context for interpreting events under `schema` at the current time.
+    pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
+        EventInterpretation { schema, now_ms: self.clock.now_ms() }
+    }
+}
+
+/// Keeps the `limit` newest interactions. They stay sorted by item id, so that every node computes the same query.
+fn keep_newest(mut interactions: Vec<Interaction>, limit: usize) -> Vec<Interaction> {
+    if interactions.len() > limit {
+        interactions.sort_by(|a, b| b.last_ms.cmp(&a.last_ms).then_with(|| a.item_id.cmp(&b.item_id)));
+        interactions.truncate(limit);
+        interactions.sort_by(|a, b| a.item_id.cmp(&b.item_id));
+    }
+    interactions
+}

@@ -1,0 +1,17 @@
+//! The reads with which a shard contributes to a recommendation, an audience or a listing.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `user_query` | the user shard's part of a recommendation request |
+//! | `histories` | reads and caches users' histories |
+//! | `purchases` | reads a user's purchases for a list of items to buy again |
+//! | `replica_blocks` | reads a user's blocks while the shard has no leader |
+//! | `listing` | reads pages of items and users on the leader |
+//! | `audience` | reads the users of an item's audience on the leader |
+
+pub(crate) mod audience;
+pub mod histories;
+pub(crate) mod listing;
+pub(crate) mod purchases;
+pub(crate) mod replica_blocks;
+pub mod user_query;

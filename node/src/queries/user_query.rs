@@ -1,0 +1,360 @@
+//! The user shard's part of a query: consent, blocks, hidden items, the retrieval query, and reasons.
+
+use crate::housekeeping::recommendation_expiry::fatigued_items;
+use crate::models::item_rows::ItemRowFetcher;
+use crate::queries::histories::{HistoryReader, UserRestrictions};
+use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use docent_proto::internal::audience::AudienceCandidate;
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
+use docent_runtime::Deadline;
+use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
+use docent_serving::cache::CacheVersion;
+use docent_serving::models::{LoadedModel, LoadedModels};
+use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
+use docent_types::context::{ContextFeature, RequestContext};
+use docent_types::schema::Schema;
+use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
+use std::sync::Arc;
+
+/// Serves the requests that a gateway sends to the leader of a user's shard.
+#[derive(Clone)]
+pub struct UserQueryService {
+    models: Arc<LoadedModels>,
+    item_rows: ItemRowFetcher,
+    histories: HistoryReader,
+}
+
+impl UserQueryService {
+    /// Creates the service.
+    pub fn new(models: Arc<LoadedModels>, item_rows: ItemRowFetcher, histories: HistoryReader) -> UserQueryService {
+        UserQueryService { models, item_rows, histories }
+    }
+
+    /// Reads the user state that a query needs, and builds the user's retrieval query for `requested.model_version` (0
+    /// for none).
+    ///
+    /// If the user opted out of recommendations, no personal data leaves the shard except blocks and the attributes
+    /// in `attribute_names`, with which the user keeps items out of lists.
+    ///
+    /// If the history or the query cannot be computed in time, the state is returned with `has_fold_in_failed`
+    /// set, so that consent and blocks still apply.
+    pub async fn user_state(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        max_history_sample: u32,
+        attribute_names: &[String],
+        requested: CacheVersion,
+        deadline: Deadline,
+    ) -> Result<UserState> {
+        let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
+        let cache_version = CacheVersion { schema_revision: schema.revision, ..requested };
+        // Take the token before the history is read, so that a query built from an outdated history is not cached.
+        let read_start = users.query_cache.start_read();
+        let (user, log_index) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
+
+        let is_known = user.is_some();
+        let (restrictions, history) = match user {
+            Some(user) => (user.restrictions, Some(user.history)),
+            None => (UserRestrictions::default(), None),
+        };
+        let attributes = attribute_names.iter().filter_map(|name| restrictions.attributes.get_key_value(name));
+        let mut state = UserState {
+            is_known,
+            consent: restrictions.consent,
+            query: None,
+            hidden: Vec::new(),
+            history_sample: Vec::new(),
+            blocks: restrictions.blocks,
+            attributes: attributes.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            position: LogPosition { shard: replica.shard_id, index: log_index },
+            merged_into: restrictions.merged_into,
+            has_fold_in_failed: false,
+            enrollment: Default::default(),
+            ignored_context_keys: Vec::new(),
+            fatigued: Default::default(),
+        };
+        if state.merged_into.is_some() || !state.consent.recommend {
+            return Ok(state);
+        }
+        let history = match history {
+            None => return Ok(state),
+            Some(Ok(history)) => history,
+            Some(Err(error)) => {
+                tracing::debug!(%error, "could not read a user's history");
+                return Ok(UserState { has_fold_in_failed: true, ..state });
+            }
+        };
+
+        let user_store = users.machine.stored_recommendations(tenant, user_id);
+        match fatigued_items(replica, user_store, &history, self.event_interpretation(&schema)) {
+            Ok(fatigued) => state.fatigued = fatigued,
+            // Fatigue only demotes items, so the query can proceed without it.
+            Err(error) => tracing::debug!(%error, "could not read a user's fatigued items"),
+        }
+        state.hidden = history.hidden.clone();
+        state.history_sample = sample_feedback(&history.feedback, max_history_sample);
+        if cache_version.model_version == 0 {
+            return Ok(state);
+        }
+
+        let cache_key = user_id.as_arc();
+        if let Some(query) = users.query_cache.get(cache_key, cache_version) {
+            return Ok(UserState { query, ..state });
+        }
+        // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.
+        let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
+        match self.build_query(&history.feedback, tenant, cache_version.model_version, fold_in_deadline).await {
+            Ok(query) => {
+                users.query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
+                Ok(UserState { query, ..state })
+            }
+            Err(error) => {
+                tracing::debug!(%error, "could not build a user's retrieval query");
+                Ok(UserState { has_fold_in_failed: true, ..state })
+            }
+        }
+    }
+
+    /// Applies a request's context and time to the query in `state`, unless the user opted out of recommendations.
+    pub fn with_context(
+        &self,
+        mut state: UserState,
+        version: u64,
+        context: &RequestContext,
+        at_ms: Option<i64>,
+    ) -> UserState {
+        if version != 0 && state.consent.recommend && !state.has_fold_in_failed {
+            // If the version is not loaded here yet, ignore the context rather than fail the request.
+            let ignored_keys = self.apply_context(&mut state.query, version, context, at_ms);
+            state.ignored_context_keys = ignored_keys.unwrap_or_else(|_| context.keys().cloned().collect());
+        }
+        state
+    }
+
+    /// Returns true if a version is loaded here and knows which of their own items users want again.
+    pub fn ranks_repeats(&self, version: u64) -> bool {
+        self.models.get(version).is_ok_and(|loaded| loaded.model.ranks_repeats())
+    }
+
+    /// Applies `context` to `query` at `at_ms` or else now, and returns the context keys that the model does not use.
+    fn apply_context(
+        &self,
+        query: &mut Option<EncodedQuery>,
+        version: u64,
+        context: &RequestContext,
+        at_ms: Option<i64>,
+    ) -> Result<Vec<String>> {
+        let loaded = self.models.get(version)?;
+        let now_ms = self.event_interpretation(&self.schema()).now_ms;
+        loaded.model.apply_context(query, context, at_ms.unwrap_or(now_ms))
+    }
+
+    /// Builds a version's retrieval query from a history.
+    async fn build_query(
+        &self,
+        feedback: &UserFeedback,
+        tenant: &TenantId,
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Option<EncodedQuery>> {
+        let loaded = self.models.get(version)?;
+        let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
+        loaded.model.build_query(feedback, &rows)
+    }
+
+    /// Builds a version's query for an offline evaluation at `now_ms`, from likes that are sorted by item id. Nothing
+    /// is cached.
+    pub async fn build_offline_query(
+        &self,
+        liked: Vec<Interaction>,
+        attribute_features: Vec<ContextFeature>,
+        now_ms: i64,
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Option<EncodedQuery>> {
+        let loaded = self.models.get(version)?;
+        let feedback = UserFeedback { attribute_features, ..self.histories.build_feedback(liked, Vec::new()) };
+        let rows = self.fetch_history_rows(&feedback, &TenantId::default(), &loaded, deadline).await?;
+        loaded.model.build_offline_query(&feedback, &rows, now_ms)
+    }
+
+    /// Fetches the item rows that the model needs to fold in `feedback`.
+    async fn fetch_history_rows(
+        &self,
+        feedback: &UserFeedback,
+        tenant: &TenantId,
+        loaded: &LoadedModel,
+        deadline: Deadline,
+    ) -> Result<RowsByItem> {
+        let item_ids = loaded.model.required_rows(feedback);
+        let payload_kind = loaded.model.row_payload_kind();
+        self.item_rows.fetch(tenant, loaded.version, &item_ids, &payload_kind, deadline).await
+    }
+
+    /// Returns, for each candidate, the history items that contributed most to its score, strongest
+    /// first. The lists are empty for a user who is unknown or opted out.
+    pub async fn explain(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        tenant: &TenantId,
+        user_id: &UserId,
+        version: u64,
+        candidates: &[ItemId],
+        options: ReasonOptions,
+        deadline: Deadline,
+    ) -> Result<Vec<Vec<(ItemId, f32)>>> {
+        let schema = self.histories.schema();
+        let (user, _) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
+        let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
+            return Ok(vec![Vec::new(); candidates.len()]);
+        };
+        self.compute_reasons(&user.history?.feedback, tenant, version, candidates, options, deadline).await
+    }
+
+    /// Builds the retrieval query for a basket by treating it as a user's history, and explains the request's
+    /// candidates if it has any.
+    pub async fn fold_in(&self, basket: FoldInRequest, deadline: Deadline) -> Result<FoldInResponse> {
+        let FoldInRequest {
+            tenant,
+            version,
+            signals,
+            context,
+            candidates,
+            reasons: options,
+            is_bought_together,
+            at_ms,
+        } = basket;
+        let history = UserHistoryView::from_signals(&signals)?;
+        let feedback = self.histories.build_feedback(history.positives, history.negatives);
+        if is_bought_together {
+            let loaded = self.models.get(version)?;
+            let rows = self.fetch_history_rows(&feedback, &tenant, &loaded, deadline).await?;
+            let query = loaded.model.bought_together_query(&feedback, &rows)?;
+            let mut response = FoldInResponse { query, ..FoldInResponse::default() };
+            // Without a query, the model would build one from the context alone, which knows nothing of orders.
+            if response.query.is_some() {
+                response.ignored_context_keys = self.apply_context(&mut response.query, version, &context, at_ms)?;
+            }
+            return Ok(response);
+        }
+        let reasons = if candidates.is_empty() {
+            Vec::new()
+        } else {
+            self.compute_reasons(&feedback, &tenant, version, &candidates, options, deadline).await?
+        };
+        let mut query = self.build_query(&feedback, &tenant, version, deadline).await?;
+        let ignored_context_keys = self.apply_context(&mut query, version, &context, at_ms)?;
+        Ok(FoldInResponse { query, ignored_context_keys, reasons })
+    }
+
+    async fn compute_reasons(
+        &self,
+        feedback: &UserFeedback,
+        tenant: &TenantId,
+        version: u64,
+        candidates: &[ItemId],
+        options: ReasonOptions,
+        deadline: Deadline,
+    ) -> Result<Vec<Vec<(ItemId, f32)>>> {
+        let loaded = self.models.get(version)?;
+        let rows = self.fetch_history_rows(feedback, tenant, &loaded, deadline).await?;
+        let mut candidate_payloads = Vec::new();
+        for payload_kind in loaded.model.required_payloads(feedback) {
+            candidate_payloads
+                .push(self.item_rows.fetch(tenant, loaded.version, candidates, &payload_kind, deadline).await?);
+        }
+        let all_contributions =
+            loaded.model.contributions(feedback, &rows, candidates, &candidate_payloads, options.evidence)?;
+
+        let mut reasons = Vec::with_capacity(candidates.len());
+        for (candidate, mut contributions) in candidates.iter().zip(all_contributions) {
+            // A viewed item can be recommended again, but it is not a useful reason for itself.
+            contributions.remove(candidate);
+            reasons.push(top_contributions(contributions, options.max_per_item as usize));
+        }
+        Ok(reasons)
+    }
+
+    /// Computes the vectors of a page of users, for an export. Users for whom the model yields no vector are omitted.
+    pub async fn user_vectors(
+        &self,
+        histories: Vec<(UserId, UserHistoryView)>,
+        tenant: &TenantId,
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Vec<(String, Vec<f32>)>> {
+        let loaded = self.models.get(version)?;
+        // Fail even for an empty page if the algorithm has no user vectors.
+        loaded.model.user_vector(&UserFeedback::default(), &RowsByItem::new())?;
+        let mut vectors = Vec::new();
+        for (user_id, history) in histories {
+            let feedback = self.histories.build_feedback(history.positives, history.negatives);
+            let rows = self.fetch_history_rows(&feedback, tenant, &loaded, deadline).await?;
+            if let Some(vector) = loaded.model.user_vector(&feedback, &rows)? {
+                vectors.push((user_id.to_string(), vector));
+            }
+        }
+        Ok(vectors)
+    }
+
+    /// Builds a user's query for an audience. It has no context, because nobody knows when and where the user will hear
+    /// of the item. Returns `None` if the model can infer nothing, or if the user has no likes: scores that rest on
+    /// attributes alone are not on the same scale.
+    pub async fn audience_candidate(
+        &self,
+        user_id: UserId,
+        history: UserHistoryView,
+        tenant: &TenantId,
+        version: u64,
+        deadline: Deadline,
+    ) -> Result<Option<AudienceCandidate>> {
+        if history.positives.is_empty() {
+            return Ok(None);
+        }
+        let summary = self.histories.summarize(tenant, history)?;
+        let loaded = self.models.get(version)?;
+        let rows = self.fetch_history_rows(&summary.feedback, tenant, &loaded, deadline).await?;
+        let now_ms = self.event_interpretation(&self.schema()).now_ms;
+        let query = loaded.model.build_offline_query(&summary.feedback, &rows, now_ms)?;
+        Ok(query.map(|query| AudienceCandidate { user_id, query, hidden: summary.hidden }))
+    }
+
+    /// Returns a version's [default score](docent_serving::algorithm::ServingModel::default_score).
+    pub fn default_score(&self, version: u64) -> Result<Option<f32>> {
+        Ok(self.models.get(version)?.model.default_score())
+    }
+
+    /// Returns the newest schema that this node knows.
+    pub fn schema(&self) -> Arc<Schema> {
+        self.histories.schema()
+    }
+
+    /// Returns the context for interpreting events under `schema` at the current time.
+    pub fn event_interpretation<'a>(&self, schema: &'a Schema) -> EventInterpretation<'a> {
+        self.histories.event_interpretation(schema)
+    }
+}
+
+/// Returns up to `limit` items of a history, each with whether it is liked. Likes are sampled at even intervals, and
+/// dislikes fill any remaining space.
+fn sample_feedback(feedback: &UserFeedback, limit: u32) -> Vec<(ItemId, bool)> {
+    let limit = limit as usize;
+    let like_count = feedback.liked.len().min(limit);
+    let likes = (0..like_count).map(|i| (feedback.liked[i * feedback.liked.len() / like_count].item_id.clone(), true));
+    let dislikes = feedback.disliked.iter().map(|dislike| (dislike.item_id.clone(), false));
+    likes.chain(dislikes).take(limit).collect()
+}
+
+/// Returns the `limit` largest positive contributions, strongest first. Ties are broken by item id.
+fn top_contributions(contributions: Contributions, limit: usize) -> Vec<(ItemId, f32)> {
+    let mut ranked: Vec<(ItemId, f32)> = contributions.into_iter().collect();
+    ranked.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+    ranked.retain(|(_, contribution)| *contribution > 0.0);
+    ranked.truncate(limit);
+    ranked
+}

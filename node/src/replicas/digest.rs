@@ -1,0 +1,151 @@
+//! Computes digests of this node's replicas on request, and periodically compares the replicas of the shards that it
+//! leads.
+
+use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use docent_gateway::Gateway;
+use docent_proto::internal::shard::StateDigest;
+use docent_runtime::{BlockingExecutor, Clock, Deadline, Supervisor};
+use docent_types::{Error, ErrorKind, Result, ShardId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Timeout for comparing the replicas of one shard.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between checks for shards that are due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Computes digests one at a time, because each reads a whole shard.
+#[derive(Clone, Debug)]
+pub struct Digester {
+    permit: Arc<Semaphore>,
+    threads: BlockingExecutor,
+}
+
+impl Digester {
+    /// Creates a digester that reads on `threads`.
+    pub fn new(threads: BlockingExecutor) -> Digester {
+        Digester { permit: Arc::new(Semaphore::new(1)), threads }
+    }
+
+    /// Waits until the replica has applied the `Digest` command at `log_index`, and returns the digest of its state at
+    /// that entry.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the replica skipped the entry by installing a snapshot or by restarting, and
+    /// `DeadlineExceeded` on a timeout. Also fails if the store cannot be read.
+    pub async fn compute(&self, replica: &LocalReplica, log_index: u64, deadline: Deadline) -> Result<StateDigest> {
+        let shard = replica.shard_id;
+        deadline.run_with_timeout("reaching the log index of a digest", replica.wait_until_applied(log_index)).await?;
+        let acquire = async { self.permit.clone().acquire_owned().await.map_err(|_| shard_closing_error(shard)) };
+        let permit = deadline.run_with_timeout("waiting for earlier digests", acquire).await?;
+
+        let store = replica.store.clone();
+        let computation = self.threads.run_blocking(move || {
+            let _permit = permit;
+            store.digests().get_or_compute(log_index, &|| deadline.has_passed())
+        });
+        match computation.await.map_err(|_| shard_closing_error(shard))?.map_err(Error::from)? {
+            Some(digest) => {
+                Ok(StateDigest { records: digest.record_count, content: digest.content, state: digest.state })
+            }
+            None if deadline.has_passed() => {
+                Err(Error::new(ErrorKind::DeadlineExceeded, format!("computing the digest of shard {shard} timed out")))
+            }
+            None => {
+                let message = format!(
+                    "this replica of shard {shard} skipped index {log_index} after a snapshot or restart; verify again"
+                );
+                Err(Error::new(ErrorKind::NotFound, message))
+            }
+        }
+    }
+}
+
+fn shard_closing_error(shard: ShardId) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("shard {shard} is closing on this node"))
+}
+
+/// The comparison schedule of the shards that this node leads. First runs are staggered by shard number, so that a
+/// freshly started cluster does not read all shards at once.
+#[derive(Debug, Default)]
+struct VerifySchedule {
+    due_at: BTreeMap<ShardId, Duration>,
+}
+
+impl VerifySchedule {
+    /// Returns true if the shard is due for a comparison, and schedules the next one if so.
+    fn is_due(&mut self, shard: ShardId, now: Duration, interval: Duration) -> bool {
+        let due_at = *self.due_at.entry(shard).or_insert_with(|| now + interval.mul_f64(stagger_fraction(shard)));
+        let is_due = due_at <= now;
+        if is_due {
+            self.due_at.insert(shard, now + interval);
+        }
+        is_due
+    }
+}
+
+/// Returns the fraction of the interval, from 0 to 1, by which a shard's first run is delayed. Multiples of the golden
+/// ratio are spread evenly for any number of shards.
+fn stagger_fraction(shard: ShardId) -> f64 {
+    (shard.group() as f64 * 0.618_033_988_749_894_9).fract()
+}
+
+/// Compares the replicas of every shard that this node leads once per `interval`. The gateway logs and counts
+/// divergences.
+pub async fn verify_periodically(
+    replicas: Arc<LocalReplicas>,
+    gateway: Gateway,
+    interval: Duration,
+    clock: Arc<dyn Clock>,
+    supervisor: Supervisor,
+) -> Result<()> {
+    let mut schedule = VerifySchedule::default();
+    while !supervisor.is_cancelled() {
+        for replica in replicas.owning_slots() {
+            if !replica.group.status().is_leader() {
+                schedule.due_at.remove(&replica.shard_id);
+            } else if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
+                && let Err(error) = gateway.verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
+            {
+                tracing::debug!(shard = %replica.shard_id, %error, "could not compare the shard's replicas");
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = supervisor.cancelled() => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::Keyspace;
+
+    #[test]
+    fn each_shard_runs_once_per_interval_and_runs_are_staggered() {
+        let interval = Duration::from_secs(3_600);
+        let shard = |keyspace, index| ShardId { keyspace, index };
+        let shards: Vec<ShardId> = (0..8)
+            .map(|index| shard(Keyspace::Users, index))
+            .chain((0..4).map(|index| shard(Keyspace::Items, index)))
+            .collect();
+        let mut schedule = VerifySchedule::default();
+        let mut run_times: Vec<u64> = Vec::new();
+        for second in 0..7_200 {
+            let now = Duration::from_secs(second);
+            for shard in &shards {
+                if schedule.is_due(*shard, now, interval) {
+                    run_times.push(second);
+                }
+            }
+        }
+        assert_eq!(run_times.len(), 24, "{run_times:?}");
+        run_times.truncate(12);
+        let gaps: Vec<u64> = run_times.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert!(gaps.iter().all(|gap| *gap < 1_500), "{run_times:?}");
+    }
+}

@@ -1,0 +1,481 @@
+//! The shard replicas on this node, and the registry through which requests find them.
+
+use crate::live_counts::popularity_counter::ShardPopularity;
+use crate::queries::histories::HistorySummary;
+use crate::replicas::split_state::ReplicaSplitState;
+use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
+use docent_proto::internal::shard::ReplicaLog;
+use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError};
+use docent_runtime::Deadline;
+use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
+use docent_serving::change_tracker::ChangeTracker;
+use docent_serving::item_table::ItemTable;
+use docent_shard::split::SplitPhase;
+use docent_shard::view::StateView;
+use docent_shard::{ItemShard, UserShard};
+use docent_store::ShardStore;
+use docent_types::metadata::ReplicaPlacement;
+use docent_types::split::SplitReport;
+use docent_types::{Error, ErrorKind, LogPosition, NodeId, ReplicaId, Result, ShardId, SlotRange};
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+/// One replica of one shard.
+pub struct LocalReplica {
+    pub shard_id: ShardId,
+    pub replica_id: ReplicaId,
+    pub slots: SlotRange,
+    pub group: RaftGroup,
+    /// The durable state that results from applying the log.
+    pub store: ShardStore,
+    pub state: ReplicaState,
+    /// The replica's phase in a split, which decides whether it may serve.
+    pub split: Arc<ReplicaSplitState>,
+    /// Nodes whose replicas recently left the group.
+    pub removed_nodes: RemovedReplicaNodes,
+    /// Caches that the replica is not being restored. Once set it stays set, because only an empty shard can be
+    /// restored.
+    pub is_complete: AtomicBool,
+}
+
+/// An upper bound on how long a removed replica keeps serving. By default it stops six seconds after its last contact
+/// with a leader.
+const REMOVED_REPLICA_GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// Nodes whose replicas recently left a Raft group, with the time of their removal. Such a replica may still serve
+/// items for a while, so a take-down must wait for it too.
+#[derive(Default)]
+pub struct RemovedReplicaNodes(Mutex<Vec<(NodeId, Instant)>>);
+
+impl RemovedReplicaNodes {
+    /// Records the nodes that are in `previous` but not in `current`.
+    pub fn record_membership_change(&self, previous: &BTreeSet<NodeId>, current: &BTreeSet<NodeId>) {
+        let mut removed = self.0.lock();
+        removed.retain(|(_, removed_at)| removed_at.elapsed() < REMOVED_REPLICA_GRACE_PERIOD);
+        removed.extend(previous.difference(current).map(|node| (*node, Instant::now())));
+    }
+
+    fn recent(&self) -> Vec<NodeId> {
+        let removed = self.0.lock();
+        removed
+            .iter()
+            .filter(|(_, removed_at)| removed_at.elapsed() < REMOVED_REPLICA_GRACE_PERIOD)
+            .map(|(node, _)| *node)
+            .collect()
+    }
+}
+
+/// The kind of a replica, with its in-memory state.
+#[derive(Clone, Debug)]
+pub enum ReplicaState {
+    Users(Arc<UserReplicaState>),
+    Items(Arc<ItemReplicaState>),
+}
+
+impl ReplicaState {
+    /// Returns the tracker of the replica's recent changes.
+    pub fn changes(&self) -> &Arc<ChangeTracker> {
+        match self {
+            ReplicaState::Users(users) => &users.changes,
+            ReplicaState::Items(items) => &items.changes,
+        }
+    }
+}
+
+/// The in-memory state of a replica of a user shard.
+#[derive(Debug)]
+pub struct UserReplicaState {
+    pub machine: UserShard,
+    /// Tracks changes to users.
+    pub changes: Arc<ChangeTracker>,
+    /// Cached retrieval queries of recently requested users.
+    pub query_cache: QueryCache,
+    /// The latest popularity counts over this shard's users.
+    pub popularity: Arc<ShardPopularity>,
+    /// The latest count of each experiment.
+    pub(crate) experiment_counts: crate::live_counts::experiments::ExperimentCountCache,
+    /// Cached histories of recently requested users.
+    pub history_cache: VersionedCache<Arc<HistorySummary>>,
+    /// The snapshots for backups and exports that this replica takes part in.
+    pub snapshots: crate::replicas::user_snapshots::ReplicaSnapshots,
+}
+
+/// The in-memory state of a replica of an item shard.
+#[derive(Debug)]
+pub struct ItemReplicaState {
+    pub machine: ItemShard,
+    /// Tracks item creation, removal and metadata changes, but not event counts.
+    pub changes: Arc<ChangeTracker>,
+    /// Cached records of recently requested items.
+    pub record_cache: ItemRecordCache,
+    /// The items' popularity and their search indexes.
+    pub serving: ItemTable,
+}
+
+impl LocalReplica {
+    /// Returns a snapshot of the replica's applied state. It may be stale; see [`Self::read_at_leader`].
+    pub fn view(&self) -> Result<Arc<dyn StateView>> {
+        Ok(Arc::new(self.store.view()?))
+    }
+
+    /// Describes the replica's log, so that an operator can choose which replica to recover a shard from.
+    pub fn log_status(&self) -> ReplicaLog {
+        let status = self.group.status();
+        let last_entry = self.group.last_entry_id();
+        ReplicaLog {
+            replica: self.replica_id,
+            term: status.term,
+            last_index: last_entry.map_or(0, |last_entry| last_entry.index),
+            last_term: last_entry.map_or(0, |last_entry| last_entry.term),
+            commit_index: status.commit_index.unwrap_or(0),
+            leader: status.leader.as_ref().map(|leader| NodeId(leader.node)),
+            voters: voters(&status),
+        }
+    }
+
+    /// Returns the nodes that may be serving this shard's items: the group's members and those recently removed.
+    pub fn item_holders(&self) -> Vec<NodeId> {
+        let status = self.group.status();
+        let members = status.members.iter().map(|member| NodeId(member.member.node));
+        members.chain(self.removed_nodes.recent()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Proposes a command and waits until it is applied. Returns its log position and its encoded outcome.
+    ///
+    /// # Errors
+    /// After `NotLeader`, `Overloaded` or `Invalid` the command was not applied. After `Unknown` it may have been.
+    pub async fn propose(&self, payload: bytes::Bytes, deadline: Deadline) -> Result<(LogPosition, bytes::Bytes)> {
+        let committed =
+            self.group.propose(payload, deadline.remaining()).await.map_err(|error| self.proposal_error(error))?;
+        Ok((LogPosition { shard: self.shard_id, index: committed.index }, committed.response))
+    }
+
+    /// Waits briefly if a split has paused writes at this leader, and fails with `WrongShard` if the shard still
+    /// accepts none.
+    pub(crate) async fn wait_until_writable(&self, deadline: Deadline) -> Result<()> {
+        let phase = self.split.record().phase;
+        if phase.accepts_writes() {
+            return Ok(());
+        }
+        let status = self.group.status();
+        if status.is_leader() {
+            self.split.wait_for_handover(deadline).await;
+        } else if !matches!(phase, SplitPhase::Retired(_)) {
+            return Err(self.not_leader_error(status.leader.map(|leader| NodeId(leader.node))));
+        }
+        if self.split.record().phase.accepts_writes() { Ok(()) } else { Err(self.split.not_serving_error()) }
+    }
+
+    /// Returns the error for a write that a split kept from being applied. It first waits for the split to end, so that
+    /// the error tells the gateway where to send the write next.
+    pub(crate) async fn paused_write_error(&self, deadline: Deadline) -> Error {
+        self.split.wait_for_handover(deadline).await;
+        self.split.not_serving_error()
+    }
+
+    /// Waits until this replica has applied the entry at `log_index`.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` if the replica is closed first.
+    pub async fn wait_until_applied(&self, log_index: u64) -> Result<()> {
+        let mut status = self.group.watch_status();
+        if status.wait_for(|status| status.applied_index >= Some(log_index)).await.is_err() {
+            return Err(Error::new(ErrorKind::Unavailable, format!("shard {} is closing on this node", self.shard_id)));
+        }
+        Ok(())
+    }
+
+    fn proposal_error(&self, error: ProposeError) -> Error {
+        let shard = self.shard_id;
+        match error {
+            ProposeError::NotLeader { hint, .. } => self.not_leader_error(hint.map(|member| NodeId(member.node))),
+            ProposeError::Overloaded { retry_after_ms, .. } => {
+                let message =
+                    format!("shard {shard} is rejecting writes: too many are in flight, or its disks are full");
+                Error::overloaded(message, u32::try_from(retry_after_ms).unwrap_or(u32::MAX))
+            }
+            ProposeError::TooLarge { bytes, bytes_max, .. } => Error::new(
+                ErrorKind::Invalid,
+                format!(
+                    "a write of {bytes} bytes to shard {shard} is over the limit of {bytes_max}: send smaller batches"
+                ),
+            ),
+            ProposeError::Unknown { reason, .. } => {
+                Error::new(ErrorKind::Unknown, format!("the outcome of a write to shard {shard} is unknown: {reason}"))
+            }
+            other => Error::new(ErrorKind::Unknown, format!("shard {shard}: {other}")),
+        }
+    }
+
+    fn not_leader_error(&self, hint: Option<NodeId>) -> Error {
+        let message = format!("this node is not the leader of shard {}", self.shard_id);
+        Error::new(ErrorKind::NotLeader, message).with_hint(hint)
+    }
+
+    /// Performs a linearizable read, and returns its result with the log index that it reflects.
+    ///
+    /// `read` runs behind a Raft read barrier, and its result is discarded if leadership was lost in the meantime.
+    ///
+    /// # Errors
+    /// Returns `NotLeader` on a follower, `Unavailable` if the barrier fails, `WrongShard` if the shard does not own
+    /// its slots because of a split, or the error of `read`.
+    pub async fn read_at_leader<T>(
+        &self,
+        deadline: Deadline,
+        read: impl FnOnce(&dyn StateView) -> Result<T>,
+    ) -> Result<(T, u64)> {
+        // A retired shard may have lost its quorum, because its replicas are being deleted.
+        if matches!(self.split.record().phase, SplitPhase::Retired(_)) {
+            return Err(self.split.not_serving_error());
+        }
+        if !self.split.owns_slots() && self.group.status().is_leader() {
+            self.split.wait_for_activation(deadline).await;
+        }
+        let guard = self.group.read_barrier(deadline.remaining()).await.map_err(|error| match error {
+            ReadError::NotLeader { hint, .. } => self.not_leader_error(hint.map(|member| NodeId(member.node))),
+            other => Error::new(ErrorKind::Unavailable, format!("shard {}: {other}", self.shard_id)),
+        })?;
+        // This check must follow the barrier: once the retirement is committed, the children may have newer data.
+        self.split.ensure_owns_slots()?;
+        let value = read(&*self.view()?)?;
+        if !guard.is_still_leader().await {
+            return Err(self.not_leader_error(None));
+        }
+        Ok((value, guard.read_index()))
+    }
+}
+
+/// All replicas of this node, by shard.
+pub struct LocalReplicas {
+    open_replicas: RwLock<BTreeMap<ShardId, Arc<LocalReplica>>>,
+    /// Replicas that can never be opened again, each with the reason.
+    lost_replicas: RwLock<BTreeMap<ShardId, (ReplicaId, String)>>,
+    /// The shards that splits have replaced, according to the cluster metadata.
+    retired_shards: RwLock<BTreeSet<ShardId>>,
+    /// Incremented to request an immediate heartbeat.
+    heartbeat_trigger: watch::Sender<u64>,
+    /// Sends operators' requests to the task that opens and closes replicas. The receiver is kept here until that task
+    /// starts.
+    recovery_sender: mpsc::Sender<RecoveryRequest>,
+    recovery_receiver: Mutex<Option<mpsc::Receiver<RecoveryRequest>>>,
+}
+
+/// An operator's request to make a replica the only voter of its shard, after the majority was permanently lost.
+#[derive(Debug)]
+pub struct RecoveryRequest {
+    pub shard: ShardId,
+    pub replica: ReplicaId,
+    /// The replica's last log index as seen by the operator.
+    pub last_index: u64,
+    /// Receives the log index from which the replica is the only voter.
+    pub result_sender: oneshot::Sender<Result<u64>>,
+}
+
+impl Default for LocalReplicas {
+    fn default() -> Self {
+        let (recovery_sender, recovery_receiver) = mpsc::channel(1);
+        LocalReplicas {
+            open_replicas: RwLock::default(),
+            lost_replicas: RwLock::default(),
+            retired_shards: RwLock::default(),
+            heartbeat_trigger: watch::channel(0).0,
+            recovery_sender,
+            recovery_receiver: Mutex::new(Some(recovery_receiver)),
+        }
+    }
+}
+
+impl LocalReplicas {
+    /// Returns the replica of a shard, or `WrongShard`, which makes the caller try another node or, if the shard has
+    /// been split, its children.
+    pub fn get(&self, shard: ShardId) -> Result<Arc<LocalReplica>> {
+        let replica = self.open_replicas.read().get(&shard).cloned();
+        match replica {
+            Some(replica) => Ok(replica),
+            None if self.retired_shards.read().contains(&shard) => Err(Error::shard_retired(shard)),
+            None => Err(Error::new(ErrorKind::WrongShard, format!("shard {shard} is not on this node"))),
+        }
+    }
+
+    /// Records shards that splits have replaced. This must precede the deletion of their replicas.
+    pub fn record_retired(&self, shards: impl Iterator<Item = ShardId>) {
+        self.retired_shards.write().extend(shards);
+    }
+
+    /// Returns the replica of an item shard with its in-memory state.
+    pub fn item_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<ItemReplicaState>)> {
+        let replica = self.get(shard)?;
+        match &replica.state {
+            ReplicaState::Items(items) => Ok((replica.clone(), items.clone())),
+            ReplicaState::Users(_) => Err(Error::invalid("shard", format!("shard {shard} is not an item shard"))),
+        }
+    }
+
+    /// Returns the replica of a user shard with its in-memory state.
+    pub fn user_replica(&self, shard: ShardId) -> Result<(Arc<LocalReplica>, Arc<UserReplicaState>)> {
+        let replica = self.get(shard)?;
+        match &replica.state {
+            ReplicaState::Users(users) => Ok((replica.clone(), users.clone())),
+            ReplicaState::Items(_) => Err(Error::invalid("shard", format!("shard {shard} is not a user shard"))),
+        }
+    }
+
+    /// Returns all open replicas, ordered by shard.
+    pub fn all(&self) -> Vec<Arc<LocalReplica>> {
+        self.open_replicas.read().values().cloned().collect()
+    }
+
+    /// Returns the open replicas without the parents that have retired and the children that are still being filled.
+    pub fn owning_slots(&self) -> Vec<Arc<LocalReplica>> {
+        self.all().into_iter().filter(|replica| replica.split.owns_slots()).collect()
+    }
+
+    /// Returns the number of user shards that this node leads.
+    pub(crate) fn led_user_shard_count(&self) -> usize {
+        let replicas = self.owning_slots();
+        let user_replicas = replicas.iter().filter(|replica| matches!(replica.state, ReplicaState::Users(_)));
+        user_replicas.filter(|replica| replica.group.status().is_leader()).count()
+    }
+
+    /// Registers a replica that has been opened.
+    pub fn insert(&self, replica: Arc<LocalReplica>) {
+        self.open_replicas.write().insert(replica.shard_id, replica);
+        self.trigger_heartbeat();
+    }
+
+    /// Unregisters a replica, so that further requests for its shard go to other nodes.
+    pub fn remove(&self, shard: ShardId) -> Option<Arc<LocalReplica>> {
+        self.open_replicas.write().remove(&shard)
+    }
+
+    /// Records that a replica is permanently unusable. The coordinators then replace it with one that has a new id.
+    pub fn mark_lost(&self, shard: ShardId, replica_id: ReplicaId, reason: String) {
+        self.remove(shard);
+        self.lost_replicas.write().insert(shard, (replica_id, reason));
+        metrics::counter!("docent_replicas_lost_total").increment(1);
+        self.trigger_heartbeat();
+    }
+
+    /// Returns the id of the shard's lost replica on this node, if there is one.
+    pub fn lost_replica(&self, shard: ShardId) -> Option<ReplicaId> {
+        self.lost_replicas.read().get(&shard).map(|(replica_id, _)| *replica_id)
+    }
+
+    /// Stops reporting a lost replica, once its data has been deleted.
+    pub fn clear_lost(&self, shard: ShardId) {
+        self.lost_replicas.write().remove(&shard);
+        self.trigger_heartbeat();
+    }
+
+    /// Asks the replica manager to make a replica the only voter of its shard. Returns the log index of that change.
+    pub async fn recover(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        last_index: u64,
+        deadline: Deadline,
+    ) -> Result<u64> {
+        let (result_sender, result_receiver) = oneshot::channel();
+        let request = RecoveryRequest { shard, replica, last_index, result_sender };
+        let shutting_down = || Error::new(ErrorKind::Unavailable, "this node is shutting down");
+        let recovery = async {
+            self.recovery_sender.send(request).await.map_err(|_| shutting_down())?;
+            result_receiver.await.map_err(|_| shutting_down())?
+        };
+        deadline.run_with_timeout("the recovery", recovery).await
+    }
+
+    /// Hands the queue of recovery requests to the replica manager. Later calls return `None`.
+    pub(crate) fn take_recovery_receiver(&self) -> Option<mpsc::Receiver<RecoveryRequest>> {
+        self.recovery_receiver.lock().take()
+    }
+
+    /// Requests a heartbeat now, so that the coordinator learns of a change without waiting for the interval.
+    pub fn trigger_heartbeat(&self) {
+        self.heartbeat_trigger.send_modify(|count| *count += 1);
+    }
+
+    /// Returns a receiver that is notified by each [`Self::trigger_heartbeat`].
+    pub fn subscribe_to_heartbeat_trigger(&self) -> watch::Receiver<u64> {
+        self.heartbeat_trigger.subscribe()
+    }
+
+    /// Returns the condition of every open or lost replica, for the heartbeat.
+    pub fn replica_reports(&self) -> Vec<ReplicaReport> {
+        let open_reports = self.all().into_iter().map(|replica| ReplicaReport {
+            shard: replica.shard_id,
+            replica: replica.replica_id,
+            condition: replica_condition(&replica.group.status()),
+        });
+        let lost_replicas = self.lost_replicas.read();
+        let lost_reports = lost_replicas.iter().map(|(shard, (replica_id, reason))| ReplicaReport {
+            shard: *shard,
+            replica: *replica_id,
+            condition: ReplicaCondition::Lost(reason.clone()),
+        });
+        open_reports.chain(lost_reports).collect()
+    }
+
+    /// Returns the state of the splits in which the open replicas are the parent, for the heartbeat.
+    pub fn split_reports(&self) -> Vec<(ShardId, SplitReport)> {
+        self.all().iter().filter_map(|replica| Some((replica.shard_id, replica.split.report()?))).collect()
+    }
+
+    /// Returns the approximate number of events or items in each shard that this node leads.
+    pub fn shard_sizes(&self) -> Vec<(ShardId, u64)> {
+        let mut sizes = self.event_counts();
+        for replica in self.owning_slots() {
+            if let ReplicaState::Items(items) = &replica.state
+                && replica.group.status().is_leader()
+            {
+                sizes.push((replica.shard_id, items.serving.visible_count()));
+            }
+        }
+        sizes
+    }
+
+    /// Returns the number of events that each user shard led by this node has ever accepted. A shard that cannot be
+    /// read is omitted.
+    pub fn event_counts(&self) -> Vec<(ShardId, u64)> {
+        let mut counts = Vec::new();
+        for replica in self.owning_slots() {
+            if replica.group.status().is_leader()
+                && matches!(replica.state, ReplicaState::Users(_))
+                && let Ok(view) = replica.view()
+                && let Ok(count) = docent_shard::ingest_count::read(&*view)
+            {
+                counts.push((replica.shard_id, count));
+            }
+        }
+        counts
+    }
+}
+
+fn replica_condition(status: &GroupStatus) -> ReplicaCondition {
+    if !status.is_leader() {
+        return ReplicaCondition::Follower;
+    }
+    ReplicaCondition::Leader(GroupMembership {
+        term: status.term,
+        index: status.membership_index.unwrap_or(0),
+        is_stable: !status.is_joint && status.membership_index <= status.commit_index,
+        voters: voters(status),
+        acknowledged: status.acknowledged_indexes().map(|(replica, index)| (ReplicaId(replica), index)).collect(),
+        commit_index: status.commit_index.unwrap_or(0),
+    })
+}
+
+fn voters(status: &GroupStatus) -> Vec<ReplicaPlacement> {
+    status
+        .members
+        .iter()
+        .map(|member_status| &member_status.member)
+        .filter(|member| status.voters.contains(&member.replica))
+        .map(|member| ReplicaPlacement { id: ReplicaId(member.replica), node: NodeId(member.node) })
+        .collect()
+}

@@ -1,0 +1,21 @@
+//! The shard replicas on this node: opening and deleting them, applying their logs, and reading their state.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `local_replica` | the replicas on this node |
+//! | `state_machine` | the adapter between a shard and Raft |
+//! | `split_state` | a replica's phase in a split, and the keys that change while it is copied |
+//! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
+//! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
+//! | `digest` | computes digests and compares replicas periodically |
+//! | `backup` | streams a shard's state for a backup, and reports the status of a restore |
+//! | `user_snapshots` | pins a user shard's state for backups and exports |
+
+pub mod backup;
+pub mod digest;
+pub mod local_replica;
+pub(crate) mod membership_reconciler;
+pub(crate) mod replica_manager;
+pub mod split_state;
+pub mod state_machine;
+pub mod user_snapshots;

@@ -1,0 +1,576 @@
+//! Opens the replicas that the cluster metadata assigns to this node, and deletes those that it no longer assigns.
+//!
+//! A replica that has lost its log or was deleted must never come back under the same id: it would vote as if it had
+//! acknowledged nothing. The meta store therefore records, for each shard, the replica that has had a log here and a
+//! tombstone with the highest id that was deleted here.
+
+use crate::internal_error;
+use crate::replicas::local_replica::{
+    ItemReplicaState, LocalReplica, LocalReplicas, RecoveryRequest, RemovedReplicaNodes, ReplicaState, UserReplicaState,
+};
+use crate::replicas::membership_reconciler::{MembershipReconciler, PreferredLeaders, replica_key, to_raft_member};
+use crate::replicas::split_state::ReplicaSplitState;
+use crate::replicas::state_machine::ShardStateMachine;
+use crate::settings::NodeSettings;
+use docent_gateway::Gateway;
+use docent_journal::Journal;
+use docent_meta::LocalMetaStore;
+use docent_placement::SlotHasher;
+use docent_proto::internal::shard::ReplicaLog;
+use docent_raft::{GroupError, MultiRaft, StateMachineError};
+use docent_runtime::{BlockingExecutor, Clock, OnExit, Supervisor};
+use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
+use docent_serving::change_tracker::ChangeTracker;
+use docent_serving::item_table::ItemTable;
+use docent_shard::{ItemShard, UserShard};
+use docent_store::{ShardStore, StateStore};
+use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
+use docent_types::placement::PendingDeletion;
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, SLOTS, ShardId, SlotRange};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause before a failed deletion is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of changed users that a shard tracks individually.
+const MAX_TRACKED_USER_CHANGES: usize = 100_000;
+
+/// Opens and closes this node's replicas.
+#[derive(Clone)]
+pub(crate) struct ReplicaManager {
+    pub(crate) node: NodeId,
+    /// Records the replicas that have had a log here and those that were deleted.
+    pub(crate) meta_store: LocalMetaStore,
+    pub(crate) journal: Journal,
+    pub(crate) multi_raft: MultiRaft,
+    pub(crate) store: StateStore,
+    /// The registry of open replicas.
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) hasher: SlotHasher,
+    pub(crate) settings: Arc<NodeSettings>,
+    /// The gateway. The reconcilers tell it each shard's leader, which saves it a lookup.
+    pub(crate) gateway: Gateway,
+    /// Runs the membership reconcilers.
+    pub(crate) supervisor: Supervisor,
+    pub(crate) threads: BlockingExecutor,
+    /// Decides which items are within their availability window.
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Shared by the membership reconcilers.
+    pub(crate) preferred_leaders: Arc<PreferredLeaders>,
+    /// Replicas whose deletion is complete. Heartbeats report them until the cluster metadata drops their pending
+    /// deletion.
+    pub(crate) deleted_replicas: watch::Sender<BTreeSet<ReplicaId>>,
+}
+
+/// The reason a replica failed to open.
+enum OpenReplicaError {
+    /// The replica is permanently unusable and must be recreated with a new id.
+    Lost(String),
+    /// The node must stop.
+    Fatal(Error),
+}
+
+impl From<Error> for OpenReplicaError {
+    fn from(error: Error) -> Self {
+        match error.kind {
+            ErrorKind::Corrupt => OpenReplicaError::Lost(error.message),
+            _ => OpenReplicaError::Fatal(error),
+        }
+    }
+}
+
+impl OpenReplicaError {
+    /// Converts the error for a caller that cannot continue without the replica.
+    fn into_error(self) -> Error {
+        match self {
+            OpenReplicaError::Lost(reason) => Error::new(ErrorKind::Corrupt, reason),
+            OpenReplicaError::Fatal(error) => error,
+        }
+    }
+}
+
+impl ReplicaManager {
+    /// Reconciles the local replicas with each update of the cluster metadata, and executes operators' recovery
+    /// requests, for the life of the process.
+    pub(crate) async fn run(self, mut metadata_watch: watch::Receiver<Arc<ClusterMetadata>>) -> Result<()> {
+        let Some(mut recovery_requests) = self.replicas.take_recovery_receiver() else {
+            return Err(internal_error("the replica manager is already running"));
+        };
+        self.clean_up_deleted_replicas().await;
+        loop {
+            let cluster_metadata = metadata_watch.borrow_and_update().clone();
+            self.replicas.record_retired(cluster_metadata.collection.retired_shards.keys().copied());
+
+            // Delete first, because a new replica of a shard uses the same storage as the old one.
+            let are_deletions_done = self.process_pending_deletions(&cluster_metadata, &metadata_watch).await;
+            for shard in cluster_metadata.hosted_shards() {
+                match self.assigned_replica(&cluster_metadata, shard) {
+                    Some(replica) => self.ensure_open(&cluster_metadata, shard, replica, &metadata_watch).await?,
+                    None => self.delete_if_unassigned(&cluster_metadata, shard.id).await?,
+                }
+            }
+
+            self.delete_former_shards(&cluster_metadata).await?;
+
+            let pause = if are_deletions_done { Duration::MAX } else { RETRY_INTERVAL };
+            tokio::select! {
+                changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
+                () = tokio::time::sleep(pause) => {}
+                () = self.supervisor.cancelled() => return Ok(()),
+                request = recovery_requests.recv() => if let Some(request) = request {
+                    let result = self.recover(&cluster_metadata, &request, &metadata_watch).await;
+                    // The operator may have stopped waiting, and can then see the result in the list of shards.
+                    drop(request.result_sender.send(result));
+                },
+            }
+        }
+    }
+
+    /// Returns the shard's replica on this node. If both a lost replica and its replacement are listed, returns the
+    /// replacement.
+    fn assigned_replica(&self, cluster_metadata: &ClusterMetadata, shard: &ShardPlacement) -> Option<ReplicaPlacement> {
+        shard
+            .all_replicas()
+            .filter(|replica| {
+                replica.node == self.node && !cluster_metadata.pending_deletions.contains_key(&replica.id)
+            })
+            .max_by_key(|replica| replica.id)
+    }
+
+    /// Returns the id of the shard's open replica, if there is one.
+    fn open_replica_id(&self, shard: ShardId) -> Option<ReplicaId> {
+        self.replicas.get(shard).ok().map(|replica| replica.replica_id)
+    }
+
+    /// Returns the id of the shard's replica that has had a log on this node.
+    fn recorded_replica_id(&self, shard: ShardId) -> Result<Option<ReplicaId>> {
+        self.meta_store.get(&replica_key(shard)).map_err(internal_error)
+    }
+
+    /// Removes the leftovers of deleted replicas at startup. Each is a copy of a whole shard, and may contain events of
+    /// users who have since been erased.
+    async fn clean_up_deleted_replicas(&self) {
+        for shard in self.journal.group_ids().into_iter().filter_map(ShardId::from_group) {
+            if let Err(error) = self.finish_interrupted_deletion(shard).await {
+                tracing::warn!(%shard, %error, "could not remove a deleted replica's data; retrying at the next start");
+            }
+        }
+
+        let meta_store = self.meta_store.clone();
+        let removal = self
+            .multi_raft
+            .remove_orphan_snapshots(move |group, replica_id| has_tombstone(&meta_store, group, replica_id));
+        match removal.await {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(count, "removed snapshots of deleted replicas"),
+            Err(error) => {
+                tracing::warn!(%error, "could not remove snapshots of deleted replicas; retrying at the next start");
+            }
+        }
+    }
+
+    /// A deletion writes the tombstone first and removes the replica's record last, so finding both means that a crash
+    /// interrupted it.
+    async fn finish_interrupted_deletion(&self, shard: ShardId) -> Result<()> {
+        let recorded_id = self.recorded_replica_id(shard)?;
+        let last_deleted_id = self.tombstone(shard)?;
+        if let (Some(recorded_id), Some(last_deleted_id)) = (recorded_id, last_deleted_id)
+            && recorded_id <= last_deleted_id
+        {
+            self.delete_replica(shard, last_deleted_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a replica the only voter of its shard, after an operator has decided that the majority is permanently
+    /// lost. The coordinators then add replicas again.
+    async fn recover(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        request: &RecoveryRequest,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Result<u64> {
+        let local_replica = self.replicas.get(request.shard)?;
+        let shard = cluster_metadata
+            .collection
+            .shards
+            .get(&request.shard)
+            .ok_or_else(|| internal_error("the cluster metadata has no such shard"))?;
+        ensure_recoverable(cluster_metadata, &local_replica.log_status(), request)?;
+
+        let replica = ReplicaPlacement { id: request.replica, node: self.node };
+        let member = to_raft_member(cluster_metadata, &replica);
+        self.replicas.remove(request.shard);
+        let result = self.multi_raft.force_sole_voter(request.shard.group(), &member, request.last_index).await;
+        // The replica is reopened even if the change was rejected, so that it continues as before.
+        self.open(cluster_metadata, shard, replica, metadata_watch).await.map_err(OpenReplicaError::into_error)?;
+        let index = result.map_err(|error| Error::new(ErrorKind::Conflict, error.to_string()))?;
+        tracing::error!(
+            shard = %request.shard,
+            replica = %request.replica,
+            index,
+            "an operator made this replica the only one: writes that only the lost replicas had are gone"
+        );
+        Ok(index)
+    }
+
+    /// Opens a replica, unless it is already open, lost or deleted.
+    async fn ensure_open(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        shard: &ShardPlacement,
+        replica: ReplicaPlacement,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Result<()> {
+        let open_id = self.open_replica_id(shard.id);
+        if open_id.is_some_and(|open_id| open_id >= replica.id)
+            || cluster_metadata.pending_deletions.contains_key(&replica.id)
+        {
+            return Ok(());
+        }
+        if let Some(older_id) = open_id {
+            if cluster_metadata.pending_deletions.contains_key(&older_id) {
+                // Wait until the older replica has been deleted or has turned out to be a voter.
+                return Ok(());
+            }
+            // A replica is replaced on its own node only if it was reported lost. It stays lost even if it has since
+            // been opened successfully.
+            self.mark_lost(shard.id, older_id, "it has been replaced by a newer replica").await;
+        }
+        let lost_id = self.replicas.lost_replica(shard.id);
+        if self.tombstone(shard.id)?.is_some_and(|last_deleted_id| replica.id <= last_deleted_id) {
+            // The group may have made the replica a voter just after this node deleted it.
+            if shard.has_replica(replica.id) && lost_id != Some(replica.id) {
+                self.mark_lost(shard.id, replica.id, "it was deleted before its group made it a voter").await;
+            }
+            return Ok(());
+        }
+        match lost_id {
+            Some(lost_id) if lost_id == replica.id => return Ok(()),
+            Some(lost_id) => self.delete_replica(shard.id, lost_id).await?,
+            None => {}
+        }
+        match self.open(cluster_metadata, shard, replica, metadata_watch).await {
+            Ok(()) => Ok(()),
+            Err(OpenReplicaError::Fatal(error)) => Err(error),
+            // The whole store has failed, not this replica. Stop the node, so that the next start rebuilds the store.
+            Err(OpenReplicaError::Lost(reason)) if self.store.failure().is_some() => {
+                Err(Error::new(ErrorKind::Corrupt, reason))
+            }
+            Err(OpenReplicaError::Lost(reason)) => {
+                self.mark_lost(shard.id, replica.id, &reason).await;
+                Ok(())
+            }
+        }
+    }
+
+    /// Closes a replica permanently and reports it as lost, so that the coordinators replace it.
+    async fn mark_lost(&self, shard: ShardId, replica: ReplicaId, reason: &str) {
+        tracing::error!(%shard, %replica, reason, "replica is lost and must be recreated");
+        self.replicas.remove(shard);
+        self.multi_raft.close_group(shard.group()).await;
+        self.replicas.mark_lost(shard, replica, reason.to_owned());
+    }
+
+    /// Deletes a replica that the cluster metadata no longer mentions. Such a replica was deleted before, and came back
+    /// with an old copy of the data directory.
+    async fn delete_if_unassigned(&self, cluster_metadata: &ClusterMetadata, shard: ShardId) -> Result<()> {
+        let replica_id = match self.open_replica_id(shard) {
+            Some(open_id) => Some(open_id),
+            None => self.recorded_replica_id(shard)?,
+        };
+        if let Some(replica_id) = replica_id
+            && !cluster_metadata.pending_deletions.contains_key(&replica_id)
+            && cluster_metadata.nodes.contains_key(&self.node)
+        {
+            self.delete_replica(shard, replica_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the replicas of retired shards, and of the children of cancelled splits, that came back with an old copy
+    /// of the data directory.
+    async fn delete_former_shards(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
+        let mut shards: BTreeSet<ShardId> = cluster_metadata.collection.retired_shards.keys().copied().collect();
+        shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));
+        shards.retain(|shard| cluster_metadata.hosted_shard(*shard).is_none());
+        for shard in shards {
+            self.delete_if_unassigned(cluster_metadata, shard).await?;
+        }
+        Ok(())
+    }
+
+    /// Executes this node's pending deletions. Returns false if any must be retried.
+    async fn process_pending_deletions(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> bool {
+        let mut is_done = true;
+        let local_deletions =
+            cluster_metadata.pending_deletions.iter().filter(|(_, deletion)| deletion.node == self.node);
+        for (&replica, deletion) in local_deletions {
+            if self.deleted_replicas.borrow().contains(&replica) {
+                continue;
+            }
+            match self.process_pending_deletion(cluster_metadata, replica, *deletion, metadata_watch).await {
+                Ok(true) => {
+                    self.deleted_replicas.send_if_modified(|deleted| deleted.insert(replica));
+                    self.replicas.trigger_heartbeat();
+                }
+                // The replica is a voter. Its leader will either remove it or tell the coordinators that it stays.
+                Ok(false) => is_done = false,
+                Err(error) => {
+                    tracing::warn!(shard = %deletion.shard, %replica, %error, "could not delete a replica; retrying");
+                    is_done = false;
+                }
+            }
+        }
+        self.deleted_replicas.send_if_modified(|deleted| {
+            let previous_count = deleted.len();
+            deleted.retain(|replica| cluster_metadata.pending_deletions.contains_key(replica));
+            previous_count != deleted.len()
+        });
+        is_done
+    }
+
+    /// Deletes a replica unless it has become a voter. Returns true if nothing is left of it.
+    async fn process_pending_deletion(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        replica: ReplicaId,
+        deletion: PendingDeletion,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Result<bool> {
+        let open_id = self.open_replica_id(deletion.shard);
+        // If another replica of the shard is open here, this one has already been deleted or was never created.
+        if open_id.is_some_and(|open_id| open_id != replica) {
+            return Ok(true);
+        }
+        // `may_vote` marks the target of a cancelled move. Its leader may have made it a voter before learning of the
+        // cancellation, and a voter must not be deleted.
+        if deletion.may_vote
+            && let Some(shard) = cluster_metadata.collection.shards.get(&deletion.shard)
+            && self.tombstone(shard.id)?.is_none_or(|last_deleted_id| last_deleted_id < replica)
+        {
+            let placement = ReplicaPlacement { id: replica, node: self.node };
+            let opened = match open_id {
+                Some(_) => Ok(()),
+                None => self.open(cluster_metadata, shard, placement, metadata_watch).await,
+            };
+            match opened {
+                Ok(()) if self.close_unless_voter(cluster_metadata, shard, placement, metadata_watch).await? => {
+                    return Ok(false);
+                }
+                Ok(()) | Err(OpenReplicaError::Lost(_)) => {}
+                Err(OpenReplicaError::Fatal(error)) => return Err(error),
+            }
+        }
+        self.delete_replica(deletion.shard, replica).await?;
+        Ok(true)
+    }
+
+    /// Closes a replica unless it is a voter, and returns true if it is. The check is repeated after closing, because
+    /// the replica may become a voter in between; it is then reopened.
+    async fn close_unless_voter(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        shard: &ShardPlacement,
+        replica: ReplicaPlacement,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> Result<bool> {
+        let group = shard.id.group();
+        // If the group's membership at this index excludes the replica, it no longer counts as a voter, even if no
+        // leader ever tells the replica so.
+        let excluded_at = (!shard.has_replica(replica.id)).then_some(shard.membership_index);
+        if self.multi_raft.is_voter(group, excluded_at) {
+            return Ok(true);
+        }
+        self.replicas.remove(shard.id);
+        if self.multi_raft.close_and_check_non_voter(group, excluded_at).await {
+            return Ok(false);
+        }
+        tracing::info!(shard = %shard.id, replica = %replica.id, "keeping the replica, because it has become a voter");
+        self.open(cluster_metadata, shard, replica, metadata_watch).await.map_err(OpenReplicaError::into_error)?;
+        Ok(true)
+    }
+
+    /// Deletes a replica's log and state. The tombstone is written first, so that a replica left half deleted by a
+    /// crash is never opened again.
+    async fn delete_replica(&self, shard: ShardId, replica: ReplicaId) -> Result<()> {
+        let last_deleted_id = self.tombstone(shard)?.map_or(replica, |last_deleted_id| last_deleted_id.max(replica));
+        self.meta_store.put(&tombstone_key(shard), &last_deleted_id).map_err(internal_error)?;
+        self.replicas.remove(shard);
+        self.multi_raft.delete_replica(shard.group(), replica.0).await.map_err(internal_error)?;
+        let store = self.store.clone();
+        let deletion = self.threads.run_blocking(move || store.delete_shard(shard)).await.map_err(internal_error)?;
+        deletion.map_err(Error::from)?;
+        self.meta_store.remove(&replica_key(shard)).map_err(internal_error)?;
+        self.replicas.clear_lost(shard);
+        tracing::info!(%shard, %replica, "replica deleted");
+        Ok(())
+    }
+
+    /// Returns the highest id among the shard's replicas that were deleted on this node.
+    fn tombstone(&self, shard: ShardId) -> Result<Option<ReplicaId>> {
+        self.meta_store.get(&tombstone_key(shard)).map_err(internal_error)
+    }
+
+    /// Reports a replica as lost if it once had a log here and that log is gone. It would otherwise vote as if it had
+    /// never acknowledged anything.
+    fn ensure_log_exists(&self, shard: ShardId, replica: ReplicaId) -> std::result::Result<(), OpenReplicaError> {
+        if self.recorded_replica_id(shard)? == Some(replica) && self.journal.group(shard.group()).state().vote.is_none()
+        {
+            let dir = self.settings.data_dir.display();
+            return Err(OpenReplicaError::Lost(format!("its journal is missing from {dir}")));
+        }
+        Ok(())
+    }
+
+    /// Opens a replica's store and Raft group, registers the replica, and starts its membership reconciler.
+    async fn open(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        shard: &ShardPlacement,
+        replica: ReplicaPlacement,
+        metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> std::result::Result<(), OpenReplicaError> {
+        let shard_id = shard.id;
+        self.ensure_log_exists(shard_id, replica.id)?;
+        // Opening a new shard writes to the disk, which blocks while the disk is full.
+        let state_store = self.store.clone();
+        let opened = self.threads.run_blocking(move || state_store.shard(shard_id)).await;
+        let store = opened.map_err(internal_error)?.map_err(Error::from)?;
+
+        let state = match shard_id.keyspace {
+            Keyspace::Users => ReplicaState::Users(Arc::new(self.new_user_state(shard.slots))),
+            Keyspace::Items => ReplicaState::Items(Arc::new(self.load_item_state(shard, &store)?)),
+        };
+
+        let is_child = !cluster_metadata.ancestors(shard_id).is_empty();
+        let split = Arc::new(ReplicaSplitState::open(shard_id, is_child, &store.view().map_err(Error::from)?)?);
+        let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone())?);
+        let group = self.multi_raft.open_group(shard_id.group(), replica.id.0, machine).await;
+        let group = group.map_err(|error| classify_open_error(shard, replica, error))?;
+        // Only a shard's initial replicas start a log. Later ones receive it from the leader.
+        if shard.membership_index == 0 && shard.has_replica(replica.id) {
+            let members = shard.replicas.iter().map(|replica| to_raft_member(cluster_metadata, replica)).collect();
+            group.initialize(members).await.map_err(|error| classify_open_error(shard, replica, error))?;
+        }
+        tracing::info!(shard = %shard_id, replica = %replica.id, "replica opened");
+
+        let local_replica = Arc::new(LocalReplica {
+            shard_id,
+            replica_id: replica.id,
+            slots: shard.slots,
+            group,
+            store,
+            state,
+            split,
+            removed_nodes: RemovedReplicaNodes::default(),
+            is_complete: AtomicBool::new(false),
+        });
+        self.replicas.insert(local_replica.clone());
+        let reconciler = MembershipReconciler {
+            local_replica,
+            cluster_metadata: metadata_watch.clone(),
+            replicas: self.replicas.clone(),
+            preferred_leaders: self.preferred_leaders.clone(),
+            gateway: self.gateway.clone(),
+            meta_store: self.meta_store.clone(),
+            node: self.node,
+        };
+        self.supervisor.spawn("membership reconciler", OnExit::FatalIfFailed, reconciler.run(self.supervisor.clone()));
+        Ok(())
+    }
+
+    fn new_user_state(&self, slots: SlotRange) -> UserReplicaState {
+        // Half of the shard's budget is for queries and half for histories.
+        let cache_bytes = cache_share(self.settings.serving.user_cache_bytes, slots) / 2;
+        let changes = Arc::new(ChangeTracker::new(MAX_TRACKED_USER_CHANGES));
+        UserReplicaState {
+            machine: UserShard::new(self.hasher),
+            query_cache: QueryCache::new(cache_bytes, changes.clone()),
+            history_cache: VersionedCache::new(cache_bytes, changes.clone()),
+            changes,
+            popularity: Arc::default(),
+            experiment_counts: Default::default(),
+            snapshots: Default::default(),
+        }
+    }
+
+    fn load_item_state(&self, shard: &ShardPlacement, store: &ShardStore) -> Result<ItemReplicaState> {
+        let view = store.view().map_err(Error::from)?;
+        let engine = (self.settings.serving.engine, self.settings.index.clone());
+        let serving = ItemTable::open(shard.slots, engine, &view, self.clock.now_ms())?;
+        // Callers only ask whether any item has changed, so no ids are tracked.
+        let changes = Arc::new(ChangeTracker::new(0));
+        let record_cache =
+            ItemRecordCache::new(cache_share(self.settings.serving.item_cache_bytes, shard.slots), changes.clone());
+        Ok(ItemReplicaState { machine: ItemShard::new(self.hasher), changes, record_cache, serving })
+    }
+}
+
+/// Returns a shard's share of a cache's budget, which is divided evenly among the slots of the keyspace.
+fn cache_share(budget_bytes: u64, slots: SlotRange) -> u64 {
+    budget_bytes / u64::from(SLOTS) * u64::from(slots.end - slots.first)
+}
+
+/// Rejects a recovery that is unnecessary because a majority is alive, or that is based on an outdated view of the
+/// replica.
+fn ensure_recoverable(cluster_metadata: &ClusterMetadata, log: &ReplicaLog, request: &RecoveryRequest) -> Result<()> {
+    let shard = request.shard;
+    if log.replica != request.replica {
+        let message =
+            format!("replica {} of shard {shard} is not on this node; run the recovery again", request.replica);
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
+
+    let alive_nodes: Vec<String> = log
+        .voters
+        .iter()
+        .filter(|voter| cluster_metadata.is_node_alive(voter.node))
+        .map(|voter| voter.node.to_string())
+        .collect();
+    if alive_nodes.len() * 2 > log.voters.len() {
+        let nodes = alive_nodes.join(", ");
+        let message =
+            format!("shard {shard} has a majority of its replicas on alive nodes ({nodes}): it recovers by itself");
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
+
+    if log.last_index != request.last_index {
+        let message = format!(
+            "the log of shard {shard} ends at index {} on this node, not at {}; run the recovery again",
+            log.last_index, request.last_index
+        );
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
+    Ok(())
+}
+
+/// Corruption makes only this replica unusable. Any other error stops the node.
+fn classify_open_error(shard: &ShardPlacement, replica: ReplicaPlacement, error: GroupError) -> OpenReplicaError {
+    let message = format!("cannot open shard {} (replica {}): {error}", shard.id, replica.id);
+    match error {
+        GroupError::Quarantined { .. }
+        | GroupError::WrongReplica { .. }
+        | GroupError::Malformed { .. }
+        | GroupError::StateMachine { source: StateMachineError::Corrupt { .. }, .. } => OpenReplicaError::Lost(message),
+        _ => OpenReplicaError::Fatal(Error::new(ErrorKind::Internal, message)),
+    }
+}
+
+fn tombstone_key(shard: ShardId) -> String {
+    format!("tombstone/{shard}")
+}
+
+/// Returns true if the replica is known to have been deleted on this node.
+fn has_tombstone(meta_store: &LocalMetaStore, group: u64, replica_id: u64) -> bool {
+    let Some(shard) = ShardId::from_group(group) else { return false };
+    let last_deleted = meta_store.get::<ReplicaId>(&tombstone_key(shard));
+    matches!(last_deleted, Ok(Some(last_deleted)) if replica_id <= last_deleted.0)
+}

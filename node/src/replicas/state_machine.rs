@@ -1,0 +1,265 @@
+//! Adapts a shard to Raft's [`StateMachine`] trait. Each batch of committed entries is applied in log order and written
+//! to the store atomically, and the replica's caches are updated afterwards.
+
+use crate::replicas::local_replica::{ReplicaState, UserReplicaState};
+use crate::replicas::split_state::ReplicaSplitState;
+use bytes::Bytes;
+use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
+use docent_shard::event_view::UserCommandView;
+use docent_shard::view::{StateView, Transaction};
+use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count, purge};
+use docent_store::{ShardStore, ShardView, StoreSnapshot};
+use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::{ErrorKind, UserId, codec};
+use std::sync::Arc;
+
+/// The state machine of one replica.
+pub struct ShardStateMachine {
+    store: ShardStore,
+    replica_state: ReplicaState,
+    split: Arc<ReplicaSplitState>,
+}
+
+type StateMachineResult<T> = Result<T, StateMachineError>;
+
+impl ShardStateMachine {
+    /// Creates a state machine over `store` that keeps the caches in `replica_state` and `split` up to date.
+    ///
+    /// # Errors
+    /// Returns `Corrupt` if the stored applied state cannot be decoded.
+    pub fn new(
+        store: ShardStore,
+        replica_state: ReplicaState,
+        split: Arc<ReplicaSplitState>,
+    ) -> docent_types::Result<ShardStateMachine> {
+        replica_state.changes().reset(applied_index(store.applied())?);
+        Ok(ShardStateMachine { store, replica_state, split })
+    }
+
+    /// Applies one command to the batch's transaction, and returns its encoded outcome.
+    fn apply_one(
+        &self,
+        view: &ShardView,
+        tx: &mut Transaction<'_>,
+        command: &CommittedCommand,
+        effects: &mut Vec<ApplyEffects>,
+    ) -> StateMachineResult<Bytes> {
+        let Some(payload) = &command.payload else { return Ok(Bytes::new()) };
+        let log_index = command.index;
+        let result = match &self.replica_state {
+            ReplicaState::Users(users) => apply_user_command(&users.machine, tx, log_index, payload)?,
+            ReplicaState::Items(items) => apply_item_command(&items.machine, tx, log_index, payload)?,
+        };
+        if result.is_digest {
+            // Pin the state as of this entry, without the later entries of the batch.
+            self.store.digests().pin(log_index, view, tx.batch().clone());
+        }
+        effects.push(result.effects);
+        Ok(result.response)
+    }
+
+    /// Updates the replica's in-memory state after a batch has been committed to the store.
+    fn update_caches(&self, applied: &AppliedState, effects: &[ApplyEffects]) -> StateMachineResult<()> {
+        if effects.iter().any(|effect| effect.is_restored) {
+            return self.reload_caches(applied);
+        }
+        match &self.replica_state {
+            ReplicaState::Users(users) => invalidate_user_caches(users, last_applied_index(applied), effects),
+            ReplicaState::Items(items) => {
+                let changed: Vec<Arc<str>> = effects.iter().flat_map(changed_items).collect();
+                items.changes.record(last_applied_index(applied), changed.iter().cloned());
+                items.record_cache.invalidate(&changed);
+                items.serving.apply_effects(effects);
+            }
+        }
+        Ok(())
+    }
+
+    fn reload_split_record(&self) -> StateMachineResult<()> {
+        self.split.reload(&self.store.view().map_err(store_error)?).map_err(machine_error)
+    }
+
+    /// Discards the replica's in-memory state and rebuilds it from the store.
+    fn reload_caches(&self, applied: &AppliedState) -> StateMachineResult<()> {
+        self.replica_state.changes().reset(last_applied_index(applied));
+        match &self.replica_state {
+            ReplicaState::Users(users) => {
+                users.query_cache.clear();
+                users.history_cache.clear();
+                users.popularity.forget_changes(last_applied_index(applied));
+            }
+            ReplicaState::Items(items) => {
+                items.record_cache.clear();
+                let view = self.store.view().map_err(store_error)?;
+                items.serving.reload(&view as &dyn StateView).map_err(machine_error)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The result of applying one command.
+struct AppliedCommand {
+    response: Bytes,
+    effects: ApplyEffects,
+    is_digest: bool,
+}
+
+fn apply_user_command(
+    machine: &UserShard,
+    tx: &mut Transaction<'_>,
+    log_index: u64,
+    payload: &[u8],
+) -> StateMachineResult<AppliedCommand> {
+    let command = UserCommandView::decode(payload).map_err(machine_error)?;
+    let is_digest = command == UserCommandView::Owned(UserCommand::Digest);
+    let restored_records = match &command {
+        UserCommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
+        _ => 0,
+    };
+    let may_remove_data = purge::may_remove_data(&command);
+    let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
+    purge::record_removal(tx, may_remove_data, &outcome).map_err(machine_error)?;
+    ingest_count::record(tx, &outcome).map_err(machine_error)?;
+    if effects.is_restored {
+        // A restored cluster has no model, so schedules should count all of its events as new. The number of records
+        // approximates the number of events.
+        ingest_count::add(tx, restored_records).map_err(machine_error)?;
+    }
+    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
+}
+
+fn apply_item_command(
+    machine: &ItemShard,
+    tx: &mut Transaction<'_>,
+    log_index: u64,
+    payload: &[u8],
+) -> StateMachineResult<AppliedCommand> {
+    let command: ItemCommand = codec::decode("a command of an item shard", payload).map_err(machine_error)?;
+    let is_digest = command == ItemCommand::Digest;
+    let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
+    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
+}
+
+fn invalidate_user_caches(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
+    let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
+    users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
+    users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
+    users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
+    users.popularity.record_changes(log_index, &changed);
+}
+
+/// Returns the ids of the items that a command created, changed or deleted.
+fn changed_items(effect: &ApplyEffects) -> impl Iterator<Item = Arc<str>> {
+    let upserted = effect.items_upserted.iter().map(|state| &state.item.item_id);
+    let changed = upserted.chain(&effect.items_taken_down).chain(&effect.items_restored).chain(&effect.items_deleted);
+    changed.map(|id| id.as_arc().clone())
+}
+
+fn machine_error(error: docent_types::Error) -> StateMachineError {
+    match error.kind {
+        ErrorKind::Unsupported => StateMachineError::Unsupported { message: error.message },
+        ErrorKind::Corrupt => StateMachineError::Corrupt { message: error.message },
+        _ => StateMachineError::Storage { message: error.message },
+    }
+}
+
+fn store_error(error: docent_store::StoreError) -> StateMachineError {
+    machine_error(error.into())
+}
+
+/// Encodes the applied state, which the store commits atomically with each batch.
+fn encode_applied_state(applied: &AppliedState) -> Bytes {
+    codec::encode(&(applied.last_entry.map(|entry| (entry.term, entry.index)), applied.raft_state.to_vec()))
+}
+
+fn decode_applied_state(bytes: Option<Bytes>) -> StateMachineResult<AppliedState> {
+    let Some(bytes) = bytes else { return Ok(AppliedState::default()) };
+    let (last_entry, raft_state): (Option<(u64, u64)>, Vec<u8>) =
+        codec::decode("a shard's applied state", &bytes).map_err(machine_error)?;
+    Ok(AppliedState {
+        last_entry: last_entry.map(|(term, index)| LogEntryId { term, index }),
+        raft_state: raft_state.into(),
+    })
+}
+
+/// Returns the last applied log index from an encoded applied state, or 0 if nothing has been applied.
+pub fn applied_index(encoded: Option<Bytes>) -> docent_types::Result<u64> {
+    let applied = decode_applied_state(encoded)
+        .map_err(|error| docent_types::Error::new(ErrorKind::Corrupt, error.to_string()))?;
+    Ok(last_applied_index(&applied))
+}
+
+fn last_applied_index(applied: &AppliedState) -> u64 {
+    applied.last_entry.map_or(0, |entry| entry.index)
+}
+
+impl StateMachine for ShardStateMachine {
+    fn applied_state(&self) -> StateMachineResult<AppliedState> {
+        decode_applied_state(self.store.applied())
+    }
+
+    fn apply(&self, batch: Vec<CommittedCommand>, applied: AppliedState) -> StateMachineResult<Vec<Bytes>> {
+        let view = self.store.view().map_err(store_error)?;
+        let mut tx = Transaction::new(&view);
+        let mut effects = Vec::new();
+        let mut responses = Vec::with_capacity(batch.len());
+        for command in &batch {
+            responses.push(self.apply_one(&view, &mut tx, command, &mut effects)?);
+        }
+        let writes = tx.into_batch();
+        // Release the view before the commit, so that the store need not preserve the old state for it.
+        drop(view);
+        let changed_keys = self.split.keys_to_track(&writes);
+        self.store.commit(writes, &encode_applied_state(&applied)).map_err(store_error)?;
+        self.split.record_changes(changed_keys);
+        self.update_caches(&applied, &effects)?;
+        if effects.iter().any(|effect| effect.is_split_step) {
+            self.reload_split_record()?;
+        }
+        Ok(responses)
+    }
+
+    fn snapshot(&self) -> StateMachineResult<Box<dyn SnapshotSource>> {
+        let snapshot = self.store.snapshot().map_err(store_error)?;
+        let applied = decode_applied_state(snapshot.applied().cloned())?;
+        Ok(Box::new(ShardSnapshotSource { snapshot, applied }))
+    }
+
+    fn install_snapshot(
+        &self,
+        applied: AppliedState,
+        chunks: Box<dyn Iterator<Item = StateMachineResult<Bytes>> + Send>,
+    ) -> StateMachineResult<()> {
+        let chunks = chunks
+            .map(|chunk| chunk.map_err(|error| docent_types::Error::new(ErrorKind::Unavailable, error.to_string())));
+        self.split.stop_tracking_changes();
+        self.store.install(&encode_applied_state(&applied), chunks).map_err(store_error)?;
+        self.reload_caches(&applied)?;
+        self.reload_split_record()
+    }
+
+    fn flushed_index(&self) -> StateMachineResult<Option<u64>> {
+        Ok(decode_applied_state(self.store.flushed_mark())?.last_entry.map(|entry| entry.index))
+    }
+
+    fn flush(&self) -> StateMachineResult<()> {
+        self.store.flush().map_err(store_error)
+    }
+}
+
+/// Streams a store snapshot as a Raft snapshot.
+struct ShardSnapshotSource {
+    snapshot: StoreSnapshot,
+    applied: AppliedState,
+}
+
+impl SnapshotSource for ShardSnapshotSource {
+    fn applied_state(&self) -> &AppliedState {
+        &self.applied
+    }
+
+    fn next_chunk(&mut self, max_bytes: usize) -> StateMachineResult<Option<Bytes>> {
+        self.snapshot.next_chunk(max_bytes).map_err(store_error)
+    }
+}

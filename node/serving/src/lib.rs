@@ -8,6 +8,7 @@
 //! | [`index`] | a shard's items under one model version |
 //! | [`popularity`] | a shard's items ranked by popularity |
 //! | `window_score` | the scores of popular and trending items within a window of time |
+//! | [`shard_popularity`] | a user shard's counts of likes, updated from the users who changed |
 //! | `received_counts` | the counts that an item shard has from each user shard |
 //! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
@@ -32,6 +33,7 @@ pub mod products;
 mod received_counts;
 pub mod scan_pool;
 pub mod search_batcher;
+pub mod shard_popularity;
 mod tag_index;
 mod unliked;
 mod window_score;

@@ -1,32 +1,21 @@
 //! Counts how many users like each item, on the user shards that this node leads, when an item shard requests it.
 //!
-//! The events are the only source of truth. A leader first scans all of them, at about half a microsecond each. It then
-//! keeps the state of the store that it counted, the *baseline*, and notes which users change. The next count reads
-//! only those users, in the baseline and in the current state, and adds the difference. The result is exactly that of
-//! a full scan, so repeats, erasures and merges need no treatment of their own.
-
-mod chunks;
-mod count;
-mod products;
+//! The counting itself is in [`docent_serving::shard_popularity`]. This module runs it within a budget of CPU time.
 
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::state_machine::applied_index;
-use chunks::EncodedCounts;
-use count::CountRules;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
-use docent_proto::internal::statistics::ShardStatistics;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;
-use docent_shard::StateView;
+use docent_serving::shard_popularity::{
+    CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
+};
 use docent_shard::popularity_counts::BucketLayout;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, Result, SlotRange, UserId};
+use docent_types::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
-use products::CountedProducts;
-use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -35,316 +24,6 @@ use tokio::sync::watch;
 const CPU_BUDGET_DIVISOR: u32 = 50;
 /// The CPU time that counting may use in a burst beyond that share, so that quick counts do not have to wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
-/// Counts of this age are overdue, and are renewed beyond that budget.
-const OVERDUE_AGE: Duration = Duration::from_secs(15);
-/// Overdue updates may use at most `1 / UPDATE_CPU_DIVISOR` of one core, in equal shares for the shards of a node.
-const UPDATE_CPU_DIVISOR: u32 = 4;
-/// The same for overdue full scans while so many users change that no update could follow, as during an import. At
-/// other times a scan gets the share of an update, or counts would stay old long after an import has ended.
-const BULK_SCAN_CPU_DIVISOR: u32 = 16;
-/// Writes to a shard count as stopped once none has arrived for this many times the duration of its last count. Polls
-/// can be milliseconds apart, so two of them without a write in between do not show that an import has ended.
-const IDLE_COUNT_DURATIONS: u32 = 4;
-/// An update reads each changed user twice and has to seek, so it costs about this many times as much for each user as
-/// a full scan.
-const UPDATE_COST_FACTOR: u64 = 3;
-/// The number of changed users that are remembered. With more, the next count is a full scan.
-const MAX_CHANGED_USERS: usize = 100_000;
-/// A baseline keeps old files of the store alive, for which a purge has to wait. An unchanged shard therefore moves its
-/// baseline to the current state at this age.
-const BASELINE_RENEWAL_AGE: Duration = Duration::from_secs(1);
-/// A baseline of this age is dropped, because nobody seems to request counts.
-const MAX_BASELINE_AGE: Duration = Duration::from_secs(120);
-
-/// The latest popularity counts of a user shard, and what has changed since.
-#[derive(Debug, Default)]
-pub struct ShardPopularity {
-    latest: Mutex<LatestCounts>,
-    changed_users: Mutex<ChangedUsers>,
-}
-
-#[derive(Debug, Default)]
-struct LatestCounts {
-    /// What the counts were computed from; `None` before the first count.
-    input: Option<CountInput>,
-    counts: Arc<EncodedCounts>,
-    baseline: Option<Baseline>,
-    /// The number of users with events.
-    user_count: u64,
-    /// The monotonic time at which the counted state was current.
-    counted_at: Duration,
-    /// How long the latest count took.
-    count_duration: Duration,
-    /// The monotonic time from which an update is overdue if the shard has changed.
-    update_overdue_at: Duration,
-    /// The monotonic time at which the latest full scan ended.
-    scanned_at: Duration,
-    /// The duration of that scan, times the number of shards with which it shares the CPU.
-    scan_cost: Duration,
-    change_rate: ChangeRate,
-    /// The log index at the latest request, whether or not it led to a count.
-    last_polled_index: u64,
-    /// The monotonic time of the first request that saw `last_polled_index`.
-    unchanged_since: Duration,
-}
-
-impl LatestCounts {
-    /// Returns true if rereading the changed users brings the counts to `input`, and is cheaper than a full scan.
-    fn can_update(&self, input: CountInput, changed: &ChangedUsers) -> bool {
-        let (Some(previous), Some(baseline)) = (self.input, &self.baseline) else { return false };
-        previous.schema_revision == input.schema_revision
-            && previous.products_generation == input.products_generation
-            && previous.layout <= input.layout
-            && baseline.applied_index >= changed.incomplete_through
-            && changed.last_change.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
-    }
-
-    /// Returns the monotonic time from which a full scan is overdue if the shard needs one.
-    fn scan_overdue_at(&self) -> Duration {
-        let is_bulk_load = self.change_rate.recent_changes * UPDATE_COST_FACTOR > self.user_count;
-        let divisor = if is_bulk_load { BULK_SCAN_CPU_DIVISOR } else { UPDATE_CPU_DIVISOR };
-        self.scanned_at + OVERDUE_AGE.max(self.scan_cost * divisor)
-    }
-}
-
-/// Measures how many changes to users a shard receives.
-#[derive(Debug, Default)]
-struct ChangeRate {
-    /// The monotonic time at which the current measurement began.
-    started_at: Duration,
-    /// [`ChangedUsers::total_changes`] at that time.
-    total_at_start: u64,
-    /// The changes per [`OVERDUE_AGE`] in the last complete measurement.
-    recent_changes: u64,
-}
-
-impl ChangeRate {
-    fn observe(&mut self, now: Duration, total_changes: u64) {
-        let elapsed = now.saturating_sub(self.started_at);
-        if elapsed >= OVERDUE_AGE {
-            let recent_changes = (total_changes - self.total_at_start) * OVERDUE_AGE.as_secs() / elapsed.as_secs();
-            *self = ChangeRate { started_at: now, total_at_start: total_changes, recent_changes };
-        }
-    }
-}
-
-/// Everything that a shard's counts depend on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct CountInput {
-    /// The log index of the last change to a user. Other entries, such as stored recommendations, do not matter.
-    change_index: u64,
-    schema_revision: u64,
-    /// See [`CountedProducts::generation`].
-    products_generation: u64,
-    layout: BucketLayout,
-}
-
-/// A state of the store that may be kept for minutes.
-struct Baseline {
-    view: Box<dyn StateView>,
-    applied_index: u64,
-    /// The monotonic time at which the state was current.
-    taken_at: Duration,
-}
-
-impl fmt::Debug for Baseline {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Baseline").field("applied_index", &self.applied_index).finish_non_exhaustive()
-    }
-}
-
-#[derive(Debug, Default)]
-struct ChangedUsers {
-    /// False on a replica that is not asked for counts, which saves it the work.
-    is_tracking: bool,
-    /// Changes up to this log index may be missing from `last_change`.
-    incomplete_through: u64,
-    /// The log index of each user's last change.
-    last_change: BTreeMap<UserId, u64>,
-    /// The number of changes to users since the replica was opened, whether or not they were tracked.
-    total_changes: u64,
-}
-
-impl ChangedUsers {
-    fn forget(&mut self) {
-        for index in std::mem::take(&mut self.last_change).into_values() {
-            self.incomplete_through = self.incomplete_through.max(index);
-        }
-    }
-
-    /// Returns the changed users, and forgets the changes up to `log_index`, which must have been recorded.
-    fn take_through(&mut self, log_index: u64) -> Vec<UserId> {
-        let users = self.last_change.keys().cloned().collect();
-        self.last_change.retain(|_, index| *index > log_index);
-        self.incomplete_through = self.incomplete_through.max(log_index);
-        users
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CountMethod {
-    /// Reads all events.
-    FullScan,
-    /// Reads the events of the users who have changed since the baseline.
-    Update,
-}
-
-/// Why a shard is counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CountReason {
-    /// The shard has changed, and there is CPU budget, or writes have stopped, or it has never been counted.
-    Changed,
-    /// The shard has changed, and there has been no CPU budget for too long.
-    Overdue,
-    /// Only the baseline needs to be renewed.
-    OldBaseline,
-}
-
-impl ShardPopularity {
-    /// Records that the entries up to `log_index`, which have been committed to the store, changed these users.
-    pub(crate) fn record_changes(&self, log_index: u64, users: &[UserId]) {
-        if users.is_empty() {
-            return;
-        }
-        let mut changed = self.changed_users.lock();
-        changed.total_changes += users.len() as u64;
-        if !changed.is_tracking {
-            changed.incomplete_through = log_index;
-            return;
-        }
-        changed.last_change.extend(users.iter().map(|user| (user.clone(), log_index)));
-        if changed.last_change.len() > MAX_CHANGED_USERS {
-            changed.forget();
-        }
-    }
-
-    /// Records that any user may have changed up to `log_index`, as when a snapshot is installed.
-    pub(crate) fn forget_changes(&self, log_index: u64) {
-        let mut changed = self.changed_users.lock();
-        changed.forget();
-        changed.incomplete_through = changed.incomplete_through.max(log_index);
-    }
-
-    /// Drops the baseline if this replica is not the one that counts, or has not counted for long. `now` is monotonic.
-    pub(crate) fn release_unused_baseline(&self, is_counting: bool, now: Duration) {
-        let mut latest = self.latest.lock();
-        let is_old = latest.baseline.as_ref().is_some_and(|baseline| now > baseline.taken_at + MAX_BASELINE_AGE);
-        if is_counting && !is_old {
-            return;
-        }
-        latest.baseline = None;
-        let mut changed = self.changed_users.lock();
-        changed.is_tracking = false;
-        changed.forget();
-    }
-
-    /// Records a request that saw `input` at the monotonic time `polled_at`, and returns why the shard should be counted
-    /// again, if it should.
-    ///
-    /// The first count, and a count after writes have stopped, run regardless of the CPU budget, so that an idle
-    /// shard always converges to exact counts.
-    fn reason_to_count(&self, input: CountInput, polled_at: Duration, has_budget: bool) -> Option<CountReason> {
-        let mut latest = self.latest.lock();
-        latest.change_rate.observe(polled_at, self.changed_users.lock().total_changes);
-        let is_unchanged = latest.last_polled_index == input.change_index;
-        if !is_unchanged {
-            latest.last_polled_index = input.change_index;
-            latest.unchanged_since = polled_at;
-        }
-        if latest.input == Some(input) {
-            let taken_at = latest.baseline.as_ref()?.taken_at;
-            return (polled_at >= taken_at + BASELINE_RENEWAL_AGE).then_some(CountReason::OldBaseline);
-        }
-        let idle_time = polled_at.saturating_sub(latest.unchanged_since);
-        let is_idle = is_unchanged && idle_time >= latest.count_duration * IDLE_COUNT_DURATIONS;
-        if latest.input.is_none() || is_idle || has_budget {
-            return Some(CountReason::Changed);
-        }
-        let can_update = latest.can_update(input, &self.changed_users.lock());
-        let overdue_at = if can_update { latest.update_overdue_at } else { latest.scan_overdue_at() };
-        (polled_at >= overdue_at).then_some(CountReason::Overdue)
-    }
-
-    /// Brings the counts to the state `current`, which becomes the baseline. All changes up to that state must have been
-    /// recorded, and calls must not overlap. After an error the counts are as they were, but there is no baseline.
-    fn count(
-        &self,
-        current: Baseline,
-        input: CountInput,
-        rules: &CountRules<'_>,
-        slots: SlotRange,
-    ) -> Result<CountMethod> {
-        let mut latest = self.latest.lock();
-        let mut changed = self.changed_users.lock();
-        let can_update = latest.can_update(input, &changed);
-        let users = changed.take_through(current.applied_index);
-        drop(changed);
-        let baseline = latest.baseline.take().filter(|_| can_update);
-        let has_new_layout = latest.input.is_some_and(|previous| previous.layout != input.layout);
-        let previous_counts = latest.counts.clone();
-        let mut user_count = latest.user_count;
-        drop(latest);
-
-        let Some(baseline) = baseline else {
-            let (counts, user_count) = rules.count_all(&*current.view, slots)?;
-            metrics::counter!("docent_popularity_counts_total").increment(1);
-            self.set_counts(input, counts, user_count, current);
-            return Ok(CountMethod::FullScan);
-        };
-        let mut counts = EncodedCounts::clone(&previous_counts);
-        if has_new_layout {
-            counts.coarsen(input.layout)?;
-        }
-        if !users.is_empty() {
-            let user_count_change = rules.update(&mut counts, &*baseline.view, &*current.view, &users)?;
-            user_count = user_count.saturating_add_signed(user_count_change);
-            metrics::counter!("docent_popularity_updates_total").increment(1);
-        }
-        self.set_counts(input, counts, user_count, current);
-        Ok(CountMethod::Update)
-    }
-
-    fn set_counts(&self, input: CountInput, counts: EncodedCounts, user_count: u64, baseline: Baseline) {
-        let mut latest = self.latest.lock();
-        latest.input = Some(input);
-        latest.counts = Arc::new(counts);
-        latest.user_count = user_count;
-        latest.counted_at = baseline.taken_at;
-        latest.baseline = Some(baseline);
-    }
-
-    /// Returns the numbers of users and events at the latest count, or `None` before the first. `now` is monotonic.
-    pub(crate) fn shard_statistics(&self, now: Duration) -> Result<Option<ShardStatistics>> {
-        let latest = self.latest.lock();
-        if latest.input.is_none() {
-            return Ok(None);
-        }
-        Ok(Some(ShardStatistics {
-            users: latest.user_count,
-            events: latest.counts.event_count()?,
-            items: 0,
-            age_ms: now.saturating_sub(latest.counted_at).as_millis() as u64,
-        }))
-    }
-
-    /// Records that a count ended at the monotonic time `now` after `duration`, on a node that leads `shard_count` user
-    /// shards.
-    fn record_count_duration(&self, method: CountMethod, now: Duration, duration: Duration, shard_count: u32) {
-        let mut latest = self.latest.lock();
-        latest.count_duration = duration;
-        match method {
-            CountMethod::Update => {
-                latest.update_overdue_at = now + OVERDUE_AGE.max(duration * UPDATE_CPU_DIVISOR * shard_count);
-            }
-            // An update follows soon, before so many users have changed that only another full scan would do.
-            CountMethod::FullScan => {
-                latest.update_overdue_at = now + OVERDUE_AGE;
-                latest.scanned_at = now;
-                latest.scan_cost = duration * shard_count;
-            }
-        }
-    }
-}
 
 /// Counts the shards of this node, one at a time.
 #[derive(Clone)]
@@ -438,8 +117,7 @@ impl PopularityCounter {
             };
             deadline.run_with_timeout("counting popularity", count).await?;
         }
-        let counts = users.popularity.latest.lock().counts.clone();
-        Ok(counts.changed_chunks(known_digests))
+        Ok(users.popularity.changed_chunks(known_digests))
     }
 
     /// Returns the products to count by. New ones cost a full scan of every shard, so changes to single items are taken
@@ -473,11 +151,11 @@ impl PopularityCounter {
         replica: &LocalReplica,
         popularity: &ShardPopularity,
         deadline: Deadline,
-    ) -> Result<Baseline> {
-        popularity.changed_users.lock().is_tracking = true;
+    ) -> Result<CountBaseline> {
+        popularity.start_tracking_changes();
         let view = replica.store.view()?;
         let applied_index = applied_index(view.applied()?)?;
-        let current = Baseline { view: Box::new(view.pin()), applied_index, taken_at: self.clock.monotonic() };
+        let current = CountBaseline { view: Box::new(view.pin()), applied_index, taken_at: self.clock.monotonic() };
         drop(view);
         deadline
             .run_with_timeout("waiting for the log to be applied", replica.wait_until_applied(applied_index))
@@ -489,6 +167,3 @@ impl PopularityCounter {
 fn node_stopping_error() -> Error {
     Error::new(ErrorKind::Unavailable, "this node is stopping")
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,6 +1,5 @@
 //! The shard replicas on this node, and the registry through which requests find them.
 
-use crate::live_counts::popularity_counter::ShardPopularity;
 use crate::queries::histories::HistorySummary;
 use crate::replicas::split_state::ReplicaSplitState;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
@@ -10,6 +9,7 @@ use docent_runtime::Deadline;
 use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::ItemTable;
+use docent_serving::shard_popularity::ShardPopularity;
 use docent_shard::split::SplitPhase;
 use docent_shard::view::StateView;
 use docent_shard::{ItemShard, UserShard};

@@ -1,7 +1,7 @@
 //! Counts the variants of a product together, so that a user counts once for the product and every variant gets the
 //! product's likes. Only the number of events stays the variant's own.
 
-use docent_serving::products::ProductDirectory;
+use crate::products::ProductDirectory;
 use docent_types::ItemId;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ const MAX_VARIANTS: usize = 1_000;
 
 /// A frozen copy of a product directory. Updates of counts are right only under the grouping of the counts themselves.
 #[derive(Debug, Default)]
-pub(super) struct CountedProducts {
+pub struct CountedProducts {
     /// The attribute that it was copied for; `None` if it is empty because there was no directory.
-    pub(super) attribute: Option<String>,
+    pub attribute: Option<String>,
     /// The directory's [digest](ProductDirectory::digest) just before it was copied.
-    pub(super) directory_digest: u64,
+    pub directory_digest: u64,
     /// Increases with every copy.
-    pub(super) generation: u64,
+    pub generation: u64,
     /// The variants of each variant's product. Products with only one are left out.
     siblings: HashMap<Arc<str>, Arc<[ItemId]>>,
 }
 
 impl CountedProducts {
     /// Returns the copy that replaces this one.
-    pub(super) fn next(&self, source: Option<(&str, &ProductDirectory)>) -> CountedProducts {
+    pub fn next(&self, source: Option<(&str, &ProductDirectory)>) -> CountedProducts {
         let mut next = CountedProducts { generation: self.generation + 1, ..CountedProducts::default() };
         let Some((attribute, directory)) = source else { return next };
         next.attribute = Some(attribute.to_owned());

@@ -13,11 +13,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// How events are turned into counts.
-pub(super) struct CountRules<'a> {
-    pub(super) hasher: SlotHasher,
-    pub(super) schema: &'a Schema,
-    pub(super) layout: BucketLayout,
-    pub(super) products: &'a CountedProducts,
+pub struct CountRules<'a> {
+    pub hasher: SlotHasher,
+    pub schema: &'a Schema,
+    pub layout: BucketLayout,
+    pub products: &'a CountedProducts,
 }
 
 impl CountRules<'_> {

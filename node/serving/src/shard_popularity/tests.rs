@@ -87,9 +87,12 @@ impl TestShard {
 
     /// Counts the shard, and checks the result against a full scan.
     fn count(&self) -> CountMethod {
-        self.popularity.changed_users.lock().is_tracking = true;
-        let current =
-            Baseline { view: Box::new(self.view.clone()), applied_index: self.log_index, taken_at: Duration::ZERO };
+        self.popularity.start_tracking_changes();
+        let current = CountBaseline {
+            view: Box::new(self.view.clone()),
+            applied_index: self.log_index,
+            taken_at: Duration::ZERO,
+        };
         let rules = CountRules {
             hasher: Self::hasher(),
             schema: &Schema::default(),

@@ -7,16 +7,20 @@ use crate::handlers::shard_service::{ShardService, StalenessLimits};
 use crate::handlers::statistics::{CollectorService, StatisticsService};
 use crate::housekeeping::disk_monitor;
 use crate::housekeeping::erasure_list::ErasureListTask;
+use crate::housekeeping::event_expiry::EventExpiry;
 use crate::housekeeping::purge::{PurgeReadiness, Purger};
 use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
 use crate::housekeeping::scheduled_backup::{BackupWriter, ScheduledBackupTask};
+use crate::housekeeping::split::SplitDriver;
 use crate::internal_error;
+use crate::live_counts::experiments::{EnrollmentSweeper, ExperimentCountCache};
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::popularity_refresher::PopularityRefresher;
 use crate::membership::certificates::NodeCertificates;
 use crate::membership::coordinators::{
     self, CLUSTER_METADATA_KEY, HeartbeatSender, RemoteCoordinators, StagedModels, StagedModelsReceiver,
 };
+use crate::membership::data_key;
 use crate::membership::identity::NodeIdentity;
 use crate::membership::query_tls;
 use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
@@ -25,10 +29,12 @@ use crate::models::item_rows::ItemRowFetcher;
 use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
 use crate::models::staging::ModelStager;
-use crate::queries::histories::HistoryReader;
+use crate::queries::histories::{HistoryCache, HistoryReader};
 use crate::queries::user_query::UserQueryService;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::replica_manager::ReplicaManager;
+use crate::replicas::service_state::ServiceStates;
+use crate::replicas::user_snapshots::ReplicaSnapshots;
 use crate::settings::NodeSettings;
 use crate::training::checkpoints::DiskCheckpoints;
 use crate::training::cpu_monitor::CpuMonitor;
@@ -55,8 +61,11 @@ use docent_runtime::{
 };
 use docent_security::data_key::DataKey;
 use docent_security::server_tls::{self, CertificateFiles};
+use docent_serving::cache::QueryCache;
+use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::models::LoadedModels;
 use docent_serving::products::ProductDirectories;
+use docent_serving::shard_popularity::ShardPopularity;
 use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_train::algorithm::TrainableAlgorithms;
@@ -76,6 +85,16 @@ pub fn algorithm_registry() -> AlgorithmRegistry {
 
 fn trainable_algorithms() -> TrainableAlgorithms {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
+}
+
+/// Creates what the services keep for one replica of a user shard. Queries and histories share `cache_bytes` equally.
+fn new_service_states(cache_bytes: u64, changes: &Arc<ChangeTracker>) -> ServiceStates {
+    ServiceStates::default()
+        .with(QueryCache::new(cache_bytes / 2, changes.clone()))
+        .with(HistoryCache::new(cache_bytes / 2, changes.clone()))
+        .with(ShardPopularity::default())
+        .with(ExperimentCountCache::default())
+        .with(ReplicaSnapshots::default())
 }
 
 /// Timeout for one leadership transfer.
@@ -166,7 +185,7 @@ impl Node {
         settings.validate()?;
         monitoring::register_counters();
         let settings = Arc::new(settings);
-        let data_key = crate::membership::data_key::load(&settings, &*platform.disk)?;
+        let data_key = data_key::load(&settings, &*platform.disk)?;
         let certificate_files = query_tls::load_certificate_files(&settings.gateway)?;
 
         // Bind the ports first, so that a port in use is reported before anything is written or joined.
@@ -327,7 +346,7 @@ impl NodeDependencies {
 
     fn record_data_key(&self, metadata: &ClusterMetadata) -> Result<()> {
         let dir = &self.settings.data_dir;
-        crate::membership::data_key::record(&self.data_key, metadata.data_key_fingerprint, dir, &*self.platform.disk)
+        data_key::record(&self.data_key, metadata.data_key_fingerprint, dir, &*self.platform.disk)
     }
 
     /// Builds the node's services, starts serving on both ports, and spawns the background tasks.
@@ -575,6 +594,7 @@ impl NodeDependencies {
             supervisor: self.supervisor.clone(),
             threads: self.platform.threads,
             clock: self.platform.clock.clone(),
+            new_service_states,
             preferred_leaders: Arc::default(),
             deleted_replicas: deleted_sender,
         };
@@ -768,7 +788,7 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("recommendation expiry", OnExit::Fatal, expiry.run());
 
-        let event_expiry = crate::housekeeping::event_expiry::EventExpiry {
+        let event_expiry = EventExpiry {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             gateway: gateway.clone(),
@@ -777,7 +797,7 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("event expiry", OnExit::Fatal, event_expiry.run());
 
-        let split_driver = crate::housekeeping::split::SplitDriver {
+        let split_driver = SplitDriver {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             gateway: gateway.clone(),
@@ -794,7 +814,7 @@ impl NodeDependencies {
             gateway.clone().run_recommendation_writer(),
         );
         supervisor.spawn_cancellable("experiment monitor", OnExit::Fatal, gateway.clone().monitor_experiments());
-        let enrollment_sweeper = crate::live_counts::experiments::EnrollmentSweeper {
+        let enrollment_sweeper = EnrollmentSweeper {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             threads: self.platform.threads,

@@ -17,7 +17,7 @@ use crate::queries::user_query::UserQueryService;
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::replicas::digest::Digester;
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
-use crate::replicas::user_snapshots;
+use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
 use crate::training::products::read_variants;
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use bytes::Bytes;
@@ -400,7 +400,7 @@ impl ShardService {
     ) -> Result<ShardResponse> {
         let (replica, users) = self.replicas.user_replica(shard)?;
         if let UserCommandView::Owned(command) = &command {
-            users.snapshots.wait_if_merges_paused(command).await;
+            users.services.get::<ReplicaSnapshots>().wait_if_merges_paused(command).await;
         }
         if !matches!(command, UserCommandView::Owned(UserCommand::Split(_))) {
             replica.wait_until_writable(deadline).await?;

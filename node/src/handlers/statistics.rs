@@ -7,6 +7,7 @@ use docent_gateway::Gateway;
 use docent_proto::internal::statistics::{NodeStatistics, ShardStatistics};
 use docent_rpc::RpcHandler;
 use docent_runtime::{Clock, Deadline};
+use docent_serving::shard_popularity::ShardPopularity;
 use docent_types::{Result, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -34,7 +35,9 @@ impl StatisticsService {
 
     fn shard_statistics(&self, replica: &LocalReplica) -> Result<Option<ShardStatistics>> {
         match &replica.state {
-            ReplicaState::Users(users) => users.popularity.shard_statistics(self.clock.monotonic()),
+            ReplicaState::Users(users) => {
+                users.services.get::<ShardPopularity>().shard_statistics(self.clock.monotonic())
+            }
             ReplicaState::Items(items) => {
                 Ok(Some(ShardStatistics { items: items.serving.visible_count(), ..ShardStatistics::default() }))
             }

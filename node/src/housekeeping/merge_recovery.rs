@@ -1,6 +1,7 @@
 //! The task with which a shard's leader finishes merges and erasures that a gateway left half done (decision 0054).
 
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
+use crate::replicas::user_snapshots::ReplicaSnapshots;
 use docent_gateway::Gateway;
 use docent_shard::merge;
 use docent_types::{Result, UserId};
@@ -23,7 +24,7 @@ pub(crate) async fn run(replicas: Arc<LocalReplicas>, gateway: Gateway) -> Resul
         let mut pending = BTreeSet::new();
         for replica in replicas.owning_slots() {
             let ReplicaState::Users(users) = &replica.state else { continue };
-            users.snapshots.expire();
+            users.services.get::<ReplicaSnapshots>().expire();
             if !replica.group.status().is_leader() {
                 continue;
             }

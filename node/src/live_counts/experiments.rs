@@ -5,6 +5,7 @@ use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
 use crate::internal_error;
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
+use crate::replicas::service_state::ServiceState;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;
 use docent_shard::enrollments::{CountContext, scan_enrollments};
@@ -39,6 +40,8 @@ type CountSlot = Arc<tokio::sync::Mutex<Option<CachedExperimentCounts>>>;
 #[derive(Debug, Default)]
 pub(crate) struct ExperimentCountCache(parking_lot::Mutex<BTreeMap<ExperimentId, CountSlot>>);
 
+impl ServiceState for ExperimentCountCache {}
+
 #[derive(Debug)]
 struct CachedExperimentCounts {
     counts: ExperimentCounts,
@@ -72,7 +75,7 @@ impl ExperimentCounter<'_> {
     ) -> Result<ExperimentCounts> {
         let ExperimentCounter { schema, product_directories, clock, threads } = self;
         ensure_not_restoring(replica)?;
-        let slot = users.experiment_counts.0.lock().entry(request.id).or_default().clone();
+        let slot = users.services.get::<ExperimentCountCache>().0.lock().entry(request.id).or_default().clone();
         let lock = async { Ok(slot.lock_owned().await) };
         let mut cached = deadline.run_with_timeout("counting an experiment", lock).await?;
 
@@ -156,7 +159,7 @@ impl EnrollmentSweeper {
 
     async fn sweep_shard(&self, replica: &LocalReplica, metadata: Arc<ClusterMetadata>) -> Result<()> {
         let (_, users) = self.replicas.user_replica(replica.shard_id)?;
-        users.experiment_counts.0.lock().retain(|id, _| !metadata.is_experiment_settled(*id));
+        users.services.get::<ExperimentCountCache>().0.lock().retain(|id, _| !metadata.is_experiment_settled(*id));
         if !replica.group.status().is_leader() {
             return Ok(());
         }

@@ -3,6 +3,7 @@
 //! The counting itself is in [`docent_serving::shard_popularity`]. This module runs it within a budget of CPU time.
 
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use crate::replicas::service_state::ServiceState;
 use crate::replicas::state_machine::applied_index;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::PopularityCountsChunk;
@@ -14,7 +15,7 @@ use docent_serving::shard_popularity::{
 };
 use docent_shard::popularity_counts::BucketLayout;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, ErrorKind, Result, UserId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,16 @@ use tokio::sync::watch;
 const CPU_BUDGET_DIVISOR: u32 = 50;
 /// The CPU time that counting may use in a burst beyond that share, so that quick counts do not have to wait.
 const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
+
+impl ServiceState for ShardPopularity {
+    fn on_users_changed(&self, log_index: u64, user_ids: &[UserId]) {
+        self.record_changes(log_index, user_ids);
+    }
+
+    fn on_state_replaced(&self, log_index: u64) {
+        self.forget_changes(log_index);
+    }
+}
 
 /// Counts the shards of this node, one at a time.
 #[derive(Clone)]
@@ -71,7 +82,7 @@ impl PopularityCounter {
     pub async fn changed_counts(
         &self,
         replica: &LocalReplica,
-        users: &UserReplicaState,
+        users: &Arc<UserReplicaState>,
         led_shard_count: usize,
         known_digests: &[(u16, u64)],
         deadline: Deadline,
@@ -91,10 +102,11 @@ impl PopularityCounter {
             layout,
         };
         let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
-        if let Some(reason) = users.popularity.reason_to_count(input, polled_at, has_budget) {
-            let current = self.pin_current_state(replica, &users.popularity, deadline).await?;
+        let popularity = users.services.get::<ShardPopularity>();
+        if let Some(reason) = popularity.reason_to_count(input, polled_at, has_budget) {
+            let current = self.pin_current_state(replica, popularity, deadline).await?;
             let counter = self.clone();
-            let popularity = users.popularity.clone();
+            let users = users.clone();
             let slots = replica.slots;
             // The count finishes even if the caller times out, so that the next request finds its result.
             let count = async move {
@@ -103,6 +115,7 @@ impl PopularityCounter {
                     .run_blocking(move || {
                         let started_at = counter.clock.monotonic();
                         let rules = CountRules { hasher: counter.hasher, schema: &schema, layout, products: &products };
+                        let popularity = users.services.get::<ShardPopularity>();
                         let method = popularity.count(current, input, &rules, slots)?;
                         let now = counter.clock.monotonic();
                         let elapsed = now.saturating_sub(started_at);
@@ -117,7 +130,7 @@ impl PopularityCounter {
             };
             deadline.run_with_timeout("counting popularity", count).await?;
         }
-        Ok(users.popularity.changed_chunks(known_digests))
+        Ok(popularity.changed_chunks(known_digests))
     }
 
     /// Returns the products to count by. New ones cost a full scan of every shard, so changes to single items are taken

@@ -6,6 +6,7 @@ use docent_gateway::Gateway;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline, Supervisor};
+use docent_serving::shard_popularity::ShardPopularity;
 use docent_types::command::ItemCommand;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Keyspace, Result, ShardId, TenantId, codec};
@@ -87,7 +88,7 @@ impl PopularityRefresher {
         for replica in self.replicas.all() {
             if let ReplicaState::Users(users) = &replica.state {
                 let is_counting = replica.group.status().is_leader() && replica.split.owns_slots();
-                users.popularity.release_unused_baseline(is_counting, self.clock.monotonic());
+                users.services.get::<ShardPopularity>().release_unused_baseline(is_counting, self.clock.monotonic());
             }
         }
     }

@@ -7,10 +7,11 @@
 
 use crate::models::item_rows::ItemRowFetcher;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::algorithm::UserFeedback;
-use docent_serving::cache::{CacheVersion, HeapSize};
+use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache};
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::metadata::ClusterMetadata;
@@ -42,6 +43,19 @@ pub struct HistorySummary {
     pub feedback: UserFeedback,
     /// See [`UserHistoryView::ignored_items`].
     pub ignored_items: Option<IgnoredItems>,
+}
+
+/// The histories of a replica's recently requested users.
+pub(crate) type HistoryCache = VersionedCache<Arc<HistorySummary>>;
+
+impl ServiceState for HistoryCache {
+    fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
+        self.invalidate(user_ids.iter().map(UserId::as_arc));
+    }
+
+    fn on_state_replaced(&self, _log_index: u64) {
+        self.clear();
+    }
 }
 
 /// User state that applies regardless of the history.
@@ -158,13 +172,8 @@ impl HistoryReader {
     }
 
     /// Returns the cached summary of a user's history if it is still valid.
-    fn cached_summary(
-        &self,
-        users: &UserReplicaState,
-        user_id: &UserId,
-        schema: &Schema,
-    ) -> Option<Arc<HistorySummary>> {
-        let summary = users.history_cache.get(user_id.as_arc(), history_cache_version(schema));
+    fn cached_summary(&self, cache: &HistoryCache, user_id: &UserId, schema: &Schema) -> Option<Arc<HistorySummary>> {
+        let summary = cache.get(user_id.as_arc(), history_cache_version(schema));
         summary.filter(|summary| self.clock.now_ms() < summary.hidden_until_ms)
     }
 
@@ -182,12 +191,13 @@ impl HistoryReader {
         schema: &Arc<Schema>,
         deadline: Deadline,
     ) -> Result<(Option<CachedUserState>, u64)> {
-        let read_start = users.history_cache.start_read();
+        let cache = users.services.get::<HistoryCache>();
+        let read_start = cache.start_read();
         let ((cached, stored), log_index) = replica
             .read_at_leader(deadline, |view| {
                 // The cache must be checked after the read barrier, because only then has every acknowledged write
                 // invalidated it.
-                if let Some(summary) = self.cached_summary(users, user_id, schema) {
+                if let Some(summary) = self.cached_summary(cache, user_id, schema) {
                     return Ok((Some(summary), None));
                 }
                 let interpretation = self.event_interpretation(schema);
@@ -208,12 +218,7 @@ impl HistoryReader {
             (None, Some(stored)) if stored.is_complete => {
                 let summary = self.summarize(tenant, stored).map(Arc::new);
                 if let Ok(summary) = &summary {
-                    users.history_cache.put(
-                        read_start,
-                        user_id.as_arc().clone(),
-                        history_cache_version(schema),
-                        summary.clone(),
-                    );
+                    cache.put(read_start, user_id.as_arc().clone(), history_cache_version(schema), summary.clone());
                 }
                 summary
             }
@@ -238,12 +243,13 @@ impl HistoryReader {
             permit.map_err(|_| Error::new(ErrorKind::Unavailable, "this node is stopping"))
         };
         let permit = deadline.run_with_timeout("waiting to read a long history", acquire).await?;
+        let cache = users.services.get::<HistoryCache>();
         // Another query may have read the same history while this one waited.
-        if let Some(summary) = self.cached_summary(users, user_id, schema) {
+        if let Some(summary) = self.cached_summary(cache, user_id, schema) {
             return Ok(summary);
         }
 
-        let read_start = users.history_cache.start_read();
+        let read_start = cache.start_read();
         let view = replica.view()?;
         let reader = self.clone();
         let users = users.clone();
@@ -259,7 +265,7 @@ impl HistoryReader {
                     let history =
                         users.machine.history(&*view, &tenant, &user_id, reader.event_interpretation(&schema))?;
                     let summary = Arc::new(reader.summarize(&tenant, history.unwrap_or_default())?);
-                    users.history_cache.put(
+                    users.services.get::<HistoryCache>().put(
                         read_start,
                         user_id.as_arc().clone(),
                         history_cache_version(&schema),

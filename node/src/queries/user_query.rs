@@ -4,18 +4,29 @@ use crate::housekeeping::recommendation_expiry::fatigued_items;
 use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::histories::{HistoryReader, UserRestrictions};
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::audience::AudienceCandidate;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
-use docent_serving::cache::CacheVersion;
+use docent_serving::cache::{CacheVersion, QueryCache};
 use docent_serving::models::{LoadedModel, LoadedModels};
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
 use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
 use std::sync::Arc;
+
+impl ServiceState for QueryCache {
+    fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
+        self.invalidate(user_ids.iter().map(UserId::as_arc));
+    }
+
+    fn on_state_replaced(&self, _log_index: u64) {
+        self.clear();
+    }
+}
 
 /// Serves the requests that a gateway sends to the leader of a user's shard.
 #[derive(Clone)]
@@ -52,8 +63,9 @@ impl UserQueryService {
     ) -> Result<UserState> {
         let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
         let cache_version = CacheVersion { schema_revision: schema.revision, ..requested };
+        let query_cache = users.services.get::<QueryCache>();
         // Take the token before the history is read, so that a query built from an outdated history is not cached.
-        let read_start = users.query_cache.start_read();
+        let read_start = query_cache.start_read();
         let (user, log_index) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
 
         let is_known = user.is_some();
@@ -102,14 +114,14 @@ impl UserQueryService {
         }
 
         let cache_key = user_id.as_arc();
-        if let Some(query) = users.query_cache.get(cache_key, cache_version) {
+        if let Some(query) = query_cache.get(cache_key, cache_version) {
             return Ok(UserState { query, ..state });
         }
         // Leave half of the remaining time to the gateway, so that it can still respond if fold-in times out.
         let fold_in_deadline = deadline.at_most(deadline.remaining() / 2);
         match self.build_query(&history.feedback, tenant, cache_version.model_version, fold_in_deadline).await {
             Ok(query) => {
-                users.query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
+                query_cache.put(read_start, cache_key.clone(), cache_version, query.clone());
                 Ok(UserState { query, ..state })
             }
             Err(error) => {

@@ -1,15 +1,14 @@
 //! The shard replicas on this node, and the registry through which requests find them.
 
-use crate::queries::histories::HistorySummary;
+use crate::replicas::service_state::ServiceStates;
 use crate::replicas::split_state::ReplicaSplitState;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError};
 use docent_runtime::Deadline;
-use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
+use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::ItemTable;
-use docent_serving::shard_popularity::ShardPopularity;
 use docent_shard::split::SplitPhase;
 use docent_shard::view::StateView;
 use docent_shard::{ItemShard, UserShard};
@@ -93,16 +92,8 @@ pub struct UserReplicaState {
     pub machine: UserShard,
     /// Tracks changes to users.
     pub changes: Arc<ChangeTracker>,
-    /// Cached retrieval queries of recently requested users.
-    pub query_cache: QueryCache,
-    /// The latest popularity counts over this shard's users.
-    pub popularity: Arc<ShardPopularity>,
-    /// The latest count of each experiment.
-    pub(crate) experiment_counts: crate::live_counts::experiments::ExperimentCountCache,
-    /// Cached histories of recently requested users.
-    pub history_cache: VersionedCache<Arc<HistorySummary>>,
-    /// The snapshots for backups and exports that this replica takes part in.
-    pub snapshots: crate::replicas::user_snapshots::ReplicaSnapshots,
+    /// What the services keep for this replica, such as caches and counts.
+    pub(crate) services: ServiceStates,
 }
 
 /// The in-memory state of a replica of an item shard.

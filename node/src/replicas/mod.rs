@@ -1,9 +1,12 @@
 //! The shard replicas on this node: opening and deleting them, applying their logs, and reading their state.
 //!
+//! A replica does not know the services that are built on it. They attach to it through `service_state`.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `local_replica` | the replicas on this node |
 //! | `state_machine` | the adapter between a shard and Raft |
+//! | `service_state` | lets services keep state for each replica and observe its log |
 //! | `split_state` | a replica's phase in a split, and the keys that change while it is copied |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
@@ -16,6 +19,7 @@ pub mod digest;
 pub mod local_replica;
 pub(crate) mod membership_reconciler;
 pub(crate) mod replica_manager;
+pub(crate) mod service_state;
 pub mod split_state;
 pub mod state_machine;
 pub mod user_snapshots;

@@ -9,6 +9,7 @@ use crate::replicas::local_replica::{
     ItemReplicaState, LocalReplica, LocalReplicas, RecoveryRequest, RemovedReplicaNodes, ReplicaState, UserReplicaState,
 };
 use crate::replicas::membership_reconciler::{MembershipReconciler, PreferredLeaders, replica_key, to_raft_member};
+use crate::replicas::service_state::ServiceStates;
 use crate::replicas::split_state::ReplicaSplitState;
 use crate::replicas::state_machine::ShardStateMachine;
 use crate::settings::NodeSettings;
@@ -19,7 +20,7 @@ use docent_placement::SlotHasher;
 use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{GroupError, MultiRaft, StateMachineError};
 use docent_runtime::{BlockingExecutor, Clock, OnExit, Supervisor};
-use docent_serving::cache::{ItemRecordCache, QueryCache, VersionedCache};
+use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::ItemTable;
 use docent_shard::{ItemShard, UserShard};
@@ -51,6 +52,8 @@ pub(crate) struct ReplicaManager {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) hasher: SlotHasher,
     pub(crate) settings: Arc<NodeSettings>,
+    /// Creates the services' states for a replica of a user shard, which may cache `cache_bytes` in all.
+    pub(crate) new_service_states: fn(cache_bytes: u64, changes: &Arc<ChangeTracker>) -> ServiceStates,
     /// The gateway. The reconcilers tell it each shard's leader, which saves it a lookup.
     pub(crate) gateway: Gateway,
     /// Runs the membership reconcilers.
@@ -488,18 +491,10 @@ impl ReplicaManager {
     }
 
     fn new_user_state(&self, slots: SlotRange) -> UserReplicaState {
-        // Half of the shard's budget is for queries and half for histories.
-        let cache_bytes = cache_share(self.settings.serving.user_cache_bytes, slots) / 2;
+        let cache_bytes = cache_share(self.settings.serving.user_cache_bytes, slots);
         let changes = Arc::new(ChangeTracker::new(MAX_TRACKED_USER_CHANGES));
-        UserReplicaState {
-            machine: UserShard::new(self.hasher),
-            query_cache: QueryCache::new(cache_bytes, changes.clone()),
-            history_cache: VersionedCache::new(cache_bytes, changes.clone()),
-            changes,
-            popularity: Arc::default(),
-            experiment_counts: Default::default(),
-            snapshots: Default::default(),
-        }
+        let services = (self.new_service_states)(cache_bytes, &changes);
+        UserReplicaState { machine: UserShard::new(self.hasher), changes, services }
     }
 
     fn load_item_state(&self, shard: &ShardPlacement, store: &ShardStore) -> Result<ItemReplicaState> {

@@ -10,7 +10,7 @@ use docent_shard::view::{StateView, Transaction};
 use docent_shard::{ApplyEffects, ItemShard, UserShard, ingest_count, purge};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
-use docent_types::{ErrorKind, UserId, codec};
+use docent_types::{ErrorKind, codec};
 use std::sync::Arc;
 
 /// The state machine of one replica.
@@ -64,7 +64,7 @@ impl ShardStateMachine {
             return self.reload_caches(applied);
         }
         match &self.replica_state {
-            ReplicaState::Users(users) => invalidate_user_caches(users, last_applied_index(applied), effects),
+            ReplicaState::Users(users) => publish_user_changes(users, last_applied_index(applied), effects),
             ReplicaState::Items(items) => {
                 let changed: Vec<Arc<str>> = effects.iter().flat_map(changed_items).collect();
                 items.changes.record(last_applied_index(applied), changed.iter().cloned());
@@ -83,11 +83,7 @@ impl ShardStateMachine {
     fn reload_caches(&self, applied: &AppliedState) -> StateMachineResult<()> {
         self.replica_state.changes().reset(last_applied_index(applied));
         match &self.replica_state {
-            ReplicaState::Users(users) => {
-                users.query_cache.clear();
-                users.history_cache.clear();
-                users.popularity.forget_changes(last_applied_index(applied));
-            }
+            ReplicaState::Users(users) => users.services.notify_state_replaced(last_applied_index(applied)),
             ReplicaState::Items(items) => {
                 items.record_cache.clear();
                 let view = self.store.view().map_err(store_error)?;
@@ -141,12 +137,12 @@ fn apply_item_command(
     Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
 }
 
-fn invalidate_user_caches(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
+/// Records the changes before it notifies the services. Otherwise a cache could accept an outdated value just after its
+/// invalidation.
+fn publish_user_changes(users: &UserReplicaState, log_index: u64, effects: &[ApplyEffects]) {
     let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
     users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
-    users.query_cache.invalidate(changed.iter().map(UserId::as_arc));
-    users.history_cache.invalidate(changed.iter().map(UserId::as_arc));
-    users.popularity.record_changes(log_index, &changed);
+    users.services.notify_users_changed(log_index, &changed);
 }
 
 /// Returns the ids of the items that a command created, changed or deleted.

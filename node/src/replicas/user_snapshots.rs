@@ -6,6 +6,7 @@
 
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::shard::{ShardSnapshot, SnapshotStep};
 use docent_runtime::Deadline;
 use docent_shard::merge;
@@ -42,11 +43,7 @@ struct PinnedSnapshot {
     lifetime: Duration,
 }
 
-impl std::fmt::Debug for ReplicaSnapshots {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ReplicaSnapshots").finish_non_exhaustive()
-    }
-}
+impl ServiceState for ReplicaSnapshots {}
 
 impl ReplicaSnapshots {
     /// Waits until no snapshot is being taken, if `command` could begin a merge or an erasure that spans shards.
@@ -104,7 +101,7 @@ pub(crate) async fn apply_step(
     deadline: Deadline,
 ) -> Result<MergeActivity> {
     ensure_not_restoring(replica)?;
-    let snapshots = &users.snapshots;
+    let snapshots = users.services.get::<ReplicaSnapshots>();
     match step {
         SnapshotStep::PauseMerges => snapshots.pause(snapshot_id),
         SnapshotStep::ReadActivity => {}
@@ -138,7 +135,8 @@ pub(crate) async fn snapshot_view(
     snapshot: ShardSnapshot,
     deadline: Deadline,
 ) -> Result<Arc<ShardView>> {
-    let pinned = users.snapshots.pinned.lock().iter().find(|pin| pin.snapshot == snapshot).map(|pin| pin.view.clone());
+    let snapshots = users.services.get::<ReplicaSnapshots>();
+    let pinned = snapshots.pinned.lock().iter().find(|pin| pin.snapshot == snapshot).map(|pin| pin.view.clone());
     if let Some(view) = pinned {
         return Ok(view);
     }

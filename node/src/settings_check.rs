@@ -1,6 +1,6 @@
 //! Runs the checks of a node's startup that need neither a port nor the cluster, for `docent config check`.
 
-use crate::membership::{coordinators, data_key, query_tls};
+use crate::membership::{data_key, join, query_tls};
 use crate::settings::NodeSettings;
 use docent_runtime::Platform;
 use docent_types::{Error, Result};
@@ -24,7 +24,7 @@ fn check_token(settings: &NodeSettings, platform: &Platform) -> Result<()> {
     if !is_new {
         return Ok(());
     }
-    let expires_ms = coordinators::read_token(settings)?.claims().expires_ms;
+    let expires_ms = join::read_token(settings)?.claims().expires_ms;
     if expires_ms.is_some_and(|expires_ms| expires_ms <= platform.clock.now_ms()) {
         let message = "the join token in token_file has expired; create another with `docent token create`";
         return Err(Error::invalid("token_file", message));

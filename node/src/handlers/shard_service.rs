@@ -6,20 +6,22 @@ mod request_span;
 
 use crate::handlers::rejected_events::RejectedEvents;
 use crate::handlers::stubs;
-use crate::housekeeping::recommendation_expiry;
+use crate::housekeeping::split;
 use crate::internal_error;
 use crate::live_counts::experiments::ExperimentCounter;
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::queries::audience::AudienceReader;
 use crate::queries::listing;
+use crate::queries::purchases;
 use crate::queries::replica_blocks;
 use crate::queries::user_query::UserQueryService;
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
 use crate::replicas::digest::Digester;
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, UserReplicaState};
+use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::user_snapshots::{self, ReplicaSnapshots};
-use crate::training::products::read_variants;
 use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
+use crate::training::variants::read_variants;
 use bytes::Bytes;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
@@ -216,21 +218,16 @@ impl ShardService {
             }
             ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
-                let read =
-                    recommendation_expiry::read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
-                        users
-                            .machine
-                            .stored_recommendations(&tenant, &user_id)
-                            .read_with_events(view, since_ms, n as usize)
-                    });
+                let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                    users.machine.stored_recommendations(&tenant, &user_id).read_with_events(view, since_ms, n as usize)
+                });
                 Ok(ShardResponse::StoredRecommendations(read.await?))
             }
             ShardRequest::ExportUser { shard, tenant, user_id, after } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
-                let read =
-                    recommendation_expiry::read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
-                        users.machine.export_user(view, &tenant, &user_id, after.as_ref())
-                    });
+                let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                    users.machine.export_user(view, &tenant, &user_id, after.as_ref())
+                });
                 Ok(ShardResponse::StoredUserPage(Box::new(read.await?)))
             }
             ShardRequest::GetTime => Ok(ShardResponse::Time(self.clock.now_ms())),
@@ -289,14 +286,7 @@ impl ShardService {
             }
             ShardRequest::ListPurchases(request) => {
                 let (replica, users) = self.readable_user_replica(request.shard)?;
-                let read = crate::queries::purchases::read(
-                    &replica,
-                    users,
-                    &self.user_queries,
-                    &self.scan_pool,
-                    request,
-                    deadline,
-                );
+                let read = purchases::read(&replica, users, &self.user_queries, &self.scan_pool, request, deadline);
                 read.await.map(ShardResponse::Purchases)
             }
             ShardRequest::FoldIn { shard, basket } => {
@@ -310,7 +300,7 @@ impl ShardService {
 
             ShardRequest::IsReadyToServe { shard, versions } => {
                 let replica = self.replicas.get(shard)?;
-                Ok(ShardResponse::IsReadyToServe(crate::housekeeping::split::is_ready_to_serve(&replica, &versions)))
+                Ok(ShardResponse::IsReadyToServe(split::is_ready_to_serve(&replica, &versions)))
             }
 
             // Verification and recovery.

@@ -4,10 +4,10 @@
 //! pauses after each step for as long as the step took. While the schema has no retention period, it only waits for the
 //! schema to change.
 
-use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
 use crate::internal_error;
 use crate::replicas::backup::{ensure_not_restoring, restoring_error};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_gateway::Gateway;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_shard::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_progress};

@@ -1,17 +1,12 @@
-//! The shard leader's side of the recommendation store: reading stored recommendations and removing expired ones.
+//! Removes expired stored recommendations from the shards that this node leads.
 
-use crate::internal_error;
-use crate::queries::histories::HistorySummary;
-use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
-use docent_shard::fatigue::IgnoredItems;
-use docent_shard::recommendation_store::{self, UserRecommendationStore};
-use docent_shard::{EventInterpretation, StateView};
+use docent_shard::recommendation_store;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{ItemId, Keyspace, Result, TenantId, codec};
-use std::collections::BTreeMap;
+use docent_types::{Keyspace, Result, TenantId, codec};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -22,37 +17,6 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the work of one log entry: applying it reads up to 10,000 impressions for each user.
 const MAX_USERS_PER_PROPOSAL: usize = 20;
-
-/// Returns the items to demote because the user keeps ignoring them, each with its number of visits. Reads the stored
-/// recommendations only if the schema enables fatigue and the user has no recent impression events.
-pub(crate) fn fatigued_items(
-    replica: &LocalReplica,
-    user_store: UserRecommendationStore<'_>,
-    history: &HistorySummary,
-    EventInterpretation { schema, now_ms }: EventInterpretation<'_>,
-) -> Result<BTreeMap<ItemId, u32>> {
-    let (Some(settings), Some(threshold)) = (&schema.recommendations, schema.fatigue_threshold()) else {
-        return Ok(BTreeMap::new());
-    };
-    if let Some(ignored_items) = &history.ignored_items {
-        return Ok(ignored_items.fatigued_items(threshold, now_ms));
-    }
-    let recommendations = user_store.read_since(&*replica.view()?, settings.retention_start_ms(now_ms))?;
-    let ignored_items = IgnoredItems::from_recommendations(&recommendations, &history.feedback.liked);
-    Ok(ignored_items.fatigued_items(threshold, now_ms))
-}
-
-/// Runs a long read at the leader, off the serving thread. The deadline bounds only the read barrier.
-pub(crate) async fn read_blocking_at_leader<T: Send + 'static>(
-    replica: &LocalReplica,
-    threads: BlockingExecutor,
-    deadline: Deadline,
-    read: impl FnOnce(&dyn StateView) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    ensure_not_restoring(replica)?;
-    let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
-    threads.run_blocking(move || read(&*view)).await.map_err(internal_error)?
-}
 
 /// The task that removes expired recommendations from the shards that this node leads. If the schema disables the
 /// store, it removes all of them.

@@ -1,10 +1,10 @@
 //! A user shard's leader's side of experiments: counting them within a budget of CPU time, and removing the enrollments
 //! of those that are over.
 
-use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
 use crate::internal_error;
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
+use crate::replicas::long_reads::read_blocking_at_leader;
 use crate::replicas::service_state::ServiceState;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::products::ProductDirectories;

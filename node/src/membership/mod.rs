@@ -6,6 +6,7 @@
 //! | `identity` | the node's id, stored in its data directory |
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | `certificates` | stores and renews the node's certificates |
+//! | `join` | sends one request to join the cluster |
 //! | `registration` | waits for the coordinators at startup, and reports changed addresses |
 //! | `query_tls` | reloads the query port's certificate files |
 //! | `stale_data_dir` | detects a data directory that was rolled back |
@@ -14,6 +15,7 @@ pub(crate) mod certificates;
 pub mod coordinators;
 pub(crate) mod data_key;
 pub mod identity;
+pub(crate) mod join;
 pub(crate) mod query_tls;
 pub(crate) mod registration;
 pub(crate) mod stale_data_dir;

@@ -4,8 +4,9 @@
 //! nothing without them and waits indefinitely: if it exited, its supervisor would restart it with ever longer pauses.
 
 use crate::membership::certificates::NodeCertificates;
-use crate::membership::coordinators::{self, RemoteCoordinators, is_permanent_error};
+use crate::membership::coordinators::{RemoteCoordinators, is_permanent_error};
 use crate::membership::identity::NodeIdentity;
+use crate::membership::join::join;
 use crate::settings::NodeSettings;
 use docent_types::metadata::{ClusterMember, ClusterMetadata};
 use docent_types::pseudonym::DataKeyFingerprint;
@@ -99,7 +100,7 @@ impl NodeRegistration {
     }
 
     async fn try_join(&mut self, timeout: Duration) -> Result<NodeId> {
-        coordinators::join(
+        join(
             &self.settings,
             &self.coordinators,
             &mut self.identity,

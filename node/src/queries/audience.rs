@@ -3,10 +3,10 @@
 //! The leader serves both, so that every acknowledged opt-out applies. Histories and queries bypass the caches, in
 //! which a scan of all users would displace the active ones.
 
-use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
 use crate::queries::listing::{check_owns_position, list_scope};
 use crate::queries::user_query::UserQueryService;
 use crate::replicas::local_replica::LocalReplicas;
+use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_proto::internal::audience::{AudienceScanPage, AudienceScanRequest};
 use docent_runtime::{BlockingExecutor, Deadline};
 use docent_serving::products::ProductDirectories;

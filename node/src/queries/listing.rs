@@ -1,7 +1,7 @@
 //! Reads a shard's part of a page of items or users. The leader serves it, so that no acknowledged write is missing.
 
-use crate::housekeeping::recommendation_expiry::read_blocking_at_leader;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
+use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_proto::internal::shard::{FindItemsRequest, ListRequest, ShardResponse};
 use docent_runtime::{BlockingExecutor, Deadline};
 use docent_shard::listing::{self, ListScope, PrefixScope};

@@ -1,8 +1,7 @@
 //! The user shard's part of a query: consent, blocks, hidden items, the retrieval query, and reasons.
 
-use crate::housekeeping::recommendation_expiry::fatigued_items;
 use crate::models::item_rows::ItemRowFetcher;
-use crate::queries::histories::{HistoryReader, UserRestrictions};
+use crate::queries::histories::{HistoryReader, HistorySummary, UserRestrictions};
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::audience::AudienceCandidate;
@@ -12,10 +11,13 @@ use docent_runtime::Deadline;
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
 use docent_serving::cache::{CacheVersion, QueryCache};
 use docent_serving::models::{LoadedModel, LoadedModels};
+use docent_shard::fatigue::IgnoredItems;
+use docent_shard::recommendation_store::UserRecommendationStore;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
 use docent_types::context::{ContextFeature, RequestContext};
 use docent_types::schema::Schema;
 use docent_types::{ItemId, LogPosition, Result, TenantId, UserId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl ServiceState for QueryCache {
@@ -369,4 +371,23 @@ fn top_contributions(contributions: Contributions, limit: usize) -> Vec<(ItemId,
     ranked.retain(|(_, contribution)| *contribution > 0.0);
     ranked.truncate(limit);
     ranked
+}
+
+/// Returns the items to demote because the user keeps ignoring them, each with its number of visits. Reads the stored
+/// recommendations only if the schema enables fatigue and the user has no recent impression events.
+fn fatigued_items(
+    replica: &LocalReplica,
+    user_store: UserRecommendationStore<'_>,
+    history: &HistorySummary,
+    EventInterpretation { schema, now_ms }: EventInterpretation<'_>,
+) -> Result<BTreeMap<ItemId, u32>> {
+    let (Some(settings), Some(threshold)) = (&schema.recommendations, schema.fatigue_threshold()) else {
+        return Ok(BTreeMap::new());
+    };
+    if let Some(ignored_items) = &history.ignored_items {
+        return Ok(ignored_items.fatigued_items(threshold, now_ms));
+    }
+    let recommendations = user_store.read_since(&*replica.view()?, settings.retention_start_ms(now_ms))?;
+    let ignored_items = IgnoredItems::from_recommendations(&recommendations, &history.feedback.liked);
+    Ok(ignored_items.fatigued_items(threshold, now_ms))
 }

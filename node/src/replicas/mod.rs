@@ -10,6 +10,7 @@
 //! | `split_state` | a replica's phase in a split, and the keys that change while it is copied |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
+//! | `long_reads` | runs long reads at the leader, off the serving thread |
 //! | `digest` | computes digests and compares replicas periodically |
 //! | `backup` | streams a shard's state for a backup, and reports the status of a restore |
 //! | `user_snapshots` | pins a user shard's state for backups and exports |
@@ -17,6 +18,7 @@
 pub mod backup;
 pub mod digest;
 pub mod local_replica;
+pub(crate) mod long_reads;
 pub(crate) mod membership_reconciler;
 pub(crate) mod replica_manager;
 pub(crate) mod service_state;

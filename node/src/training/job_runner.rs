@@ -2,9 +2,9 @@
 //! results to the coordinator.
 
 use super::input_planner::InputPlanner;
-use super::products::VariantDistributor;
 use super::snapshot::TrainingSnapshots;
 use super::transport::RpcWorkerTransport;
+use super::variants::VariantDistributor;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::models::part_store::PartStore;
 use docent_model::evaluation::EvaluationReport;

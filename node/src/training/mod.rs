@@ -8,6 +8,7 @@
 //! | [`snapshot`] | pins this node's replicas at a training snapshot |
 //! | [`input`] | gives the worker its input from those pins, and stores its model parts |
 //! | [`products`] | turns the variants in that input into products |
+//! | `variants` | tells every worker the products of the variants |
 //! | [`live_recommender`] | lets the worker query the live version |
 //! | [`item_cache`] | caches items between jobs |
 //! | [`checkpoints`] | stores the worker's checkpoints on disk |
@@ -28,3 +29,4 @@ pub mod products;
 pub mod snapshot;
 mod system_memory;
 pub mod transport;
+pub(crate) mod variants;

@@ -16,4 +16,4 @@ pub(crate) mod readiness;
 pub(crate) mod rejected_events;
 pub mod shard_service;
 pub(crate) mod statistics;
-pub(crate) mod stubs;
+pub mod stubs;

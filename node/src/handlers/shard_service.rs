@@ -900,7 +900,7 @@ fn map_shards<T>(
 
 /// The first variant of [`ShardRequest`], if its command appends events. Variants and fields are encoded by position.
 #[derive(serde::Deserialize)]
-enum AppendRequest<'a> {
+pub enum AppendRequest<'a> {
     WriteUsers {
         shard: ShardId,
         #[serde(borrow)]
@@ -925,28 +925,5 @@ impl RpcHandler for ShardService {
             Ok(block_in_place_if(is_long, || codec::encode(&response)))
         }
         .boxed()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_types::Keyspace;
-
-    fn shard_of_append(body: &[u8]) -> Option<ShardId> {
-        let AppendRequest::WriteUsers { shard, .. } = try_decode(body)?;
-        Some(shard)
-    }
-
-    #[test]
-    fn only_an_append_is_read_in_place() {
-        let shard = ShardId { keyspace: Keyspace::Users, index: 300 };
-        let append = UserCommand::Append { tenant: TenantId::default(), events: Vec::new(), received_ms: 7 };
-        let body = codec::encode(&ShardRequest::WriteUsers { shard, command: append });
-        assert_eq!(shard_of_append(&body), Some(shard));
-        assert_eq!(shard_of_append(&body[..body.len() - 1]), None);
-        let digest = codec::encode(&ShardRequest::WriteUsers { shard, command: UserCommand::Digest });
-        assert_eq!(shard_of_append(&digest), None);
-        assert_eq!(shard_of_append(&codec::encode(&ShardRequest::ReplicaLog { shard })), None);
     }
 }

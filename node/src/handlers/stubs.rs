@@ -8,7 +8,7 @@ use docent_types::command::ItemCommand;
 
 /// Removes the items that this replica already knows from a command that creates stubs or tombstones. Returns `None` if
 /// nothing is left to propose.
-pub(crate) fn without_existing_items(items: &ItemTable, mut command: ItemCommand) -> Option<ItemCommand> {
+pub fn without_existing_items(items: &ItemTable, mut command: ItemCommand) -> Option<ItemCommand> {
     if let ItemCommand::CreateStubs { item_ids, .. } | ItemCommand::CreateTombstones { item_ids, .. } = &mut command {
         *item_ids = items.unknown_items(&mut item_ids.iter());
         if item_ids.is_empty() {
@@ -16,30 +16,4 @@ pub(crate) fn without_existing_items(items: &ItemTable, mut command: ItemCommand
         }
     }
     Some(command)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_shard::{ApplyEffects, InMemoryView};
-    use docent_types::ItemId;
-    use docent_types::item::{Item, ItemState};
-    use docent_types::{SLOTS, SlotRange, TenantId};
-
-    #[test]
-    fn existing_and_deleted_items_are_not_proposed() {
-        let slots = SlotRange { first: 0, end: SLOTS };
-        let items = ItemTable::open(slots, Default::default(), &InMemoryView::default(), 0).unwrap();
-        let [old, new] = ["old", "new"].map(|id| ItemId::new(id).unwrap());
-        let existing = ItemState::new(Item::stub(old.clone()), false);
-        items.apply_effects(&[ApplyEffects { items_upserted: vec![existing], ..ApplyEffects::default() }]);
-        let create_stubs = |item_ids| ItemCommand::CreateStubs { tenant: TenantId::default(), item_ids };
-        assert_eq!(without_existing_items(&items, create_stubs(vec![old.clone()])), None);
-        assert_eq!(
-            without_existing_items(&items, create_stubs(vec![old.clone(), new.clone()])),
-            Some(create_stubs(vec![new.clone()]))
-        );
-        items.apply_effects(&[ApplyEffects { items_deleted: vec![old.clone()], ..ApplyEffects::default() }]);
-        assert_eq!(without_existing_items(&items, create_stubs(vec![old])), None);
-    }
 }

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// The number of bytes that are read at a time.
-const READ_BYTES: u64 = 1 << 20;
+pub const READ_BYTES: u64 = 1 << 20;
 
 /// The size of the largest file that is recognized as text without a known name.
 const MAX_TEXT_FILE_BYTES: u64 = 1 << 30;
@@ -163,23 +163,4 @@ fn contains_bytes(path: &Path, finder: &Finder<'_>) -> io::Result<bool> {
         buffer.drain(..buffer.len().saturating_sub(finder.needle().len()));
     }
     Ok(false)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_text_is_found_across_reads_and_an_unknown_file_is_reported() {
-        let dir = tempfile::tempdir().unwrap();
-        assert!(search(dir.path(), "planted").is_err(), "a wrong directory must not pass as clean");
-
-        fs::create_dir(dir.path().join("journal")).unwrap();
-        let segment = [vec![0xff; READ_BYTES as usize - 3], b"planted".to_vec()].concat();
-        fs::write(dir.path().join("journal/0000000000000001.journal"), segment).unwrap();
-        fs::write(dir.path().join("copy.gz"), [0x1f, 0x8b, 0x08]).unwrap();
-        let report = search(dir.path(), "planted").unwrap();
-        assert_eq!(report.matches, [("journal/0000000000000001.journal".into(), DataDirFileFormat::JournalSegment)]);
-        assert_eq!(report.failures, [("copy.gz".into(), "its format is unknown".to_owned())]);
-    }
 }

@@ -121,7 +121,7 @@ async fn transfer_leadership(replica: Arc<LocalReplica>) {
 
 /// Returns the id of the other voter with the longest log among those with free space, or `None` if this replica is not
 /// the leader.
-fn choose_successor(status: &GroupStatus, has_free_space: impl Fn(u64) -> bool) -> Option<u64> {
+pub fn choose_successor(status: &GroupStatus, has_free_space: impl Fn(u64) -> bool) -> Option<u64> {
     if !status.is_leader() {
         return None;
     }
@@ -197,33 +197,4 @@ pub(crate) fn check_identity(dir: &Path, identity: &NodeIdentity, journal: &Jour
         rejoin_instructions(dir)
     );
     Err(Error::new(ErrorKind::Corrupt, message))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_raft::{RaftMember, RaftMemberStatus, RaftRole};
-
-    fn status(role: RaftRole) -> GroupStatus {
-        let member = |replica| RaftMemberStatus {
-            member: RaftMember { replica, node: replica, addr: String::new() },
-            is_voter: replica < 4,
-        };
-        let matched_indexes = [(2, Some(9)), (3, Some(8)), (4, Some(10))].into_iter().collect();
-        GroupStatus {
-            replica: 1,
-            role,
-            members: (1..=4).map(member).collect(),
-            matched_indexes,
-            ..GroupStatus::default()
-        }
-    }
-
-    #[test]
-    fn the_successor_is_the_voter_with_free_space_and_the_longest_log() {
-        assert_eq!(choose_successor(&status(RaftRole::Leader), |_| true), Some(2));
-        assert_eq!(choose_successor(&status(RaftRole::Leader), |replica| replica != 2), Some(3));
-        assert_eq!(choose_successor(&status(RaftRole::Leader), |_| false), None);
-        assert_eq!(choose_successor(&status(RaftRole::Follower), |_| true), None);
-    }
 }

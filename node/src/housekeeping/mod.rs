@@ -13,7 +13,7 @@
 //! | `data_dir_search` | searches all files of a stopped member for a text |
 
 pub mod data_dir_search;
-pub(crate) mod disk_monitor;
+pub mod disk_monitor;
 pub(crate) mod erasure_list;
 pub(crate) mod event_expiry;
 pub(crate) mod merge_recovery;

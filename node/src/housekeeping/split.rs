@@ -35,7 +35,7 @@ const MAX_READY_LAG_MS: u64 = 1_000;
 
 /// What a shard's leader has to do for a split.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum SplitAction {
+pub enum SplitAction {
     /// Fill the children and retire this shard.
     Attempt(Box<ShardSplit>),
     /// Commit one step.
@@ -44,7 +44,7 @@ enum SplitAction {
 
 /// Returns the next action of the leader of `shard`. `retired_split` tells for which split, if any, a replica on this
 /// node has applied the retirement of a given parent.
-fn next_action(
+pub fn next_action(
     metadata: &ClusterMetadata,
     shard: ShardId,
     record: &SplitRecord,
@@ -178,56 +178,4 @@ pub(crate) fn is_ready_to_serve(replica: &LocalReplica, versions: &[u64]) -> boo
         }
     };
     is_caught_up && has_serving_state && !replica.split.record().is_partial
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_types::SlotRange;
-    use docent_types::metadata::ShardPlacement;
-
-    fn users(index: u16) -> ShardId {
-        ShardId { keyspace: Keyspace::Users, index }
-    }
-
-    /// Returns metadata in which shard 0 is being split into 1 and 2.
-    fn splitting(state: SplitState) -> ClusterMetadata {
-        let placement = |index, first, end| ShardPlacement {
-            id: users(index),
-            slots: SlotRange { first, end },
-            replicas: Vec::new(),
-            membership_index: 0,
-            active_move: None,
-        };
-        let split = ShardSplit { children: [placement(1, 0, 2_048), placement(2, 2_048, 4_096)], state };
-        let mut metadata = ClusterMetadata::default();
-        metadata.collection.shards.insert(users(0), placement(0, 0, 4_096));
-        metadata.collection.shard_splits.insert(users(0), split);
-        metadata
-    }
-
-    #[test]
-    fn a_child_is_activated_only_after_the_retirement_for_its_own_split() {
-        let mut metadata = splitting(SplitState::Running);
-        let child = SplitRecord::empty_child();
-        let activate = Some(SplitAction::Propose(SplitCommand::Activate));
-        assert_eq!(next_action(&metadata, users(2), &child, |_| None), None);
-        assert_eq!(next_action(&metadata, users(2), &child, |_| Some(SplitId(3))), None);
-        assert_eq!(next_action(&metadata, users(2), &child, |_| Some(SplitId(1))), activate);
-
-        metadata.replace_with_children(users(0));
-        assert_eq!(next_action(&metadata, users(2), &child, |_| None), activate);
-    }
-
-    #[test]
-    fn a_new_leader_never_leaves_its_shard_sealed() {
-        let mut sealed = SplitRecord::default();
-        sealed.phase = SplitPhase::Sealed { attempt: 9 };
-        let action = |metadata: &ClusterMetadata| next_action(metadata, users(0), &sealed, |_| None);
-        let stop = |cancelled| Some(SplitAction::Propose(SplitCommand::Stop { cancelled }));
-        assert!(matches!(action(&splitting(SplitState::Running)), Some(SplitAction::Attempt(_))));
-        assert_eq!(action(&splitting(SplitState::Cancelling)), stop(Some(SplitId(1))));
-        assert_eq!(action(&splitting(SplitState::Queued)), stop(None));
-        assert_eq!(action(&ClusterMetadata::default()), stop(None));
-    }
 }

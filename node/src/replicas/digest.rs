@@ -70,13 +70,13 @@ fn shard_closing_error(shard: ShardId) -> Error {
 /// The comparison schedule of the shards that this node leads. First runs are staggered by shard number, so that a
 /// freshly started cluster does not read all shards at once.
 #[derive(Debug, Default)]
-struct VerifySchedule {
+pub struct VerifySchedule {
     due_at: BTreeMap<ShardId, Duration>,
 }
 
 impl VerifySchedule {
     /// Returns true if the shard is due for a comparison, and schedules the next one if so.
-    fn is_due(&mut self, shard: ShardId, now: Duration, interval: Duration) -> bool {
+    pub fn is_due(&mut self, shard: ShardId, now: Duration, interval: Duration) -> bool {
         let due_at = *self.due_at.entry(shard).or_insert_with(|| now + interval.mul_f64(stagger_fraction(shard)));
         let is_due = due_at <= now;
         if is_due {
@@ -118,34 +118,4 @@ pub async fn verify_periodically(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_types::Keyspace;
-
-    #[test]
-    fn each_shard_runs_once_per_interval_and_runs_are_staggered() {
-        let interval = Duration::from_secs(3_600);
-        let shard = |keyspace, index| ShardId { keyspace, index };
-        let shards: Vec<ShardId> = (0..8)
-            .map(|index| shard(Keyspace::Users, index))
-            .chain((0..4).map(|index| shard(Keyspace::Items, index)))
-            .collect();
-        let mut schedule = VerifySchedule::default();
-        let mut run_times: Vec<u64> = Vec::new();
-        for second in 0..7_200 {
-            let now = Duration::from_secs(second);
-            for shard in &shards {
-                if schedule.is_due(*shard, now, interval) {
-                    run_times.push(second);
-                }
-            }
-        }
-        assert_eq!(run_times.len(), 24, "{run_times:?}");
-        run_times.truncate(12);
-        let gaps: Vec<u64> = run_times.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        assert!(gaps.iter().all(|gap| *gap < 1_500), "{run_times:?}");
-    }
 }

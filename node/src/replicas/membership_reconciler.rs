@@ -34,7 +34,7 @@ const MIN_LEADER_TENURE: Duration = Duration::from_secs(10);
 
 /// The leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ReconcileStep {
+pub enum ReconcileStep {
     /// There is nothing to do, or a precondition is not met yet.
     Wait,
     /// Leave joint consensus by proposing its target voters again.
@@ -58,7 +58,7 @@ pub(crate) enum ReconcileStep {
 /// - `is_leaving`: whether this node is being drained or removed.
 /// - `is_alive`: whether a node is alive. Leadership goes only to such nodes, because a group that is handed to an
 ///   unresponsive one accepts no writes until the next election.
-pub(crate) fn next_step(
+pub fn next_step(
     status: &GroupStatus,
     shard: &ShardPlacement,
     is_new_replica_ready: bool,
@@ -329,6 +329,3 @@ pub(crate) fn to_raft_member(cluster_metadata: &ClusterMetadata, replica: &Repli
     let addr = cluster_metadata.nodes.get(&replica.node).map(|node| node.internal_addr.clone()).unwrap_or_default();
     RaftMember { replica: replica.id.0, node: replica.node.0, addr }
 }
-
-#[cfg(test)]
-mod tests;

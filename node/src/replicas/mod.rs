@@ -19,7 +19,7 @@ pub mod backup;
 pub mod digest;
 pub mod local_replica;
 pub(crate) mod long_reads;
-pub(crate) mod membership_reconciler;
+pub mod membership_reconciler;
 pub(crate) mod replica_manager;
 pub(crate) mod service_state;
 pub mod split_state;

@@ -104,7 +104,7 @@ impl CpuMonitor {
 }
 
 /// Returns the share of one report interval if it is low. A thread that mostly slept was not held up by the processor.
-fn low_share(times: SchedulerTimes) -> Option<u8> {
+pub fn low_share(times: SchedulerTimes) -> Option<u8> {
     let is_low = times.waiting >= REPORT_INTERVAL / 4 && times.share_percent() < LOW_SHARE_PERCENT;
     is_low.then(|| times.share_percent())
 }
@@ -116,22 +116,4 @@ pub(super) fn running_job(cluster_metadata: &ClusterMetadata) -> Option<&Trainin
 /// Waits until a job is running. Returns false if the node is stopping.
 pub(super) async fn wait_for_running_job(cluster_metadata: &mut watch::Receiver<Arc<ClusterMetadata>>) -> bool {
     cluster_metadata.wait_for(|metadata| running_job(metadata).is_some()).await.is_ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_thread_that_really_waited_is_reported() {
-        let share = |running, waiting| {
-            low_share(SchedulerTimes {
-                running: Duration::from_millis(running),
-                waiting: Duration::from_millis(waiting),
-            })
-        };
-        assert_eq!(share(600, 1_400), Some(30));
-        assert_eq!(share(1_400, 600), None);
-        assert_eq!(share(1, 20), None);
-    }
 }

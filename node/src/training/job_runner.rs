@@ -383,7 +383,7 @@ fn snapshot_positions(cluster_metadata: &ClusterMetadata, model: &RegisteredMode
 
 /// Returns true only if the job is known to have finished. This node's metadata may lag behind the driver's and show
 /// the job as queued, or not at all; its pins must survive that.
-fn is_job_finished(cluster_metadata: &ClusterMetadata, job: u64) -> bool {
+pub fn is_job_finished(cluster_metadata: &ClusterMetadata, job: u64) -> bool {
     cluster_metadata.jobs.get(&job).is_some_and(|job| job.state.is_finished())
 }
 
@@ -523,40 +523,4 @@ fn train_error(error: docent_train::TrainError) -> Error {
         _ => ErrorKind::Internal,
     };
     Error::new(kind, error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Regression test: a worker that was asked to pin its input before it learned that the job had started dropped
-    /// that input again, and the attempt failed.
-    #[test]
-    fn pins_are_retained_until_the_job_is_known_to_have_finished() {
-        let metadata_with_job = |state| {
-            let job = TrainingJob {
-                id: 1,
-                state,
-                settings: TrainSettings::default(),
-                requested_algorithm: None,
-                full_run_reason: None,
-                epoch: 1,
-                driver: None,
-                progress: None,
-                version: None,
-                error: None,
-                created_ms: 0,
-                schema_revision: 1,
-                low_cpu_shares: BTreeMap::new(),
-            };
-            ClusterMetadata { jobs: BTreeMap::from([(1, job)]), ..ClusterMetadata::default() }
-        };
-        for state in [JobState::Queued, JobState::Running] {
-            assert!(!is_job_finished(&metadata_with_job(state), 1), "{state:?}");
-        }
-        for state in [JobState::Succeeded, JobState::Failed, JobState::Cancelled] {
-            assert!(is_job_finished(&metadata_with_job(state), 1), "{state:?}");
-        }
-        assert!(!is_job_finished(&ClusterMetadata::default(), 1));
-    }
 }

@@ -25,13 +25,13 @@ fn reserve_bytes(headroom: MemoryHeadroom) -> u64 {
 }
 
 /// Returns the budget of a node without a configured one. A small job still gets one on a machine that is nearly full.
-fn default_budget_bytes(headroom: MemoryHeadroom) -> u64 {
+pub fn default_budget_bytes(headroom: MemoryHeadroom) -> u64 {
     headroom.available_bytes - reserve_bytes(headroom).min(headroom.available_bytes / 2)
 }
 
 /// Returns true if half of the reserve is used up, and the process has grown by more than is left since the job began.
 /// Without the second condition, other processes could make every job fail, although stopping it would not help.
-fn should_stop_job(headroom: MemoryHeadroom, growth_bytes: u64) -> bool {
+pub fn should_stop_job(headroom: MemoryHeadroom, growth_bytes: u64) -> bool {
     headroom.available_bytes < reserve_bytes(headroom) / 2 && growth_bytes > headroom.available_bytes
 }
 
@@ -108,30 +108,5 @@ impl MemoryMonitor {
         let error = TrainError::OutOfMemory { node: self.node.0, reason };
         tracing::warn!(job, %error, "stopping a training job to keep the node serving");
         self.worker.abort_job(job, error);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    fn headroom(limit_mib: u64, available_mib: u64) -> MemoryHeadroom {
-        MemoryHeadroom { limit_bytes: limit_mib * MIB, available_bytes: available_mib * MIB }
-    }
-
-    #[test]
-    fn the_default_budget_leaves_a_reserve_for_serving() {
-        assert_eq!(default_budget_bytes(headroom(8_000, 6_000)), 5_200 * MIB);
-        assert_eq!(default_budget_bytes(headroom(100_000, 50_000)), 47_952 * MIB);
-        assert_eq!(default_budget_bytes(headroom(8_000, 600)), 300 * MIB);
-    }
-
-    #[test]
-    fn a_job_is_stopped_only_if_memory_is_nearly_exhausted_and_the_job_holds_enough_to_matter() {
-        assert!(should_stop_job(headroom(8_000, 399), 3_000 * MIB));
-        assert!(!should_stop_job(headroom(8_000, 400), 3_000 * MIB));
-        assert!(!should_stop_job(headroom(8_000, 399), 20 * MIB));
     }
 }

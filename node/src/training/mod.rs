@@ -27,6 +27,6 @@ pub mod live_recommender;
 pub mod memory_monitor;
 pub mod products;
 pub mod snapshot;
-mod system_memory;
+pub mod system_memory;
 pub mod transport;
 pub(crate) mod variants;

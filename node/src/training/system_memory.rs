@@ -5,10 +5,10 @@ use std::path::Path;
 
 /// A limit on memory, and how much is left under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct MemoryHeadroom {
-    pub(super) limit_bytes: u64,
+pub struct MemoryHeadroom {
+    pub limit_bytes: u64,
     /// This includes the page cache, which the kernel reclaims before it kills a process.
-    pub(super) available_bytes: u64,
+    pub available_bytes: u64,
 }
 
 /// The names under which one version of cgroups reports memory.
@@ -41,7 +41,7 @@ const CGROUP_LAYOUTS: [CgroupLayout; 2] = [
 
 /// Returns the limit under which the least memory is left, or `None` on a system without `/proc`. `root` is the root of
 /// the file system.
-pub(super) fn read_headroom(root: &Path) -> Option<MemoryHeadroom> {
+pub fn read_headroom(root: &Path) -> Option<MemoryHeadroom> {
     let meminfo = read_file(&root.join("proc/meminfo"))?;
     let machine_bytes = field(&meminfo, "MemTotal:")? * 1024;
     let available_bytes = field(&meminfo, "MemAvailable:")? * 1024;
@@ -63,7 +63,7 @@ pub(super) fn read_headroom(root: &Path) -> Option<MemoryHeadroom> {
 }
 
 /// Returns the resident memory of this process.
-pub(super) fn read_resident_bytes(root: &Path) -> Option<u64> {
+pub fn read_resident_bytes(root: &Path) -> Option<u64> {
     Some(field(&read_file(&root.join("proc/self/status"))?, "VmRSS:")? * 1024)
 }
 
@@ -99,41 +99,4 @@ fn read_number(path: &Path) -> Option<u64> {
 fn field(text: &str, key: &str) -> Option<u64> {
     let mut words = text.lines().map(str::split_whitespace).find(|words| words.clone().next() == Some(key))?;
     words.nth(1)?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the limit and the available bytes on a machine with 8,192,000 bytes and these further files.
-    fn headroom_with(files: &[(&str, &str)]) -> (u64, u64) {
-        let root = tempfile::tempdir().unwrap();
-        for (path, text) in [("proc/meminfo", "MemTotal: 8000 kB\nMemAvailable:  5000 kB\n")].iter().chain(files) {
-            let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        }
-        let headroom = read_headroom(root.path()).unwrap();
-        (headroom.limit_bytes, headroom.available_bytes)
-    }
-
-    #[test]
-    fn the_tightest_limit_applies_and_the_page_cache_counts_as_available() {
-        assert_eq!(headroom_with(&[]), (8_192_000, 5_120_000));
-        let limited_parent_in_v2 = [
-            ("proc/self/cgroup", "0::/pod/node\n"),
-            ("sys/fs/cgroup/pod/node/memory.max", "max\n"),
-            ("sys/fs/cgroup/pod/memory.max", "1000\n"),
-            ("sys/fs/cgroup/pod/memory.current", "900\n"),
-            ("sys/fs/cgroup/pod/memory.stat", "anon 600\ninactive_file 200\nactive_file 100\n"),
-        ];
-        assert_eq!(headroom_with(&limited_parent_in_v2), (1_000, 400));
-        let container_in_v1 = [
-            ("proc/self/cgroup", "5:cpu,cpuacct:/\n4:memory:/docker/1f\n0::/\n"),
-            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "2000\n"),
-            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "900\n"),
-            ("sys/fs/cgroup/memory/memory.stat", "active_file 1\ntotal_active_file 50\ntotal_inactive_file 50\n"),
-        ];
-        assert_eq!(headroom_with(&container_in_v1), (2_000, 1_200));
-    }
 }

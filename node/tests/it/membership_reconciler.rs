@@ -1,9 +1,10 @@
-//! Has one test for each rule of [`super::next_step`].
+//! Has one test for each rule of [`next_step`].
 
-use super::*;
-use docent_raft::{RaftMemberStatus, RaftRole};
+use docent_node::replicas::membership_reconciler::{ReconcileStep, next_step};
+use docent_raft::{GroupStatus, RaftMember, RaftMemberStatus, RaftRole};
+use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
 use docent_types::placement::{MoveCause, ReplicaMove};
-use docent_types::{Keyspace, ReplicaId, SlotRange};
+use docent_types::{Keyspace, NodeId, ReplicaId, ShardId, SlotRange};
 
 const SHARD: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
 

@@ -1,0 +1,20 @@
+//! Tests of the node's components, without a cluster. Each module tests the source file of the same name.
+//!
+//! They are not beside the code, because a unit-test program would compile the whole crate a second time.
+
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
+
+mod checkpoints;
+mod cpu_monitor;
+mod data_dir_search;
+mod digest;
+mod disk_monitor;
+mod job_runner;
+mod membership_reconciler;
+mod memory_monitor;
+mod part_store;
+mod settings;
+mod shard_service;
+mod split;
+mod stubs;
+mod system_memory;

@@ -38,8 +38,6 @@ pub struct NodeSettings {
     /// A file with mode 0600 or 0440 that contains a join token from `docent token create`. It is read only when
     /// `data_dir` is new.
     pub token_file: Option<PathBuf>,
-    /// Interval between heartbeats to the coordinator.
-    pub heartbeat_interval_ms: u64,
     /// Timeout for a graceful shutdown.
     pub shutdown_timeout_ms: u64,
     /// Free space to maintain on the disk of `data_dir`, capped at an eighth of the disk. Below it the node rejects
@@ -99,14 +97,10 @@ pub struct ServingSettings {
     pub user_cache_bytes: u64,
     /// Memory for cached item records, shared by all item shards.
     pub item_cache_bytes: u64,
-    /// A replica whose last contact with its leader is older than this marks its results as stale.
-    pub stale_after_ms: u64,
     /// A replica whose last contact with its leader is older than this stops serving.
     pub refuse_after_ms: u64,
     /// The vector search engine: `auto`, `exact` or `hnsw`.
     pub engine: docent_index::SearchEngineKind,
-    /// Interval at which item shards refresh their popularity counts from the user shards.
-    pub popularity_interval_ms: u64,
 }
 
 impl Default for ServingSettings {
@@ -115,10 +109,8 @@ impl Default for ServingSettings {
             history_max: 2_000,
             user_cache_bytes: 256 << 20,
             item_cache_bytes: 64 << 20,
-            stale_after_ms: 1_000,
             refuse_after_ms: 6_000,
             engine: docent_index::SearchEngineKind::Auto,
-            popularity_interval_ms: 2_000,
         }
     }
 }
@@ -173,7 +165,6 @@ impl Default for NodeSettings {
             zone: "default".to_owned(),
             coordinators: vec!["127.0.0.1:7401".to_owned()],
             token_file: None,
-            heartbeat_interval_ms: 500,
             shutdown_timeout_ms: 10_000,
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
@@ -225,13 +216,6 @@ impl NodeSettings {
         self.validate_addresses()?;
         if self.zone.is_empty() || self.zone.len() > 64 {
             return Err(Error::invalid("zone", "zone must have 1 to 64 bytes"));
-        }
-        let intervals = [
-            ("heartbeat_interval_ms", self.heartbeat_interval_ms),
-            ("serving.popularity_interval_ms", self.serving.popularity_interval_ms),
-        ];
-        if let Some((key, _)) = intervals.into_iter().find(|(_, interval_ms)| *interval_ms == 0) {
-            return Err(Error::invalid(key, format!("{key} must be above 0")));
         }
         if self.purge_wait_s > 604_800 {
             return Err(Error::invalid("purge_wait_s", "purge_wait_s must be at most 604800, which is a week"));

@@ -101,6 +101,8 @@ fn new_service_states(cache_bytes: u64, changes: &Arc<ChangeTracker>) -> Service
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// File descriptors reserved for journal segments, model parts, Raft snapshots and connections between members.
 const RESERVED_FILE_DESCRIPTORS: usize = 256;
+/// A replica whose last contact with its leader is older than this counts as stale, and marks its results so.
+const STALE_AFTER_MS: u64 = 1_000;
 /// Maximum rounds of leadership transfers at shutdown.
 const MAX_LEADERSHIP_TRANSFER_ROUNDS: usize = 3;
 
@@ -536,8 +538,7 @@ impl NodeDependencies {
         worker: Arc<TrainingWorker>,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
-        let staleness =
-            StalenessLimits { stale_after_ms: serving.stale_after_ms, refuse_after_ms: serving.refuse_after_ms };
+        let staleness = StalenessLimits { stale_after_ms: STALE_AFTER_MS, refuse_after_ms: serving.refuse_after_ms };
         let threads = self.platform.threads;
         let popularity_counter = PopularityCounter::new(
             shared.hasher,
@@ -645,7 +646,6 @@ impl NodeDependencies {
         let sender = HeartbeatSender {
             node: shared.node_id,
             build: self.platform.build.clone(),
-            interval: Duration::from_millis(self.settings.heartbeat_interval_ms),
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),
             recent_alerts: self.recent_alerts.clone(),
@@ -755,7 +755,7 @@ impl NodeDependencies {
             replicas: shared.replicas.clone(),
             staged,
             gateway: gateway.clone(),
-            max_lag_ms: self.settings.serving.stale_after_ms,
+            max_lag_ms: STALE_AFTER_MS,
             refuse_after_ms: self.settings.serving.refuse_after_ms,
         };
         self.supervisor.spawn_cancellable("readiness", OnExit::FatalIfFailed, monitor.run());
@@ -767,7 +767,6 @@ impl NodeDependencies {
             replicas: shared.replicas.clone(),
             gateway: gateway.clone(),
             clock: self.platform.clock.clone(),
-            interval: Duration::from_millis(self.settings.serving.popularity_interval_ms),
             has_restored_counts: shared.has_restored_counts.clone(),
         };
         supervisor.spawn_cancellable("popularity", OnExit::Fatal, refresher.run(supervisor.clone()));
@@ -776,7 +775,7 @@ impl NodeDependencies {
             replicas: shared.replicas.clone(),
             directories: shared.product_directories.clone(),
             gateway: gateway.clone(),
-            max_lag_ms: self.settings.serving.stale_after_ms,
+            max_lag_ms: STALE_AFTER_MS,
         };
         supervisor.spawn_cancellable("products", OnExit::Fatal, products.run(shared.cluster_metadata.clone()));
 

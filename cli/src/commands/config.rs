@@ -120,12 +120,12 @@ fn report<T: MemberSettings>(
     if flags.is_json() && !args.quiet {
         let problems: Vec<Value> =
             problems.iter().map(|problem| json!({ "key": problem.field, "message": problem.message })).collect();
-        output::print_json(&json!({ "settings": rows, "warnings": loaded.ignored_variables, "problems": problems }));
+        output::print_json(&json!({ "settings": rows, "warnings": loaded.warnings, "problems": problems }));
     } else {
         if !args.quiet {
             output::print_table(&["setting", "value", "source"], &[], rows.into_iter().map(table_row));
         }
-        for message in &loaded.ignored_variables {
+        for message in &loaded.warnings {
             output::print_note(format!("warning: {message}"));
         }
         if !args.quiet && problems.is_empty() {

@@ -20,10 +20,10 @@ const COORDINATOR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a coordinator.
 pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
-    let LoadedSettings { settings, ignored_variables, .. } = member_settings::load::<CoordinatorSettings>(args)?;
+    let LoadedSettings { settings, warnings, .. } = member_settings::load::<CoordinatorSettings>(args)?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
     let trace_export = TraceExport::start(&settings.telemetry.traces, "docent-coordinator")?;
-    log_ignored_variables(&ignored_variables);
+    log_warnings(&warnings);
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());
@@ -38,10 +38,10 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
 
 /// Runs a node.
 pub async fn run_node(args: &MemberArgs) -> Result<()> {
-    let LoadedSettings { settings, ignored_variables, .. } = member_settings::load::<NodeSettings>(args)?;
+    let LoadedSettings { settings, warnings, .. } = member_settings::load::<NodeSettings>(args)?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
     let trace_export = TraceExport::start(&settings.telemetry.traces, "docent-node")?;
-    log_ignored_variables(&ignored_variables);
+    log_warnings(&warnings);
     if settings.gateway.tls == Some(false) && !settings.is_query_port_loopback() {
         tracing::warn!(
             query_listen = settings.query_listen,
@@ -73,7 +73,7 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     Ok(())
 }
 
-fn log_ignored_variables(messages: &[String]) {
+fn log_warnings(messages: &[String]) {
     for message in messages {
         tracing::warn!("{message}");
     }

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use crate::log_store::JournalLogStore;
+use crate::options::MAX_APPEND_BYTES;
 use crate::raft_metrics::RaftMetrics;
 use crate::snapshot_store::{self, RaftSnapshotStore};
 use crate::state_machine_adapter::StateMachineAdapter;
@@ -83,7 +84,7 @@ impl StoreBuilder<TypeConfig, JournalLogStore, StateMachineAdapter, (TempDir, Jo
         let journal = docent_journal::JournalOptions::new(dir.path().join("journal"));
         let journal = Journal::open(journal, disk.clone()).unwrap();
         let options = Arc::new(RaftOptions::fast());
-        let log = JournalLogStore::open(1, 1, journal.group(1), options.append_bytes_max).unwrap();
+        let log = JournalLogStore::open(1, 1, journal.group(1), MAX_APPEND_BYTES).unwrap();
         let snapshot_dir = dir.path().join("snapshots");
         snapshot_store::prepare_directory(disk.as_ref(), &snapshot_dir).unwrap();
         let snapshots = Arc::new(RaftSnapshotStore::open(1, 1, disk, snapshot_dir).unwrap());

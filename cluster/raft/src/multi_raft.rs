@@ -25,6 +25,7 @@ use crate::lagging_replicas::OutgoingSnapshots;
 use crate::leader_contact::LeaderContact;
 use crate::log_store::{self, JournalLogStore};
 use crate::network::ReplicaLinkFactory;
+use crate::options::MAX_APPEND_BYTES;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
 use crate::snapshot_store::{self, RaftSnapshotFile, RaftSnapshotStore};
@@ -158,7 +159,7 @@ impl MultiRaft {
         let metrics = RaftMetrics::for_group(group);
 
         let group_log = inner.journal.group(group);
-        let log = JournalLogStore::open(group, replica, group_log.clone(), options.append_bytes_max)?;
+        let log = JournalLogStore::open(group, replica, group_log.clone(), MAX_APPEND_BYTES)?;
         let leases = Arc::new(ReadLeases::new(&options, log.has_vote().then(Instant::now)));
         let snapshots = self.open_snapshot_store(group, replica).await?;
         let adapter = StateMachineAdapter::open(
@@ -471,8 +472,7 @@ impl MultiRaft {
     ) -> Result<u64, GroupError> {
         self.close_group(group).await;
         let group_log = self.inner.journal.group(group);
-        recovery::force_sole_voter(group, group_log, member, expected_last_index, self.inner.options.append_bytes_max)
-            .await
+        recovery::force_sole_voter(group, group_log, member, expected_last_index, MAX_APPEND_BYTES).await
     }
 
     /// Stops a group and permanently deletes the replica's log and snapshot. The replica id must never be used again.

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::append_sizer::{self, AppendSizer};
 use crate::group::DiskFullReplicas;
 use crate::lagging_replicas::OutgoingSnapshots;
+use crate::options::MAX_APPEND_BYTES;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
 use crate::snapshot_store::RaftSnapshotFile;
@@ -63,7 +64,7 @@ impl ReplicaLinkFactory {
             metrics: self.metrics.clone(),
             disk_full_replicas: self.disk_full_replicas.clone(),
             outgoing_snapshots: self.outgoing_snapshots.clone(),
-            append_sizer: AppendSizer::new(self.options.append_bytes_max),
+            append_sizer: AppendSizer::new(MAX_APPEND_BYTES),
             leases: Arc::clone(&self.leases),
         }
     }

@@ -7,6 +7,16 @@ use crate::GroupError;
 /// The upper bound of `payload_bytes_max`. The journal's limit is 16 MiB per record, which must also hold the entry's
 /// header.
 const MAX_PAYLOAD_BYTES: usize = 15 << 20;
+/// The maximum number of entries in an append message.
+pub(crate) const MAX_APPEND_ENTRIES: u64 = 1_024;
+/// The maximum size of the entries in an append message or a log read. A single larger entry is still allowed.
+pub(crate) const MAX_APPEND_BYTES: u64 = 2 << 20;
+/// The maximum number of commands in one call of `StateMachine::apply`.
+pub(crate) const MAX_APPLY_COMMANDS: usize = 1_024;
+/// The payload size at which a batch for `StateMachine::apply` takes no more commands.
+pub(crate) const MAX_APPLY_BYTES: usize = 8 << 20;
+/// The timeout for sending and installing a snapshot, in addition to the time that its bytes take on a slow link.
+pub(crate) const SNAPSHOT_TIMEOUT_MS: u64 = 600_000;
 
 /// The settings of all Raft groups in a process. The defaults suit small, shared machines; see also
 /// [`RaftOptions::fast`].
@@ -24,8 +34,6 @@ pub struct RaftOptions {
     /// The time after a quorum acknowledgement during which a leader serves reads locally. A new leader waits this long
     /// before responding, unless the leadership was transferred, so all members must use the same value.
     pub read_lease_ms: u64,
-    /// The timeout for sending and installing a snapshot, in addition to the time that its bytes take on a slow link.
-    pub snapshot_timeout_ms: u64,
     /// A snapshot is built once this many entries have been applied since the last one.
     pub snapshot_entries: u64,
     /// A snapshot is also built once this many payload bytes have been applied since the last one. If the last
@@ -53,14 +61,6 @@ pub struct RaftOptions {
     pub proposals_in_flight_max: usize,
     /// The maximum total size of a group's unfinished proposals.
     pub proposal_bytes_in_flight_max: usize,
-    /// The maximum number of entries in an append message.
-    pub append_entries_max: u64,
-    /// The maximum size of the entries in an append message or a log read. A single larger entry is still allowed.
-    pub append_bytes_max: u64,
-    /// The maximum number of commands in one call of `StateMachine::apply`.
-    pub apply_batch_max: usize,
-    /// The payload size at which a batch for `StateMachine::apply` takes no more commands.
-    pub apply_bytes_max: usize,
 }
 
 impl Default for RaftOptions {
@@ -70,7 +70,6 @@ impl Default for RaftOptions {
             election_timeout_min_ms: 750,
             election_timeout_max_ms: 1_500,
             read_lease_ms: 300,
-            snapshot_timeout_ms: 600_000,
             snapshot_entries: 20_000,
             snapshot_bytes: 64 << 20,
             purge_margin_entries: 10_000,
@@ -83,10 +82,6 @@ impl Default for RaftOptions {
             payload_bytes_max: 4 << 20,
             proposals_in_flight_max: 4_096,
             proposal_bytes_in_flight_max: 32 << 20,
-            append_entries_max: 1_024,
-            append_bytes_max: 2 << 20,
-            apply_batch_max: 1_024,
-            apply_bytes_max: 8 << 20,
         }
     }
 }
@@ -129,16 +124,11 @@ impl RaftOptions {
             );
         }
         let must_be_positive = [
-            self.snapshot_timeout_ms,
             self.snapshot_entries,
             self.snapshot_bytes,
             self.compaction_interval_ms,
             self.snapshots_in_flight_max as u64,
             self.proposals_in_flight_max as u64,
-            self.append_entries_max,
-            self.append_bytes_max,
-            self.apply_batch_max as u64,
-            self.apply_bytes_max as u64,
         ];
         if must_be_positive.contains(&0) {
             return invalid(
@@ -164,7 +154,7 @@ mod tests {
             RaftOptions { read_lease_ms: 200, ..RaftOptions::default() },
             RaftOptions { chunk_bytes: 0, ..RaftOptions::default() },
             RaftOptions { payload_bytes_max: 33 << 20, ..RaftOptions::default() },
-            RaftOptions { apply_batch_max: 0, ..RaftOptions::default() },
+            RaftOptions { snapshot_entries: 0, ..RaftOptions::default() },
         ];
         for options in invalid_options {
             assert!(options.validate().is_err(), "{options:?}");

@@ -18,6 +18,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 use crate::log_store::{JournalLogStore, SyncedIndexWatch};
+use crate::options::{MAX_APPLY_BYTES, MAX_APPLY_COMMANDS};
 use crate::raft_metrics::RaftMetrics;
 use crate::snapshot_store::{RaftSnapshotFile, RaftSnapshotStore};
 use crate::type_config::{
@@ -186,8 +187,8 @@ impl ApplyBatch {
         self.last_log_id = Some(id);
     }
 
-    fn is_full(&self, options: &RaftOptions) -> bool {
-        self.commands.len() >= options.apply_batch_max || self.payload_bytes >= options.apply_bytes_max
+    fn is_full(&self) -> bool {
+        self.commands.len() >= MAX_APPLY_COMMANDS || self.payload_bytes >= MAX_APPLY_BYTES
     }
 }
 
@@ -207,7 +208,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             batch.push(entry, responder);
-            if batch.is_full(&self.options) {
+            if batch.is_full() {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
             }
         }

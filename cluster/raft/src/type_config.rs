@@ -9,6 +9,7 @@ use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use crate::options::{MAX_APPEND_ENTRIES, SNAPSHOT_TIMEOUT_MS};
 use crate::snapshot_store::RaftSnapshotFile;
 use crate::state_machine_adapter::StateMachineAdapter;
 use crate::{GroupError, RaftMember, RaftOptions};
@@ -142,8 +143,8 @@ pub(crate) fn openraft_config(group: u64, options: &RaftOptions) -> Result<Arc<C
         heartbeat_min_interval: Some(if can_skip_heartbeats { options.heartbeat_interval_ms } else { 0 }),
         election_timeout_min: options.election_timeout_min_ms,
         election_timeout_max: options.election_timeout_max_ms,
-        install_snapshot_timeout: options.snapshot_timeout_ms,
-        max_payload_entries: options.append_entries_max,
+        install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
+        max_payload_entries: MAX_APPEND_ENTRIES,
         // Send a snapshot only if the follower needs purged entries, however far it lags.
         replication_lag_threshold: u64::MAX,
         snapshot_policy: SnapshotPolicy::Never,

@@ -35,9 +35,6 @@ pub struct GatewaySettings {
     pub exports_max: usize,
     /// The delay that a rejected client is asked to wait before retrying.
     pub retry_after_ms: u32,
-    /// Maximum number of consecutive calls, without a pause, that a request makes to find a shard's leader. The count
-    /// restarts after each backoff.
-    pub leader_attempts_max: u32,
     /// Delay after which a slow read is also sent to another replica. Such hedges are limited to 5 % of all calls.
     pub hedge_after_ms: u64,
     /// Delay after which a read is hedged regardless of that limit, and the slow node is marked as suspect.
@@ -105,7 +102,6 @@ impl Default for GatewaySettings {
             writes_in_flight_max: 256,
             exports_max: 4,
             retry_after_ms: 100,
-            leader_attempts_max: 64,
             hedge_after_ms: 50,
             force_hedge_after_ms: 300,
             suspect_ms: 2_000,

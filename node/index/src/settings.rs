@@ -50,28 +50,15 @@ pub struct HnswSettings {
     pub ef_search: u32,
     /// The minimum recall@10 that a new index must reach on sample queries, from 0 to 1.
     pub recall_floor: f64,
-    /// Number of sample queries used to measure recall, 1..=10,000.
-    pub recall_probes: u32,
     /// Searches for more than this many items use the exact engine. HNSW's measured recall@100 is 0.6 to 0.87 where its
     /// recall@10 is 0.95 to 0.99.
     pub k_max: usize,
-    /// Searches that allow less than this percentage of the rows use the exact engine. HNSW also traverses the excluded
-    /// rows, and its recall falls to between 0.2 and 0.5 when 1 % are allowed.
-    pub allowed_percent_min: u32,
 }
 
 impl Default for HnswSettings {
     /// Returns a starting point for shards with more than a million rows.
     fn default() -> Self {
-        Self {
-            m: 32,
-            ef_construction: 100,
-            ef_search: 256,
-            recall_floor: 0.9,
-            recall_probes: 100,
-            k_max: 20,
-            allowed_percent_min: 20,
-        }
+        Self { m: 32, ef_construction: 100, ef_search: 256, recall_floor: 0.9, k_max: 20 }
     }
 }
 
@@ -83,8 +70,6 @@ impl HnswSettings {
             ("hnsw.ef_construction", f64::from(self.ef_construction), 8.0, 4096.0, "8..=4096"),
             ("hnsw.ef_search", f64::from(self.ef_search), 8.0, 4096.0, "8..=4096"),
             ("hnsw.recall_floor", self.recall_floor, 0.0, 1.0, "0..=1"),
-            ("hnsw.recall_probes", f64::from(self.recall_probes), 1.0, 10_000.0, "1..=10000"),
-            ("hnsw.allowed_percent_min", f64::from(self.allowed_percent_min), 0.0, 100.0, "0..=100"),
         ];
         for (name, value, min, max, range) in checks {
             if !(min..=max).contains(&value) {

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// Interval at which item shards refresh their popularity counts from the user shards.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a user shard's response. A count that takes longer is picked up in the next round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between rounds while a local replica has no counts yet, and so cannot serve popular items.
@@ -57,8 +59,6 @@ pub(crate) struct PopularityRefresher {
 
     /// The clock for the decay of old likes and for the availability windows of items.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Time between rounds.
-    pub(crate) interval: Duration,
     /// Set while a restored version is loading, once the counts include the restored events.
     pub(crate) has_restored_counts: Arc<AtomicBool>,
 }
@@ -75,7 +75,7 @@ impl PopularityRefresher {
                 self.has_restored_counts.store(rounds_after_restore >= ROUNDS_AFTER_RESTORE, Ordering::Relaxed);
             }
             tokio::select! {
-                () = tokio::time::sleep(self.interval) => {}
+                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
                 () = self.wait_for_replica_without_counts() => {}
                 () = supervisor.cancelled() => {}
             }

@@ -24,6 +24,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// Interval between heartbeats to the coordinators.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between rounds over the coordinators.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for one attempt at one coordinator.
@@ -371,7 +373,6 @@ pub struct StagedModels {
 pub(crate) struct HeartbeatSender {
     pub(crate) node: NodeId,
     pub(crate) build: BuildInfo,
-    pub(crate) interval: Duration,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) recent_alerts: RecentAlerts,
@@ -397,7 +398,7 @@ impl HeartbeatSender {
                 self.report_event_counts().await;
             }
             tokio::select! {
-                () = tokio::time::sleep(self.interval) => {}
+                () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
                 changed = staged.changed() => if changed.is_err() { return Ok(()) },
                 changed = trigger.changed() => if changed.is_err() { return Ok(()) },
             }

@@ -46,6 +46,8 @@ pub(crate) enum RetryPolicy {
 
 /// The first backoff after all replicas have been tried without success. It doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+/// The most calls that a request makes to find a shard's leader between two backoffs.
+const MAX_LEADER_ATTEMPTS: u32 = 64;
 /// The longest backoff. An election takes about a second, so this polls about five times during one.
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// While another request is searching for the leader, a request waits this long for that result before trying again
@@ -175,7 +177,7 @@ impl ShardRouter {
         let mut lookup_permit = None;
         let mut discovery_count = self.leaders.leader_discovery_count(shard);
         let mut attempts = 0;
-        while attempts < self.settings.leader_attempts_max && !deadline.has_passed() {
+        while attempts < MAX_LEADER_ATTEMPTS && !deadline.has_passed() {
             attempts += 1;
             if self.cluster_metadata.borrow().collection.retired_shards.contains_key(&shard) {
                 return Err(Error::shard_retired(shard));

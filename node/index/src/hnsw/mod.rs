@@ -21,6 +21,13 @@ use crate::top_k::{SearchHit, TopK};
 /// The k of the recall self-test.
 const RECALL_K: usize = 10;
 
+/// The number of sample queries of the recall self-test.
+const RECALL_PROBES: usize = 100;
+
+/// Searches that allow less than this percentage of the rows use the exact engine. HNSW also traverses the excluded
+/// rows, and its recall falls to between 0.2 and 0.5 when 1 % are allowed.
+const MIN_ALLOWED_PERCENT: u64 = 20;
+
 /// How many candidates beyond k are requested. faiss sums in a different order, so near-ties at rank k may swap.
 const SPARE_CANDIDATES: usize = 8;
 
@@ -70,7 +77,7 @@ impl HnswSegment {
         let allowed = Bitmap::all(self.len());
         let mut correct_count = 0usize;
         let mut expected_count = 0usize;
-        for query in history_queries(&self.exact, self.settings.recall_probes as usize) {
+        for query in history_queries(&self.exact, RECALL_PROBES) {
             let exact_hits = self.exact.search(&query, RECALL_K, &allowed)?;
             let Some(worst) = exact_hits.last() else { continue };
             let found = self.search_graph(&query, RECALL_K, &allowed)?;
@@ -92,7 +99,7 @@ impl HnswSegment {
     }
 
     fn should_use_graph(&self, k: usize, allowed_count: usize) -> bool {
-        let min_allowed_times_100 = u64::from(self.settings.allowed_percent_min) * self.len() as u64;
+        let min_allowed_times_100 = MIN_ALLOWED_PERCENT * self.len() as u64;
         (1..=self.settings.k_max).contains(&k)
             && k < allowed_count
             && allowed_count as u64 * 100 >= min_allowed_times_100
@@ -171,7 +178,7 @@ mod tests {
     #[test]
     fn hnsw_conforms() {
         // The minimum recall is disabled, because the suite includes identical rows, on which no graph has good recall.
-        let settings = HnswSettings { recall_floor: 0.0, recall_probes: 10, ..HnswSettings::default() };
+        let settings = HnswSettings { recall_floor: 0.0, ..HnswSettings::default() };
         conformance::check(&|dim, rows| {
             let hnsw = HnswSegment::build(&settings, ExactSegment::build(dim, rows)?).map_err(|(_, error)| error)?;
             Ok(Box::new(hnsw))

@@ -1,6 +1,8 @@
-//! Checks the repository's structure: dependencies between crates, the use of third-party crates, and head comments.
+//! Checks the repository's structure: dependencies between crates and folders, third-party crates, and head comments.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod folders;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};

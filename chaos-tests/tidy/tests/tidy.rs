@@ -288,6 +288,51 @@ fn no_test_is_hidden_in_a_binary_that_is_not_tested() {
     assert!(hidden.is_empty(), "remove `test = false` from the binaries of {hidden:#?}");
 }
 
+/// Libraries save build time with `test = false` and `doctest = false`. A test added to one would never run.
+#[test]
+fn no_test_or_doctest_is_hidden_in_a_library_that_does_not_run_them() {
+    let metadata = metadata();
+    let sources = sources();
+    let mut hidden = Vec::new();
+    let targets = metadata.workspace_packages().into_iter().flat_map(|package| &package.targets);
+    for library in targets.filter(|target| target.is_lib()) {
+        let dir = library.src_path.as_std_path().parent().unwrap();
+        for path in sources.iter().filter(|path| path.starts_with(dir) && !path.starts_with(dir.join("bin"))) {
+            let text = std::fs::read_to_string(path).unwrap();
+            if !library.test && has_test(&text) {
+                hidden.push(format!("{}: move its tests to tests/it", path.display()));
+            }
+            if !library.doctest && has_doctest(&text) {
+                hidden.push(format!("{}: remove `doctest = false` from its crate", path.display()));
+            }
+        }
+    }
+    assert!(hidden.is_empty(), "{hidden:#?}");
+}
+
+fn has_test(source: &str) -> bool {
+    let attributes = ["#[test]", "#[tokio::test", "#[cfg(test)]"];
+    source.lines().any(|line| attributes.iter().any(|attribute| line.trim_start().starts_with(attribute)))
+}
+
+/// Returns true if a doc comment has a fenced block that rustdoc would compile.
+fn has_doctest(source: &str) -> bool {
+    let lines = source.lines().map(str::trim_start);
+    let doc_lines = lines.filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    let mut opening_fences = doc_lines.filter_map(|line| line.trim().strip_prefix("```")).step_by(2);
+    let rust_tags = ["", "rust", "no_run", "should_panic", "compile_fail"];
+    opening_fences.any(|tags| tags.split(',').any(|tag| rust_tags.contains(&tag.trim())))
+}
+
+#[test]
+fn tests_and_doctests_are_recognized() {
+    assert!(has_test("    #[tokio::test(start_paused = true)]\n    async fn f() {}"));
+    assert!(!has_test("/// Call it from a `#[test]`."));
+    assert!(has_doctest("//! ```text\n//! ```\n    /// ```\n    /// f();\n    /// ```"));
+    assert!(has_doctest("/// ```no_run\n/// f();\n/// ```"));
+    assert!(!has_doctest("//! ```toml\n//! a = 1\n//! ```"));
+}
+
 #[test]
 fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
     let allowed = ["node/index/src/hnsw/", "node/index/src/exact/", "node/model/src/kernel/"];

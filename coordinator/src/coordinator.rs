@@ -24,6 +24,7 @@ use docent_runtime::{BackgroundRuntime, BlockingExecutor, LimitedListener, OnExi
 use docent_security::api_key::authorize_metrics;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -66,7 +67,17 @@ impl Coordinator {
     /// # Errors
     /// Fails if the settings, secret or data directory are invalid, the port is in use, or storage cannot be read. The
     /// error names the setting or path.
-    pub async fn start(
+    pub fn start(
+        settings: CoordinatorSettings,
+        platform: Platform,
+        supervisor: Supervisor,
+        metrics: Option<MetricsExporter>,
+    ) -> BoxFuture<'static, Result<Coordinator>> {
+        // An unboxed future would be compiled again in each crate that awaits it.
+        Box::pin(Self::open_and_serve(settings, platform, supervisor, metrics))
+    }
+
+    async fn open_and_serve(
         settings: CoordinatorSettings,
         platform: Platform,
         supervisor: Supervisor,
@@ -106,24 +117,30 @@ impl Coordinator {
     ///
     /// # Errors
     /// `Conflict` if this coordinator has no log, or if enough of the others are running to form a majority.
-    pub async fn recover(settings: CoordinatorSettings, platform: Platform, supervisor: Supervisor) -> Result<u64> {
-        settings.validate()?;
-        let issuer = CertificateIssuer::load(&settings, &platform)?;
-        let (storage, multi_raft, peers) =
-            Coordinator::open_storage_and_raft(&settings, &issuer, &platform, &supervisor).await?;
-        let Some(last_index) = last_metadata_log_index(&multi_raft) else {
-            let dir = settings.data_dir.display();
-            let message = format!("{dir} has no cluster metadata: recover from a coordinator that still has it");
-            return Err(Error::new(ErrorKind::Conflict, message));
-        };
-        peers.check_majority_is_lost(storage.replica_id).await?;
+    pub fn recover(
+        settings: CoordinatorSettings,
+        platform: Platform,
+        supervisor: Supervisor,
+    ) -> BoxFuture<'static, Result<u64>> {
+        Box::pin(async move {
+            settings.validate()?;
+            let issuer = CertificateIssuer::load(&settings, &platform)?;
+            let (storage, multi_raft, peers) =
+                Coordinator::open_storage_and_raft(&settings, &issuer, &platform, &supervisor).await?;
+            let Some(last_index) = last_metadata_log_index(&multi_raft) else {
+                let dir = settings.data_dir.display();
+                let message = format!("{dir} has no cluster metadata: recover from a coordinator that still has it");
+                return Err(Error::new(ErrorKind::Conflict, message));
+            };
+            peers.check_majority_is_lost(storage.replica_id).await?;
 
-        let local_member = peers
-            .raft_member(settings.node_id(), storage.replica_id)
-            .ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
-        let result = multi_raft.force_sole_voter(METADATA_GROUP, &local_member, last_index).await;
-        storage.journal.close();
-        result.map_err(|error| internal_error("make this coordinator the only one", error))
+            let local_member = peers
+                .raft_member(settings.node_id(), storage.replica_id)
+                .ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
+            let result = multi_raft.force_sole_voter(METADATA_GROUP, &local_member, last_index).await;
+            storage.journal.close();
+            result.map_err(|error| internal_error("make this coordinator the only one", error))
+        })
     }
 
     /// Opens the data directory and starts Raft, without opening the metadata group yet.
@@ -322,23 +339,25 @@ impl Coordinator {
     /// replay.
     ///
     /// Returns false if a task did not stop within `timeout`. No data is lost in that case.
-    pub async fn shutdown(self, timeout: Duration) -> bool {
-        self.transfer_leadership().await;
-        // Close the group first: its last writes may need the journal's task.
-        let is_raft_closed = tokio::time::timeout(timeout, self.multi_raft.shutdown()).await.is_ok();
-        let is_orderly = self.supervisor.shutdown(timeout).await && is_raft_closed;
+    pub fn shutdown(self, timeout: Duration) -> BoxFuture<'static, bool> {
+        Box::pin(async move {
+            self.transfer_leadership().await;
+            // Close the group first: its last writes may need the journal's task.
+            let is_raft_closed = tokio::time::timeout(timeout, self.multi_raft.shutdown()).await.is_ok();
+            let is_orderly = self.supervisor.shutdown(timeout).await && is_raft_closed;
 
-        let state_machine = self.state_machine;
-        let journal = self.journal;
-        let dir = self._dir;
-        let closed = self.threads.run_blocking(move || {
+            let state_machine = self.state_machine;
+            let journal = self.journal;
+            let dir = self._dir;
+            let closed = self.threads.run_blocking(move || {
             if let Err(error) = state_machine.flush() {
                 tracing::warn!(%error, "could not write the cluster metadata file; the next start replays the journal");
             }
             journal.close();
             drop(dir);
         });
-        is_orderly && closed.await.is_ok()
+            is_orderly && closed.await.is_ok()
+        })
     }
 
     /// Transfers leadership to the most up-to-date voter, if possible, so that the others need not wait for an

@@ -72,6 +72,7 @@ use docent_train::algorithm::TrainableAlgorithms;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::training::AlgorithmRegistry;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result};
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -177,7 +178,18 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the settings are invalid, a port is in use, the data directory is unusable, or the node is rejected.
-    pub async fn start(
+    pub fn start(
+        settings: NodeSettings,
+        platform: Platform,
+        supervisor: Supervisor,
+        metrics: Option<MetricsExporter>,
+        console_files: ConsoleFiles,
+    ) -> BoxFuture<'static, Result<Node>> {
+        // An unboxed future would be compiled again in each crate that awaits it.
+        Box::pin(Self::join_and_serve(settings, platform, supervisor, metrics, console_files))
+    }
+
+    async fn join_and_serve(
         settings: NodeSettings,
         platform: Platform,
         supervisor: Supervisor,
@@ -299,26 +311,28 @@ impl Node {
     /// flushes the store.
     ///
     /// Returns false if a step failed or timed out. No acknowledged write is lost either way.
-    pub async fn shutdown(self) -> bool {
-        self.gateway.drain();
-        self.reserve.close();
-        let step_timeout = Duration::from_millis(self.settings.shutdown_timeout_ms) / 3;
-        // Transfer leaderships while still serving. Otherwise each led shard would be leaderless until an election.
-        transfer_all_leaderships(&self.replicas, step_timeout).await;
-        // Close the groups before the tasks. Requests still in flight here then complete through other nodes.
-        let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
-        let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
+    pub fn shutdown(self) -> BoxFuture<'static, bool> {
+        Box::pin(async move {
+            self.gateway.drain();
+            self.reserve.close();
+            let step_timeout = Duration::from_millis(self.settings.shutdown_timeout_ms) / 3;
+            // Transfer leaderships while still serving. Otherwise each led shard would be leaderless until an election.
+            transfer_all_leaderships(&self.replicas, step_timeout).await;
+            // Close the groups before the tasks. Requests still in flight here then complete through other nodes.
+            let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
+            let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
 
-        // The requests that were in flight have added their records after the writer's task was cancelled.
-        if let Err(error) = self.audit_writer.flush().await {
-            tracing::warn!(%error, "the last records of the audit log were not written");
-        }
-        let flush_result = self.store.flush();
-        if let Err(error) = &flush_result {
-            tracing::warn!(%error, "state was not flushed; it is rebuilt from the journal");
-        }
-        self.journal.close();
-        are_tasks_finished && are_groups_closed && flush_result.is_ok()
+            // The requests that were in flight have added their records after the writer's task was cancelled.
+            if let Err(error) = self.audit_writer.flush().await {
+                tracing::warn!(%error, "the last records of the audit log were not written");
+            }
+            let flush_result = self.store.flush();
+            if let Err(error) = &flush_result {
+                tracing::warn!(%error, "state was not flushed; it is rebuilt from the journal");
+            }
+            self.journal.close();
+            are_tasks_finished && are_groups_closed && flush_result.is_ok()
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use docent_journal::{GroupLog, Journal};
 use docent_runtime::disk::DiskSpaceLevel;
+use futures::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
 use openraft::raft::ClientWriteResult;
@@ -259,14 +260,16 @@ impl RaftGroup {
     ///
     /// # Errors
     /// Returns [`GroupError::Membership`] if this replica is not among `members`, or [`GroupError::Fatal`].
-    pub async fn initialize(&self, members: Vec<RaftMember>) -> Result<(), GroupError> {
-        let members: BTreeMap<u64, ReplicaAddress> =
-            members.iter().map(|member| (member.replica, ReplicaAddress::from_member(member))).collect();
-        match self.raft().initialize(members).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => Err(self.membership_error(&error)),
-            Err(RaftError::Fatal(error)) => Err(self.fatal_error(&error)),
-        }
+    pub fn initialize(&self, members: Vec<RaftMember>) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            let members: BTreeMap<u64, ReplicaAddress> =
+                members.iter().map(|member| (member.replica, ReplicaAddress::from_member(member))).collect();
+            match self.raft().initialize(members).await {
+                Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+                Err(RaftError::APIError(InitializeError::NotInMembers(error))) => Err(self.membership_error(&error)),
+                Err(RaftError::Fatal(error)) => Err(self.fatal_error(&error)),
+            }
+        })
     }
 
     /// Proposes a command and waits until it has been committed and applied on this replica. Just after an election, it
@@ -275,16 +278,18 @@ impl RaftGroup {
     /// # Errors
     /// See [`ProposeError`]. After some errors the outcome is unknown. A proposal counts against the in-flight limits
     /// until openraft has finished with it, even if the caller has stopped waiting.
-    pub async fn propose(&self, payload: Bytes, timeout: Duration) -> Result<CommittedProposal, ProposeError> {
-        let started = Instant::now();
-        let result = self.propose_until(payload, started + timeout).await;
-        let outcome = match &result {
-            Ok(_) => &self.inner.metrics.proposals_committed,
-            Err(error) if error.is_outcome_unknown() => &self.inner.metrics.proposals_unknown,
-            Err(_) => &self.inner.metrics.proposals_rejected,
-        };
-        self.inner.metrics.record_proposal(outcome, started.elapsed());
-        result
+    pub fn propose(&self, payload: Bytes, timeout: Duration) -> BoxFuture<'_, Result<CommittedProposal, ProposeError>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let result = self.propose_until(payload, started + timeout).await;
+            let outcome = match &result {
+                Ok(_) => &self.inner.metrics.proposals_committed,
+                Err(error) if error.is_outcome_unknown() => &self.inner.metrics.proposals_unknown,
+                Err(_) => &self.inner.metrics.proposals_rejected,
+            };
+            self.inner.metrics.record_proposal(outcome, started.elapsed());
+            result
+        })
     }
 
     async fn propose_until(&self, payload: Bytes, deadline: Instant) -> Result<CommittedProposal, ProposeError> {
@@ -447,40 +452,42 @@ impl RaftGroup {
 
     /// Commits a membership change, retrying while the leader's lease is expired. If `retain` is true, removed voters
     /// stay as learners.
-    async fn change_membership(
+    fn change_membership(
         &self,
         change: ChangeMembers<u64, ReplicaAddress>,
         retain: bool,
         operation: &'static str,
         timeout: Duration,
-    ) -> Result<(), GroupError> {
-        let group = self.id();
-        let deadline = Instant::now() + timeout;
-        let mut backoff = MIN_LEASE_RETRY_BACKOFF;
-        loop {
-            let changed = timeout_at(deadline, self.raft().change_membership(change.clone(), retain)).await;
-            let error = match changed {
-                Err(_) => return Err(GroupError::TimedOut { group, operation }),
-                Ok(Ok(_)) => return Ok(()),
-                Ok(Err(RaftError::Fatal(error))) => return Err(self.fatal_error(&error)),
-                Ok(Err(RaftError::APIError(error))) => error,
-            };
-            match error {
-                ClientWriteError::ForwardToLeader(forward) if forward.reason == ForwardReason::LeaseExpired => {
-                    if Instant::now() + backoff >= deadline {
-                        return Err(GroupError::NotLeader { group, hint: None });
+    ) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            let group = self.id();
+            let deadline = Instant::now() + timeout;
+            let mut backoff = MIN_LEASE_RETRY_BACKOFF;
+            loop {
+                let changed = timeout_at(deadline, self.raft().change_membership(change.clone(), retain)).await;
+                let error = match changed {
+                    Err(_) => return Err(GroupError::TimedOut { group, operation }),
+                    Ok(Ok(_)) => return Ok(()),
+                    Ok(Err(RaftError::Fatal(error))) => return Err(self.fatal_error(&error)),
+                    Ok(Err(RaftError::APIError(error))) => error,
+                };
+                match error {
+                    ClientWriteError::ForwardToLeader(forward) if forward.reason == ForwardReason::LeaseExpired => {
+                        if Instant::now() + backoff >= deadline {
+                            return Err(GroupError::NotLeader { group, hint: None });
+                        }
+                        tokio::time::sleep(backoff).await;
+                        backoff = (backoff * 2).min(MAX_LEASE_RETRY_BACKOFF);
                     }
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(MAX_LEASE_RETRY_BACKOFF);
+                    ClientWriteError::ForwardToLeader(forward) => {
+                        return Err(GroupError::NotLeader { group, hint: leader_hint(forward) });
+                    }
+                    ClientWriteError::LogEntryDiscarded(_) => return Err(GroupError::TimedOut { group, operation }),
+                    ClientWriteError::ChangeMembershipError(error) => return Err(self.membership_error(&error)),
+                    ClientWriteError::PreconditionFailed(error) => return Err(self.membership_error(&error)),
                 }
-                ClientWriteError::ForwardToLeader(forward) => {
-                    return Err(GroupError::NotLeader { group, hint: leader_hint(forward) });
-                }
-                ClientWriteError::LogEntryDiscarded(_) => return Err(GroupError::TimedOut { group, operation }),
-                ClientWriteError::ChangeMembershipError(error) => return Err(self.membership_error(&error)),
-                ClientWriteError::PreconditionFailed(error) => return Err(self.membership_error(&error)),
             }
-        }
+        })
     }
 
     /// Transfers the leadership to the voter `target` and waits until it is the leader. The transfer starts once
@@ -490,48 +497,50 @@ impl RaftGroup {
     /// Returns [`GroupError::NotLeader`] if this replica is not the leader, [`GroupError::Membership`] if `target` is
     /// not a voter or has a full disk, or [`GroupError::Fatal`]. After [`GroupError::TimedOut`], any voter may be the
     /// next leader.
-    pub async fn transfer_leadership(&self, target: u64, timeout: Duration) -> Result<(), GroupError> {
-        let deadline = Instant::now() + timeout;
-        let mut status_watch = self.watch_status();
-        let status = self
-            .wait_for_status(&mut status_watch, deadline, "bring the new leader up to date", |status| {
-                !status.is_leader() || is_nearly_caught_up(status, target) || target == self.replica_id()
+    pub fn transfer_leadership(&self, target: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + timeout;
+            let mut status_watch = self.watch_status();
+            let status = self
+                .wait_for_status(&mut status_watch, deadline, "bring the new leader up to date", |status| {
+                    !status.is_leader() || is_nearly_caught_up(status, target) || target == self.replica_id()
+                })
+                .await?;
+
+            if is_led_by(&status, target) {
+                return Ok(());
+            }
+            if !status.is_leader() {
+                return Err(GroupError::NotLeader { group: self.id(), hint: status.leader });
+            }
+            if !status.members.iter().any(|member| member.is_voter && member.member.replica == target) {
+                return Err(self.membership_error(&format!("replica {target} is not a voter")));
+            }
+            if !self.has_free_space(target) {
+                return Err(self.membership_error(&format!("the disk of replica {target} is full")));
+            }
+
+            // After a transfer the new leader does not wait for any read lease to expire, so the leases of all earlier
+            // leaders must have expired before the transfer starts.
+            if let Some(lease_end) = self.leases().earliest_serving_time(Instant::now(), status.term) {
+                if lease_end >= deadline {
+                    return Err(GroupError::TimedOut {
+                        group: self.id(),
+                        operation: "wait out the previous leader's read lease",
+                    });
+                }
+                tokio::time::sleep_until(lease_end).await; // Only time can end a lease.
+            }
+
+            // This stops lease reads on this replica before any other can become the leader.
+            self.inner.last_transfer_term.fetch_max(status.term, Ordering::AcqRel);
+            self.raft().trigger().transfer_leader(target).await.map_err(|error| self.fatal_error(&error))?;
+            self.wait_for_status(&mut status_watch, deadline, "transfer its leadership", |status| {
+                is_led_by(status, target)
             })
             .await?;
-
-        if is_led_by(&status, target) {
-            return Ok(());
-        }
-        if !status.is_leader() {
-            return Err(GroupError::NotLeader { group: self.id(), hint: status.leader });
-        }
-        if !status.members.iter().any(|member| member.is_voter && member.member.replica == target) {
-            return Err(self.membership_error(&format!("replica {target} is not a voter")));
-        }
-        if !self.has_free_space(target) {
-            return Err(self.membership_error(&format!("the disk of replica {target} is full")));
-        }
-
-        // After a transfer the new leader does not wait for any read lease to expire, so the leases of all earlier
-        // leaders must have expired before the transfer starts.
-        if let Some(lease_end) = self.leases().earliest_serving_time(Instant::now(), status.term) {
-            if lease_end >= deadline {
-                return Err(GroupError::TimedOut {
-                    group: self.id(),
-                    operation: "wait out the previous leader's read lease",
-                });
-            }
-            tokio::time::sleep_until(lease_end).await; // Only time can end a lease.
-        }
-
-        // This stops lease reads on this replica before any other can become the leader.
-        self.inner.last_transfer_term.fetch_max(status.term, Ordering::AcqRel);
-        self.raft().trigger().transfer_leader(target).await.map_err(|error| self.fatal_error(&error))?;
-        self.wait_for_status(&mut status_watch, deadline, "transfer its leadership", |status| {
-            is_led_by(status, target)
+            Ok(())
         })
-        .await?;
-        Ok(())
     }
 
     /// Waits for a status that satisfies `condition` and returns it. Fails at the deadline or if the group stops.
@@ -562,10 +571,12 @@ impl RaftGroup {
     /// # Errors
     /// Returns [`GroupError::Storage`] or [`GroupError::StateMachine`], after which the group keeps running, or
     /// [`GroupError::Fatal`].
-    pub async fn snapshot_now(&self) -> Result<Option<u64>, GroupError> {
-        let index = self.inner.compactor.build_snapshot().await?;
-        self.inner.compactor.purge().await?;
-        Ok(index)
+    pub fn snapshot_now(&self) -> BoxFuture<'_, Result<Option<u64>, GroupError>> {
+        Box::pin(async move {
+            let index = self.inner.compactor.build_snapshot().await?;
+            self.inner.compactor.purge().await?;
+            Ok(index)
+        })
     }
 
     /// Replaces the snapshot with one of the current state, and removes all applied entries from the log. A replica
@@ -573,16 +584,16 @@ impl RaftGroup {
     ///
     /// # Errors
     /// The same as for [`RaftGroup::snapshot_now`], or [`GroupError::TimedOut`].
-    pub async fn truncate_applied_log(&self) -> Result<(), GroupError> {
-        self.inner.compactor.purge_all_applied().await
+    pub fn truncate_applied_log(&self) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(self.inner.compactor.purge_all_applied())
     }
 
     /// Starts an election with a pre-vote, without waiting for the election timeout.
     ///
     /// # Errors
     /// Returns [`GroupError::Fatal`] if the group has stopped.
-    pub async fn campaign(&self) -> Result<(), GroupError> {
-        self.raft().trigger().elect(true).await.map_err(|error| self.fatal_error(&error))
+    pub fn campaign(&self) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move { self.raft().trigger().elect(true).await.map_err(|error| self.fatal_error(&error)) })
     }
 
     pub(crate) fn fatal_error(&self, error: &dyn fmt::Display) -> GroupError {

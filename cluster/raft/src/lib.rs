@@ -21,6 +21,9 @@
 //! | `append_sizer` | the size of replication messages |
 //! | `log_store`, `state_machine_adapter`, `network` | implementations of openraft's storage and network traits |
 //! | `type_config`, `runtime` | openraft's type parameters, configuration and async runtime |
+//!
+//! Most asynchronous methods return boxed futures. The body of an `async fn` is compiled in the crates that await it,
+//! and would take openraft's generic code with it.
 
 mod append_sizer;
 mod compaction;

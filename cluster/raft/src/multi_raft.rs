@@ -11,6 +11,7 @@ use docent_journal::{GroupLog, Journal};
 use docent_runtime::disk::{Disk, DiskReserve};
 use docent_runtime::{BlockingExecutor, OnExit, Platform, Supervisor};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -127,24 +128,26 @@ impl MultiRaft {
     /// Returns [`GroupError::AlreadyOpen`], [`GroupError::WrongReplica`] if the group's log belongs to another replica
     /// id, [`GroupError::Quarantined`], [`GroupError::Malformed`], [`GroupError::Storage`],
     /// [`GroupError::StateMachine`] or [`GroupError::Fatal`].
-    pub async fn open_group(
+    pub fn open_group(
         &self,
         group: u64,
         replica: u64,
         state_machine: Arc<dyn StateMachine>,
-    ) -> Result<RaftGroup, GroupError> {
-        match self.inner.groups.lock().entry(group) {
-            btree_map::Entry::Occupied(_) => return Err(GroupError::AlreadyOpen { group }),
-            btree_map::Entry::Vacant(slot) => {
-                slot.insert(GroupEntry::Opening);
+    ) -> BoxFuture<'_, Result<RaftGroup, GroupError>> {
+        Box::pin(async move {
+            match self.inner.groups.lock().entry(group) {
+                btree_map::Entry::Occupied(_) => return Err(GroupError::AlreadyOpen { group }),
+                btree_map::Entry::Vacant(slot) => {
+                    slot.insert(GroupEntry::Opening);
+                }
             }
-        }
 
-        let mut open_guard = GroupOpenGuard { multi_raft: self, group, is_opened: false };
-        let open_group = self.build_group(group, replica, state_machine).await?;
-        self.inner.groups.lock().insert(group, GroupEntry::Open(open_group.clone()));
-        open_guard.is_opened = true;
-        Ok(open_group.group)
+            let mut open_guard = GroupOpenGuard { multi_raft: self, group, is_opened: false };
+            let open_group = self.build_group(group, replica, state_machine).await?;
+            self.inner.groups.lock().insert(group, GroupEntry::Open(open_group.clone()));
+            open_guard.is_opened = true;
+            Ok(open_group.group)
+        })
     }
 
     /// Opens a replica's storage, starts openraft on it, and spawns the group's background tasks.
@@ -362,29 +365,31 @@ impl MultiRaft {
     ///
     /// # Errors
     /// The same as for [`MultiRaft::handle_message`], and [`GroupError::Storage`].
-    pub async fn handle_snapshot(
+    pub fn handle_snapshot(
         &self,
         group: u64,
         to_replica: u64,
         header: Bytes,
         chunks: BoxStream<'static, Result<Bytes, TransportError>>,
-    ) -> Result<Bytes, GroupError> {
-        let open_group = self.group_for_replica(group, to_replica)?;
-        if disk_space::is_disk_low(&self.inner.disk_reserve) {
-            return Err(GroupError::DiskFull { group });
-        }
-        let header: SnapshotStreamHeader = record::decode("snapshot message", &header)?;
+    ) -> BoxFuture<'_, Result<Bytes, GroupError>> {
+        Box::pin(async move {
+            let open_group = self.group_for_replica(group, to_replica)?;
+            if disk_space::is_disk_low(&self.inner.disk_reserve) {
+                return Err(GroupError::DiskFull { group });
+            }
+            let header: SnapshotStreamHeader = record::decode("snapshot message", &header)?;
 
-        let fatal_error = |message: String| GroupError::Fatal { group, message };
-        let _receive_permit =
-            self.inner.snapshot_receive_permits.acquire().await.map_err(|error| fatal_error(error.to_string()))?;
-        let file = self.receive_snapshot(group, &open_group.snapshots, &header, chunks).await?;
-        let snapshot = RaftSnapshot { meta: header.meta, snapshot: file };
+            let fatal_error = |message: String| GroupError::Fatal { group, message };
+            let _receive_permit =
+                self.inner.snapshot_receive_permits.acquire().await.map_err(|error| fatal_error(error.to_string()))?;
+            let file = self.receive_snapshot(group, &open_group.snapshots, &header, chunks).await?;
+            let snapshot = RaftSnapshot { meta: header.meta, snapshot: file };
 
-        // The leader counts the response as an acknowledgement, so it grants a read lease like any other.
-        open_group.group.leases().grant(Instant::now(), lease_holder(&header.vote));
-        let response = open_group.group.raft().install_full_snapshot(header.vote, snapshot).await;
-        response.map(|response| encode_snapshot_response(&response)).map_err(|error| fatal_error(error.to_string()))
+            // The leader counts the response as an acknowledgement, so it grants a read lease like any other.
+            open_group.group.leases().grant(Instant::now(), lease_holder(&header.vote));
+            let response = open_group.group.raft().install_full_snapshot(header.vote, snapshot).await;
+            response.map(|response| encode_snapshot_response(&response)).map_err(|error| fatal_error(error.to_string()))
+        })
     }
 
     /// Writes an incoming snapshot to a temporary file, and verifies it against its checksum and `header`.
@@ -427,12 +432,14 @@ impl MultiRaft {
     }
 
     /// Stops a group and keeps its data on disk. It does nothing if the group is not open.
-    pub async fn close_group(&self, group: u64) {
-        let Some(open_group) = self.find_open_group(group) else { return };
-        open_group.group.inner().closed.send_replace(true);
-        // This joins openraft's tasks. If one has panicked, that was already reported as fatal.
-        open_group.group.raft().shutdown().await.ok();
-        self.inner.groups.lock().remove(&group);
+    pub fn close_group(&self, group: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(open_group) = self.find_open_group(group) else { return };
+            open_group.group.inner().closed.send_replace(true);
+            // This joins openraft's tasks. If one has panicked, that was already reported as fatal.
+            open_group.group.raft().shutdown().await.ok();
+            self.inner.groups.lock().remove(&group);
+        })
     }
 
     /// Stops a group and returns true if its replica is not a voter in the sense of [`MultiRaft::is_voter`]. Returns
@@ -464,42 +471,49 @@ impl MultiRaft {
     /// # Errors
     /// Returns [`GroupError::Membership`] if the log does not end at `expected_last_index`, or
     /// [`GroupError::WrongReplica`], [`GroupError::Quarantined`] or [`GroupError::Storage`].
-    pub async fn force_sole_voter(
-        &self,
+    pub fn force_sole_voter<'a>(
+        &'a self,
         group: u64,
-        member: &RaftMember,
+        member: &'a RaftMember,
         expected_last_index: u64,
-    ) -> Result<u64, GroupError> {
-        self.close_group(group).await;
-        let group_log = self.inner.journal.group(group);
-        recovery::force_sole_voter(group, group_log, member, expected_last_index, MAX_APPEND_BYTES).await
+    ) -> BoxFuture<'a, Result<u64, GroupError>> {
+        Box::pin(async move {
+            self.close_group(group).await;
+            let group_log = self.inner.journal.group(group);
+            recovery::force_sole_voter(group, group_log, member, expected_last_index, MAX_APPEND_BYTES).await
+        })
     }
 
     /// Stops a group and permanently deletes the replica's log and snapshot. The replica id must never be used again.
     ///
     /// # Errors
     /// Returns [`GroupError::Storage`], after which the call can be retried.
-    pub async fn delete_replica(&self, group: u64, replica: u64) -> Result<(), GroupError> {
-        self.close_group(group).await;
+    pub fn delete_replica(&self, group: u64, replica: u64) -> BoxFuture<'_, Result<(), GroupError>> {
+        Box::pin(async move {
+            self.close_group(group).await;
 
-        // Use the existing store if there is one, so that a build that is still running cannot publish its snapshot.
-        let existing = self.inner.snapshot_stores.lock().remove(&(group, replica)).and_then(|store| store.upgrade());
-        let snapshots = existing.unwrap_or_else(|| {
-            let disk = Arc::clone(&self.inner.disk);
-            Arc::new(RaftSnapshotStore::without_loading(group, replica, disk, self.inner.snapshot_dir.clone()))
-        });
-        let removed = self.inner.executor.run_blocking(move || snapshots.remove()).await;
-        removed.map_err(|error| storage_error(group, error))??;
+            // Use the existing store if there is one, so that a build that is still running cannot publish its snapshot.
+            let existing =
+                self.inner.snapshot_stores.lock().remove(&(group, replica)).and_then(|store| store.upgrade());
+            let snapshots = existing.unwrap_or_else(|| {
+                let disk = Arc::clone(&self.inner.disk);
+                Arc::new(RaftSnapshotStore::without_loading(group, replica, disk, self.inner.snapshot_dir.clone()))
+            });
+            let removed = self.inner.executor.run_blocking(move || snapshots.remove()).await;
+            removed.map_err(|error| storage_error(group, error))??;
 
-        log_store::write_durably(|done| self.inner.journal.remove_group(group, done))
-            .await
-            .map_err(|error| storage_error(group, error))
+            log_store::write_durably(|done| self.inner.journal.remove_group(group, done))
+                .await
+                .map_err(|error| storage_error(group, error))
+        })
     }
 
     /// Stops all groups. The journal stays open, and the caller closes it afterwards.
-    pub async fn shutdown(&self) {
-        let closing = self.open_groups().into_iter().map(|group| async move { self.close_group(group.id()).await });
-        futures::future::join_all(closing).await;
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let closing = self.open_groups().into_iter().map(|group| async move { self.close_group(group.id()).await });
+            futures::future::join_all(closing).await;
+        })
     }
 
     /// Returns the open group, after checking that a message's addressee is the replica on this node.

@@ -8,6 +8,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
 use openraft_rt_tokio::{TokioInstant, TokioRuntime};
@@ -65,6 +66,8 @@ impl AsyncRuntime for AlignedTickRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        // Boxing makes tokio's task code depend only on the output's type.
+        let future: BoxFuture<'static, T::Output> = Box::pin(future);
         TokioRuntime::spawn(future)
     }
 

@@ -1,7 +1,7 @@
 //! Runs the TLS handshake of each connection to the internal port, and routes it to the server for its protocol.
 
 use crate::accepted_connection::AcceptedConnection;
-use crate::http_endpoints::{HttpEndpoints, HttpTransport};
+use crate::http_endpoints::{HttpEndpoints, HttpStream, HttpTransport};
 use docent_runtime::LimitedListener;
 use docent_runtime::listener::EvictableSocket;
 use docent_security::MemberTls;
@@ -10,7 +10,6 @@ use futures::{Stream, StreamExt, future, stream};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 /// The timeout for a client's handshake, and then for an HTTP request.
@@ -49,7 +48,7 @@ impl ConnectionRouter {
         let (kind, stream) = match handshake.map_err(io::Error::from).flatten() {
             Ok(IncomingConnection::Docent(kind, stream)) => (kind, stream),
             Ok(IncomingConnection::Https(stream)) => {
-                self.serve_http(stream, HttpTransport::Tls).await;
+                self.serve_http(Box::new(stream), HttpTransport::Tls).await;
                 return None;
             }
             Ok(IncomingConnection::Plaintext(socket)) => {
@@ -81,7 +80,7 @@ impl ConnectionRouter {
         }
     }
 
-    async fn serve_http(&self, socket: impl AsyncRead + AsyncWrite + Unpin, transport: HttpTransport) {
+    async fn serve_http(&self, socket: Box<dyn HttpStream>, transport: HttpTransport) {
         let Some(endpoints) = &self.http_endpoints else { return };
         let transport = if self.is_loopback_only { HttpTransport::Loopback } else { transport };
         let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, endpoints.serve_request(socket, transport)).await;

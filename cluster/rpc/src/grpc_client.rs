@@ -14,7 +14,7 @@ use docent_proto::transport::Envelope;
 use docent_proto::transport::internal_client::InternalClient;
 use docent_runtime::net::NetworkProvider;
 use docent_runtime::{BackgroundRuntime, Deadline};
-use docent_security::member_tls::{ConnectionKind, ExpectedPeer};
+use docent_security::member_tls::{ConnectionKind, ExpectedPeer, MemberStream};
 use docent_types::admission::CaFingerprint;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind, NodeId, Result};
@@ -135,16 +135,24 @@ impl GrpcPeerClient {
     }
 
     /// Calls the coordinator at an address like [`PeerClient::call`]. A node's settings do not say which one it is.
-    pub async fn call_address(&self, addr: &str, service: ServiceId, body: Bytes, deadline: Deadline) -> Result<Bytes> {
-        let span = call_spans::for_call(&self.inner.identity, service, None);
-        let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline, span.traceparent());
-        let mut client =
-            client(self.channel(addr, ExpectedPeer::AnyCoordinator, TrafficClass::for_service(service))?);
-        let call = async {
-            let reply = client.call(envelope).await.map_err(|status| wire::status_to_error(addr, &status))?;
-            wire::reply_to_result(reply.into_inner())
-        };
-        span.run(deadline.run_with_timeout(&format!("the call to {addr}"), call)).await
+    pub fn call_address<'a>(
+        &'a self,
+        addr: &'a str,
+        service: ServiceId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let span = call_spans::for_call(&self.inner.identity, service, None);
+            let envelope = wire::build_envelope(&self.inner.identity, service, body, deadline, span.traceparent());
+            let mut client =
+                client(self.channel(addr, ExpectedPeer::AnyCoordinator, TrafficClass::for_service(service))?);
+            let call = async {
+                let reply = client.call(envelope).await.map_err(|status| wire::status_to_error(addr, &status))?;
+                wire::reply_to_result(reply.into_inner())
+            };
+            span.run(deadline.run_with_timeout(&format!("the call to {addr}"), call)).await
+        })
     }
 
     /// Calls the coordinator at an address without showing a certificate, on a connection of its own. That suffices to
@@ -153,37 +161,37 @@ impl GrpcPeerClient {
     /// # Errors
     /// `Unauthenticated` with the field `coordinators` if the peer is not a coordinator of this cluster, in which case
     /// nothing was sent to it. Otherwise those of [`PeerClient::call`].
-    pub async fn call_to_join(
-        &self,
-        addr: &str,
+    pub fn call_to_join<'a>(
+        &'a self,
+        addr: &'a str,
         token_authority: Option<CaFingerprint>,
         body: Bytes,
         deadline: Deadline,
-    ) -> Result<Bytes> {
-        let envelope =
-            wire::build_envelope(&self.inner.identity, ServiceId::Coordinator, body, deadline, String::new());
-        let connector = self.inner.connector.clone();
-        let target = addr.to_owned();
-        let connect = tower::service_fn(move |_: Uri| {
-            connector.clone().connect_to_join(target.clone(), token_authority).map_ok(TokioIo::new)
-        });
-        let mut client = client(endpoint(addr, TrafficClass::Query)?.connect_with_connector_lazy(connect));
-        let call = async {
-            let reply = client.call(envelope).await.map_err(|status| join_error(addr, &status))?;
-            wire::reply_to_result(reply.into_inner())
-        };
-        deadline.run_with_timeout(&format!("the call to {addr}"), call).await
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let envelope =
+                wire::build_envelope(&self.inner.identity, ServiceId::Coordinator, body, deadline, String::new());
+            let connector = self.inner.connector.clone();
+            let target = addr.to_owned();
+            let connect = Box::new(move || connector.clone().connect_to_join(target.clone(), token_authority).boxed());
+            let mut client = client(lazy_channel(&endpoint(addr, TrafficClass::Query)?, connect));
+            let call = async {
+                let reply = client.call(envelope).await.map_err(|status| join_error(addr, &status))?;
+                wire::reply_to_result(reply.into_inner())
+            };
+            deadline.run_with_timeout(&format!("the call to {addr}"), call).await
+        })
     }
 
     /// Opens a stream from the coordinator at an address like [`PeerClient::fetch`].
-    pub async fn fetch_address(
-        &self,
-        addr: &str,
+    pub fn fetch_address<'a>(
+        &'a self,
+        addr: &'a str,
         service: ServiceId,
         body: Bytes,
         deadline: Deadline,
-    ) -> Result<ChunkStream> {
-        self.fetch_from(addr, ExpectedPeer::AnyCoordinator, service, body, deadline, String::new()).await
+    ) -> BoxFuture<'a, Result<ChunkStream>> {
+        Box::pin(self.fetch_from(addr, ExpectedPeer::AnyCoordinator, service, body, deadline, String::new()))
     }
 
     async fn fetch_from(
@@ -252,16 +260,15 @@ impl GrpcPeerClient {
 
         let connector = self.inner.connector.clone();
         let target = addr.to_owned();
-        let connect = tower::service_fn(move |_: Uri| {
-            connector.clone().connect(target.clone(), class.connection_kind(), peer).map_ok(TokioIo::new)
-        });
+        let connect =
+            Box::new(move || connector.clone().connect(target.clone(), class.connection_kind(), peer).boxed());
         let mut endpoint = endpoint(addr, class)?;
         if class == TrafficClass::Training
             && let Some(runtime) = self.inner.background.handle()
         {
             endpoint = endpoint.executor(BackgroundExecutor(runtime.clone()));
         }
-        let channel = endpoint.connect_with_connector_lazy(connect);
+        let channel = lazy_channel(&endpoint, connect);
         pool.channels.insert(key, channel.clone());
         Ok(channel)
     }
@@ -309,6 +316,13 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Backgro
     fn execute(&self, task: F) {
         let _detached = self.0.spawn(task);
     }
+}
+
+/// Opens one connection of a channel. It is a trait object, so that tonic's channel is compiled only once.
+type ConnectFn = Box<dyn Fn() -> BoxFuture<'static, std::io::Result<MemberStream>> + Send>;
+
+fn lazy_channel(endpoint: &Endpoint, connect: ConnectFn) -> Channel {
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| connect().map_ok(TokioIo::new)))
 }
 
 /// Configures a connection. Pings detect a hung peer within about four seconds, or twelve on training and log

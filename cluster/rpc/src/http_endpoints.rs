@@ -3,6 +3,7 @@
 //! The two probes need neither TLS nor a credential. The metrics need both, unless the port is bound to a loopback
 //! address.
 
+use tokio::io::{AsyncRead, AsyncWrite};
 use docent_runtime::net::is_local_host_name;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
@@ -12,7 +13,6 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A function that renders the process's metrics in the Prometheus text format.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
@@ -46,9 +46,14 @@ pub(crate) enum HttpTransport {
     Plaintext,
 }
 
+/// A connection with or without TLS. As a trait object, it lets hyper's server be compiled once for both.
+pub(crate) trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for S {}
+
 impl HttpEndpoints {
     /// Serves one HTTP request and closes the connection.
-    pub(crate) async fn serve_request(&self, socket: impl AsyncRead + AsyncWrite + Unpin, transport: HttpTransport) {
+    pub(crate) async fn serve_request(&self, socket: Box<dyn HttpStream>, transport: HttpTransport) {
         let endpoints = self.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             let endpoints = endpoints.clone();

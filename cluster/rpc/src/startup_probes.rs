@@ -73,5 +73,5 @@ async fn answer_probe(socket: EvictableSocket) {
         not_ready_reason: Arc::new(|| future::ready(Some("starting, or waiting to join; see the log")).boxed()),
         metrics: None,
     };
-    endpoints.serve_request(tokio::io::join(reader, writer), HttpTransport::Plaintext).await;
+    endpoints.serve_request(Box::new(tokio::io::join(reader, writer)), HttpTransport::Plaintext).await;
 }

@@ -33,6 +33,7 @@ use compute_thread::ComputeThread;
 use docent_model::TrainingKernel;
 use docent_runtime::cpu_share::SchedulerStats;
 use docent_runtime::{BlockingExecutor, Clock};
+use futures::future::BoxFuture;
 use history_cache::TrainingHistoryCache;
 use memory_check::JobBudget;
 use parking_lot::Mutex;
@@ -132,55 +133,62 @@ impl TrainingWorker {
     ///
     /// # Errors
     /// Any [`TrainError`]; [`TrainError::Stale`] for a request of an older epoch or run.
-    pub async fn handle(&self, request: TrainRequest) -> Result<TrainResponse, TrainError> {
-        match request {
-            TrainRequest::Open(open) => self.open(*open),
-            TrainRequest::Close(key) => {
-                self.registry.lock().close(key);
-                Ok(TrainResponse::Done)
+    pub fn handle(&self, request: TrainRequest) -> BoxFuture<'_, Result<TrainResponse, TrainError>> {
+        Box::pin(async move {
+            match request {
+                TrainRequest::Open(open) => self.open(*open),
+                TrainRequest::Close(key) => {
+                    self.registry.lock().close(key);
+                    Ok(TrainResponse::Done)
+                }
+                TrainRequest::ListCheckpoints { job } => {
+                    Ok(TrainResponse::Checkpoints(self.context.checkpoint_index.list(job)))
+                }
+                TrainRequest::GetProgress => Ok(TrainResponse::Progress(self.context.phase_progress.share())),
+                TrainRequest::SampleTimes(key)
+                | TrainRequest::SetTimeCut { key, .. }
+                | TrainRequest::Load(key)
+                | TrainRequest::CountPositives(key)
+                | TrainRequest::SelectItems { key, .. }
+                | TrainRequest::Shuffle(key)
+                | TrainRequest::Algorithm { key, .. }
+                | TrainRequest::LocateItems { key, .. }
+                | TrainRequest::Evaluate { key, .. }
+                | TrainRequest::SaveCheckpoint { key, .. }
+                | TrainRequest::RestoreCheckpoint { key, .. }
+                | TrainRequest::Publish(key) => {
+                    let response = self.session(key)?.run_phase(request).await;
+                    // A phase that was in progress when its job was aborted only knows that it was cancelled.
+                    self.registry.lock().check_not_aborted(key.job)?;
+                    response
+                }
             }
-            TrainRequest::ListCheckpoints { job } => {
-                Ok(TrainResponse::Checkpoints(self.context.checkpoint_index.list(job)))
-            }
-            TrainRequest::GetProgress => Ok(TrainResponse::Progress(self.context.phase_progress.share())),
-            TrainRequest::SampleTimes(key)
-            | TrainRequest::SetTimeCut { key, .. }
-            | TrainRequest::Load(key)
-            | TrainRequest::CountPositives(key)
-            | TrainRequest::SelectItems { key, .. }
-            | TrainRequest::Shuffle(key)
-            | TrainRequest::Algorithm { key, .. }
-            | TrainRequest::LocateItems { key, .. }
-            | TrainRequest::Evaluate { key, .. }
-            | TrainRequest::SaveCheckpoint { key, .. }
-            | TrainRequest::RestoreCheckpoint { key, .. }
-            | TrainRequest::Publish(key) => {
-                let response = self.session(key)?.run_phase(request).await;
-                // A phase that was in progress when its job was aborted only knows that it was cancelled.
-                self.registry.lock().check_not_aborted(key.job)?;
-                response
-            }
-        }
+        })
     }
 
     /// Opens a blob stream. The same blob may be opened repeatedly and at any offset.
     ///
     /// # Errors
     /// The same as [`TrainingWorker::handle`]. The stream ends with an error if its rows have been replaced.
-    pub async fn read(&self, ReadBlobRequest { source, offset }: ReadBlobRequest) -> Result<BlobStream, TrainError> {
-        let content = match source {
-            ReadSource::Blob { key, blob } => {
-                let content = self.session(key)?.serve_blob(blob).await;
-                self.registry.lock().check_not_aborted(key.job)?;
-                content?
-            }
-            ReadSource::Checkpoint { job, barrier, side, virtual_worker } => {
-                let context = self.context.clone();
-                let work = move || context.read_checkpoint_state(job, &barrier, side, virtual_worker);
-                BlobContent::from(self.context.compute.run(work).await??)
-            }
-        };
-        content.into_stream(offset)
+    pub fn read(
+        &self,
+        ReadBlobRequest { source, offset }: ReadBlobRequest,
+    ) -> BoxFuture<'_, Result<BlobStream, TrainError>> {
+        Box::pin(async move {
+            let content = match source {
+                ReadSource::Blob { key, blob } => {
+                    let content = self.session(key)?.serve_blob(blob).await;
+                    self.registry.lock().check_not_aborted(key.job)?;
+                    content?
+                }
+                ReadSource::Checkpoint { job, barrier, side, virtual_worker } => {
+                    let context = self.context.clone();
+                    let work = move || context.read_checkpoint_state(job, &barrier, side, virtual_worker);
+                    BlobContent::from(self.context.compute.run(work).await??)
+                }
+            };
+            content.into_stream(offset)
+        })
     }
 
     /// Stops a job's computations and frees its memory. Every further request of the job fails with `reason`.

@@ -492,7 +492,7 @@ impl MultiRaft {
         Box::pin(async move {
             self.close_group(group).await;
 
-            // Use the existing store if there is one, so that a build that is still running cannot publish its snapshot.
+            // Use the existing store, if any, so that a build that is still running cannot publish its snapshot.
             let existing =
                 self.inner.snapshot_stores.lock().remove(&(group, replica)).and_then(|store| store.upgrade());
             let snapshots = existing.unwrap_or_else(|| {

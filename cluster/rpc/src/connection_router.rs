@@ -52,7 +52,7 @@ impl ConnectionRouter {
                 return None;
             }
             Ok(IncomingConnection::Plaintext(socket)) => {
-                self.serve_http(socket, HttpTransport::Plaintext).await;
+                self.serve_http(Box::new(socket), HttpTransport::Plaintext).await;
                 return None;
             }
             // Probes of the port close their connection without sending anything.

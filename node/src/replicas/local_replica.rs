@@ -4,7 +4,7 @@ use crate::replicas::service_state::ServiceStates;
 use crate::replicas::split_state::ReplicaSplitState;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
 use docent_proto::internal::shard::ReplicaLog;
-use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError};
+use docent_raft::{GroupStatus, ProposeError, RaftGroup, ReadError, ReadGuard};
 use docent_runtime::Deadline;
 use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
@@ -220,6 +220,13 @@ impl LocalReplica {
         deadline: Deadline,
         read: impl FnOnce(&dyn StateView) -> Result<T>,
     ) -> Result<(T, u64)> {
+        let guard = self.begin_leader_read(deadline).await?;
+        let value = read(&*self.view()?)?;
+        let log_index = self.finish_leader_read(guard).await?;
+        Ok((value, log_index))
+    }
+
+    async fn begin_leader_read(&self, deadline: Deadline) -> Result<ReadGuard> {
         // A retired shard may have lost its quorum, because its replicas are being deleted.
         if matches!(self.split.record().phase, SplitPhase::Retired(_)) {
             return Err(self.split.not_serving_error());
@@ -233,11 +240,14 @@ impl LocalReplica {
         })?;
         // This check must follow the barrier: once the retirement is committed, the children may have newer data.
         self.split.ensure_owns_slots()?;
-        let value = read(&*self.view()?)?;
+        Ok(guard)
+    }
+
+    async fn finish_leader_read(&self, guard: ReadGuard) -> Result<u64> {
         if !guard.is_still_leader().await {
             return Err(self.not_leader_error(None));
         }
-        Ok((value, guard.read_index()))
+        Ok(guard.read_index())
     }
 }
 

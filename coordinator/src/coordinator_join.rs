@@ -20,7 +20,7 @@ use docent_proto::internal::coordinator::{
 use docent_raft::{GroupError as RaftError, GroupStatus, RaftGroup, RaftMember};
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, Supervisor};
-use docent_types::{Error, ErrorKind, NodeId, Result, codec};
+use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl CoordinatorPeers {
     /// Sends a handshake to all other coordinators concurrently. The response of an unreachable one is `None`.
     async fn handshake_all(&self, replica: u64, is_new: bool) -> Vec<(NodeId, Option<HandshakeResponse>)> {
         let request = CoordinatorRequest::Handshake(HandshakeRequest { coordinator: self.local_id, replica, is_new });
-        let body = codec::encode(&request);
+        let body = request.encode();
         let others = self.members.iter().filter(|(node, _)| *node != self.local_id);
         let calls = others.map(|(node, addr)| {
             let call = self.client.call_address(
@@ -58,7 +58,7 @@ impl CoordinatorPeers {
                 Deadline::after(HANDSHAKE_TIMEOUT),
             );
             async move {
-                let response = call.await.and_then(|response| codec::decode("a coordinator's answer", &response));
+                let response = call.await.and_then(|response| CoordinatorResponse::decode(&response));
                 match response {
                     Ok(CoordinatorResponse::Handshake(reply)) => (*node, Some(reply)),
                     _ => (*node, None),

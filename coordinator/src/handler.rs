@@ -30,7 +30,7 @@ use docent_types::limits::{MAX_NAME_BYTES, MAX_TEXT_BYTES};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
 use docent_types::purge::PurgeReport;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -66,14 +66,14 @@ impl docent_rpc::RpcHandler for CoordinatorHandler {
     fn call_from(&self, caller: Caller, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
         let handler = self.clone();
         async move {
-            let request = codec::decode("a coordinator request", &body)?;
+            let request = CoordinatorRequest::decode(&body)?;
             let name = request_name(&request);
             traces::name_handler_span(name);
             let response = handler.handle(caller, request, deadline).await;
             let outcome = response.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
             metrics::counter!("docent_coordinator_requests_total", "request" => name, "outcome" => outcome)
                 .increment(1);
-            response.map(|response| codec::encode(&response))
+            response.map(|response| response.encode())
         }
         .boxed()
     }

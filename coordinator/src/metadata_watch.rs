@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use docent_proto::internal::coordinator::WatchRequest;
+use docent_proto::internal::encoding::encode_metadata;
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_types::metadata::ClusterMetadata;
@@ -45,7 +46,7 @@ fn metadata_stream(metadata: watch::Receiver<Arc<ClusterMetadata>>, after_index:
         let next = metadata.wait_for(|metadata| metadata.index >= min_index).await.map(|metadata| (*metadata).clone());
         // The sender is dropped only at shutdown.
         let next = next.ok()?;
-        Some((Ok(codec::encode(&*next)), (metadata, next.index + 1)))
+        Some((Ok(encode_metadata(&next)), (metadata, next.index + 1)))
     });
     stream.boxed()
 }

@@ -15,7 +15,7 @@ use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
 use docent_types::upgrade::BuildInfo;
-use docent_types::{NodeId, Result, codec};
+use docent_types::{NodeId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -152,7 +152,7 @@ pub(crate) async fn send_heartbeats(
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
         let certificate = peers.identity().tls().certificate_status();
         let heartbeat = Heartbeat { node: local_id, build: Some(build.clone()), certificate, ..Heartbeat::default() };
-        let body = codec::encode(&CoordinatorRequest::Heartbeat(heartbeat));
+        let body = CoordinatorRequest::Heartbeat(heartbeat).encode();
         let deadline = Deadline::after(interval);
         let result = tokio::select! {
             () = supervisor.cancelled() => return Ok(()),

@@ -916,13 +916,13 @@ impl RpcHandler for ShardService {
             if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
                 request_span::describe_user_write(shard);
                 let response = service.write_users(shard, UserCommandView::Append(command), &body, deadline).await?;
-                return Ok(codec::encode(&response));
+                return Ok(response.encode());
             }
-            let request: ShardRequest = codec::decode("a request to a shard", &body)?;
+            let request = ShardRequest::decode(&body)?;
             request_span::describe(&request);
             let is_long = matches!(&request, ShardRequest::ReadItems(read) if is_long_read(read));
             let response = service.handle_request(request, &body, deadline).await?;
-            Ok(block_in_place_if(is_long, || codec::encode(&response)))
+            Ok(block_in_place_if(is_long, || response.encode()))
         }
         .boxed()
     }

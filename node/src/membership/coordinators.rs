@@ -7,6 +7,7 @@ use bytes::Bytes;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse, Heartbeat, WatchRequest};
+use docent_proto::internal::encoding::decode_metadata;
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
@@ -88,7 +89,7 @@ impl RemoteCoordinators {
     /// Returns `Unknown` if a request that is not idempotent may have been applied, `Unavailable` if no leader
     /// responded, and otherwise the leader's own error.
     pub async fn call(&self, request: &CoordinatorRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
-        let body = codec::encode(request);
+        let body = request.encode();
         let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
         while !deadline.has_passed() {
             let candidates = self.candidate_addresses();
@@ -152,7 +153,7 @@ impl RemoteCoordinators {
             }
         };
         self.update_last_good_address(address, response.is_ok());
-        codec::decode("the coordinator's response", &response?)
+        CoordinatorResponse::decode(&response?)
     }
 
     fn update_last_good_address(&self, address: &str, has_succeeded: bool) {
@@ -313,7 +314,7 @@ fn apply_metadata_update(
     publisher: &watch::Sender<Arc<ClusterMetadata>>,
     bytes: &[u8],
 ) -> Result<()> {
-    let received: ClusterMetadata = codec::decode("the cluster metadata", bytes)?;
+    let received = decode_metadata(bytes)?;
     let current = publisher.borrow().clone();
     if received.index <= current.index {
         return Ok(());

@@ -11,7 +11,7 @@ use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{ItemPayloadKind, RowsByItem};
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange, TenantId, codec};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange, TenantId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -156,9 +156,9 @@ impl ItemRowFetcher {
         request: ShardRequest,
         deadline: Deadline,
     ) -> Vec<(ShardId, Vec<Option<Vec<f32>>>)> {
-        let body = codec::encode(&request);
+        let body = request.encode();
         let response = self.peer_client.call(node, ServiceId::Shard, body, deadline).await;
-        match response.and_then(|bytes| codec::decode("item rows", &bytes)) {
+        match response.and_then(|bytes| ShardResponse::decode(&bytes)) {
             Ok(ShardResponse::Payloads(rows)) => {
                 rows.into_iter().filter_map(|(shard, rows)| Some((shard, rows.ok()?))).collect()
             }

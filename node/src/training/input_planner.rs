@@ -195,7 +195,7 @@ impl InputPlanner<'_> {
 
     /// Sends `request` to every alive node and returns the positions that each has pinned. A node that fails has none.
     async fn broadcast(&self, request: &ShardRequest, timeout: Duration) -> Vec<(NodeId, Vec<LogPosition>)> {
-        let body = codec::encode(request);
+        let body = request.encode();
         let calls = self.alive_nodes().into_iter().map(|node| {
             let call = self.peer_client.call(node, ServiceId::Shard, body.clone(), Deadline::after(timeout));
             async move { (node, decode_pinned_positions(node, call.await)) }
@@ -205,7 +205,7 @@ impl InputPlanner<'_> {
 }
 
 fn decode_pinned_positions(node: NodeId, response: Result<Bytes>) -> Vec<LogPosition> {
-    match response.and_then(|bytes| codec::decode("a training snapshot's positions", &bytes)) {
+    match response.and_then(|bytes| ShardResponse::decode(&bytes)) {
         Ok(ShardResponse::SnapshotPositions(positions)) => positions,
         Ok(_) => Vec::new(),
         Err(error) => {

@@ -122,7 +122,7 @@ impl VariantDistributor<'_> {
 
     async fn call(&self, worker: u64, request: ShardRequest) -> Result<ShardResponse> {
         let deadline = Deadline::after(PAGE_TIMEOUT);
-        let bytes = self.peer_client.call(NodeId(worker), ServiceId::Shard, codec::encode(&request), deadline).await?;
-        codec::decode("a worker's response about variants", &bytes)
+        let bytes = self.peer_client.call(NodeId(worker), ServiceId::Shard, request.encode(), deadline).await?;
+        ShardResponse::decode(&bytes)
     }
 }

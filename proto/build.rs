@@ -10,10 +10,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo:rerun-if-changed={file}");
     }
     let set = protox::compile(files, ["."])?;
-    let pool = DescriptorPool::from_file_descriptor_set(set.clone())?;
+    let pool = DescriptorPool::from_file_descriptor_set(set)?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("layouts.rs"), layouts(&pool)?)?;
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("client_methods.rs"), client_methods(&pool)?)?;
     // Packed rows and bodies are taken out of the receive buffer without a copy.
-    tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(set)?;
+    let builder = tonic_prost_build::configure().bytes(".").btree_map(".");
+    builder.clone().compile_fds(protox::compile([files[1]], ["."])?)?;
+    builder.build_client(false).compile_fds(protox::compile([files[0]], ["."])?)?;
     // The builder has no option to change the codec of the public services, so the generated code is patched.
     let services = Path::new(&std::env::var("OUT_DIR")?).join("docent.v1.rs");
     let code = std::fs::read_to_string(&services)?;
@@ -71,4 +74,45 @@ fn entry_bytes(field: &FieldDescriptor) -> String {
         kind if field.is_list() => size_of(kind),
         _ => "0".to_owned(),
     }
+}
+
+/// Generates the methods of `src/client.rs`, with the comments of their RPCs.
+fn client_methods(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
+    let mut code = String::from("impl DocentClient {\n");
+    for service in pool.services().filter(|service| service.package_name() == "docent.v1") {
+        let file = service.parent_file_descriptor_proto();
+        for method in service.methods() {
+            assert!(!method.is_client_streaming(), "the client cannot stream the requests of {}", method.name());
+            let mut locations = file.source_code_info.iter().flat_map(|info| &info.location);
+            if let Some(location) = locations.find(|location| location.path == method.path()) {
+                writeln!(code, "#[doc = {:?}]", location.leading_comments())?;
+            }
+
+            let name = snake_case(method.name());
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            let input = format!("crate::v1::{}", method.input().name());
+            let mut output = format!("crate::v1::{}", method.output().name());
+            let mut kind = "unary";
+            if method.is_server_streaming() {
+                output = format!("ResponseStream<{output}>");
+                kind = "server_streaming";
+            }
+            writeln!(code, "pub fn {name}(&mut self, request: impl IntoRequest<{input}>) -> GrpcCall<{output}> {{")?;
+            writeln!(code, "    self.{kind}({path:?}, request.into_request())\n}}")?;
+        }
+    }
+    code.push_str("}\n");
+    Ok(code)
+}
+
+/// Turns `ListApiKeys` into `list_api_keys`.
+fn snake_case(name: &str) -> String {
+    let mut converted = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !converted.is_empty() {
+            converted.push('_');
+        }
+        converted.push(letter.to_ascii_lowercase());
+    }
+    converted
 }

@@ -2,7 +2,7 @@
 
 use crate::credentials;
 use anyhow::{Context, Result, anyhow};
-use docent_client::{AddressError, CallRetryPolicy, ClientOptions, ClusterClient, v1};
+use docent_client::{AddressError, ClientOptions, ClusterClient, GrpcClient, GrpcMethod, v1};
 use std::fmt;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,27 +40,24 @@ impl BlockingClient {
 
     /// Requests `n` recommendations for a user. Consecutive calls start at different nodes.
     pub fn recommend(&self, user: &str, n: u32) -> Result<v1::RecommendResponse> {
-        let request = &v1::RecommendRequest { user_id: user.to_owned(), n, ..Default::default() };
-        self.call(|mut node| async move { node.recommend(request.clone()).await })
+        let request = v1::RecommendRequest { user_id: user.to_owned(), n, ..Default::default() };
+        self.call(GrpcClient::recommend, request)
     }
 
     /// Sends events and returns their outcomes in the same order. The events need ids, because they may be resent to
     /// another node.
     pub fn ingest(&self, events: &[v1::Event]) -> Result<Vec<String>> {
-        let request = &v1::IngestEventsRequest { events: events.to_vec(), ..Default::default() };
-        let response = self.call(|mut node| async move { node.ingest_events(request.clone()).await })?;
+        let request = v1::IngestEventsRequest { events: events.to_vec(), ..Default::default() };
+        let response = self.call(GrpcClient::ingest_events, request)?;
         Ok(response.results.into_iter().map(|result| result.outcome).collect())
     }
 
-    fn call<T, Fut>(&self, attempt: impl Fn(docent_client::GrpcClient) -> Fut) -> Result<T>
-    where
-        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
+    fn call<R, T>(&self, method: GrpcMethod<R, T>, request: R) -> Result<T> {
         let runtime = RUNTIME.as_ref().map_err(|error| anyhow!("cannot start the clients' runtime: {error}"))?;
         let clients = self.clients.as_ref().map_err(AddressError::clone).context("cannot create the client")?;
         let number = self.call_count.fetch_add(1, Ordering::Relaxed);
         let client = &clients[number % clients.len()];
-        Ok(runtime.block_on(client.call_starting_at(number, CallRetryPolicy::Idempotent, attempt))?)
+        Ok(runtime.block_on(client.call_idempotent_at(number, method, request))?)
     }
 }
 

@@ -3,13 +3,13 @@
 
 use crate::convert::error::to_status;
 use crate::v1;
-use bytes::Buf;
+use bytes::{Buf, BufMut, Bytes};
 use docent_types::Error;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use std::any::TypeId;
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
 /// The maximum number of fields in one message, counting each list entry. Requests have lists of at most 10,000
@@ -51,10 +51,7 @@ impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // Tonic buffers a message contiguously, so the first chunk is all of it.
-        if count_fields(bytes.chunk(), nested_list_path::<U>()) > MAX_FIELDS {
-            let message = format!("the message has more than {MAX_FIELDS} entries; send smaller batches");
-            return Err(to_status(Error::invalid("message", message)));
-        }
+        check_field_count(bytes.chunk(), nested_list_path::<U>())?;
         self.0.decode(bytes)
     }
 
@@ -80,6 +77,15 @@ fn nested_list_path<U: 'static>() -> &'static [u32] {
     paths.into_iter().find(|(type_id, _)| *type_id == TypeId::of::<U>()).map_or(&[], |(_, path)| path)
 }
 
+/// Rejects an encoded message that has too many fields, counting those of the messages along `path`.
+pub(crate) fn check_field_count(encoded: &[u8], path: &[u32]) -> Result<(), Status> {
+    if count_fields(encoded, path) > MAX_FIELDS {
+        let message = format!("the message has more than {MAX_FIELDS} entries; send smaller batches");
+        return Err(to_status(Error::invalid("message", message)));
+    }
+    Ok(())
+}
+
 /// Counts the fields of a message and of those along `path`. Stops at malformed input, which decoding then reports.
 fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
     let mut count = 0;
@@ -101,6 +107,44 @@ fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
         message = rest;
     }
     count
+}
+
+/// Passes encoded messages through, so that one copy of tonic's code serves all methods.
+#[derive(Clone, Copy, Debug)]
+pub struct BytesCodec;
+
+impl Codec for BytesCodec {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = BytesCodec;
+    type Decoder = BytesCodec;
+
+    fn encoder(&mut self) -> BytesCodec {
+        BytesCodec
+    }
+
+    fn decoder(&mut self) -> BytesCodec {
+        BytesCodec
+    }
+}
+
+impl Encoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
 }
 
 #[cfg(test)]

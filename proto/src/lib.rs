@@ -5,6 +5,7 @@
 //! | [`v1`] | the public API, generated from `docent/v1/docent.proto` |
 //! | [`transport`] | the envelope for messages between members, generated from `docent/internal/internal.proto` |
 //! | [`internal`] | the bodies inside those envelopes |
+//! | [`client`] | the client of [`v1`] |
 //! | [`convert`] | conversions between [`v1`] and the domain types |
 //! | [`codec`] | a gRPC codec that limits the number of fields in a message |
 //! | [`decoded_size`] | the memory that a request will take, estimated before it is decoded |
@@ -12,6 +13,7 @@
 use bytes::Bytes;
 use docent_types::{Error, ErrorKind, Result};
 
+pub mod client;
 pub mod codec;
 pub mod convert;
 pub mod decoded_size;
@@ -21,6 +23,11 @@ pub mod internal;
 #[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("docent.v1");
+
+    /// The client, under the path that tonic would give it.
+    pub mod docent_client {
+        pub use crate::client::DocentClient;
+    }
 }
 
 /// [`v1`] as an encoded `FileDescriptorSet`.

@@ -10,7 +10,7 @@ use crate::local::readiness::fetch_cluster_status;
 use crate::output::{self, ProgressReporter};
 use crate::snapshot::with_snapshot;
 use crate::{omissions, scenarios, schedules, schema};
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::{ClusterClient, GrpcClient, ResponseStream};
 use docent_proto::v1;
 use docent_runtime::entropy;
 use docent_storage::Location;
@@ -266,7 +266,7 @@ async fn stream_shard_to_file(
 }
 
 /// Receives the next page of a shard. The last page carries a trailer, so the end of the stream is an error.
-async fn next_page(pages: &mut tonic::Streaming<v1::BackupPage>, shard: &str) -> Result<v1::BackupPage, Error> {
+async fn next_page(pages: &mut ResponseStream<v1::BackupPage>, shard: &str) -> Result<v1::BackupPage, Error> {
     match tokio::time::timeout(PAGE_TIMEOUT, pages.message()).await {
         Ok(Ok(Some(page))) => Ok(page),
         Ok(Ok(None)) => {

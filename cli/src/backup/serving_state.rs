@@ -12,7 +12,7 @@ use crate::backup::shard_file::{ShardFileReader, ShardFileWriter};
 use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY};
 use crate::error::{CliError, Result, is_transient};
 use crate::output::{self, ProgressReporter};
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::{ClusterClient, GrpcClient, ResponseStream};
 use docent_proto::convert::error::from_status;
 use docent_proto::v1;
 use docent_storage::Location;
@@ -110,7 +110,7 @@ async fn download_part(cluster: &ClusterClient, dir: &Location, hash: &str, atte
     Ok(writer.finish()?.into())
 }
 
-async fn next_message<T>(stream: &mut tonic::Streaming<T>) -> Result<Option<T>, Error> {
+async fn next_message<T>(stream: &mut ResponseStream<T>) -> Result<Option<T>, Error> {
     match tokio::time::timeout(PAGE_TIMEOUT, stream.message()).await {
         Ok(message) => message.map_err(|status| from_status(&status)),
         Err(_) => Err(Error::new(ErrorKind::DeadlineExceeded, "timed out waiting for a page of the models")),

@@ -18,13 +18,12 @@ use crate::page_stream::next_page;
 use crate::path_arguments::LocationParser;
 use crate::snapshot::with_snapshot;
 use crate::{erasures, omissions, scenarios, schedules, schema};
-use docent_client::{ClusterClient, GrpcClient};
+use docent_client::{ClusterClient, GrpcClient, ResponseStream};
 use docent_proto::v1;
 use docent_storage::Location;
 use record_writer::{ListFormat, RecordWriter, TableFormat, WrittenCount, choose_format};
 use std::collections::BTreeSet;
 use std::io;
-use tonic::Streaming;
 
 /// The names of the tables in a full export, without the extension of their format.
 pub const USERS_TABLE: &str = "users";
@@ -253,7 +252,7 @@ async fn export_data_files(source: ExportSource<'_>, dir: &Location, format: Nes
 
 /// Writes the records that `to_records` takes from each page, reports progress, and returns their number.
 async fn write_pages<P, R>(
-    mut stream: Streaming<P>,
+    mut stream: ResponseStream<P>,
     mut writer: RecordWriter<'_, R>,
     mut to_records: impl FnMut(P) -> Result<Vec<R>>,
 ) -> Result<WrittenCount> {

@@ -5,7 +5,7 @@ use crate::import::report::ImportReport;
 use crate::output;
 use crate::page_stream::next_page;
 use docent_api::imports::ImportCounts;
-use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
+use docent_client::{ClusterClient, GrpcClient, ResponseStream};
 use docent_ingest::IngestError;
 use docent_ingest::row::{ImportSource, SourceRow};
 use docent_proto::v1;
@@ -14,16 +14,11 @@ use docent_types::Error;
 use docent_types::import::MAX_SOURCE_BYTES;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
-use tonic::Streaming;
 
 /// Adds an import to the registry or updates its entry, and returns the entry with its number.
 pub async fn record_import(cluster: &ClusterClient, import: v1::Import) -> Result<v1::Import, Error> {
     // If the response to a new entry is lost, the retry leaves an unfinished entry behind, which is harmless.
-    let call = |mut client: GrpcClient| {
-        let import = import.clone();
-        async move { client.record_import(import).await }
-    };
-    cluster.call(CallRetryPolicy::Idempotent, call).await
+    cluster.call_idempotent(GrpcClient::record_import, import).await
 }
 
 /// Returns the most recent imports, ordered by number.
@@ -104,7 +99,7 @@ impl<'a> ActiveImport<'a> {
 /// Streams the stored events of one import from the cluster, so that they can be deleted.
 pub struct ImportedEventSource {
     name: String,
-    stream: Streaming<v1::EventPage>,
+    stream: ResponseStream<v1::EventPage>,
     page: std::vec::IntoIter<v1::Event>,
     /// Used to block on the stream, because sources are read on a dedicated thread.
     runtime: Handle,

@@ -1,7 +1,7 @@
 //! Sends one batch to the cluster, and classifies the outcome of each record.
 
 use crate::import::registry::ActiveImport;
-use docent_client::{CallRetryPolicy, ClusterClient, GrpcClient};
+use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::row::{EntityUpdate, RejectReason};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
@@ -157,11 +157,7 @@ impl<'a> ImportTarget<'a> {
             event_ids: indexes.iter().map(|index| batch[*index].event_id.clone()).collect(),
             item_id: String::new(),
         };
-        let send = |mut client: GrpcClient| {
-            let request = request.clone();
-            async move { client.delete_user_events(request).await }
-        };
-        let deleted_count = match self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await {
+        let deleted_count = match self.cluster.call_idempotent_at(node, GrpcClient::delete_user_events, request).await {
             Ok(response) => response.events,
             Err(error) if error.kind == ErrorKind::NotFound => 0,
             Err(error) => return Err(error),
@@ -191,15 +187,10 @@ impl BatchSender<v1::Event> for ImportTarget<'_> {
                 return self.delete_events(node, batch).await;
             }
             let import = self.import_number().await;
-            let send = |mut client: GrpcClient| {
-                let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
-                let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
-                let is_export = self.is_export;
-                async move {
-                    if is_export { client.import_events(request).await } else { client.ingest_events(request).await }
-                }
-            };
-            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await?;
+            let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
+            let request = v1::IngestEventsRequest { events: events.collect(), replace: true };
+            let method = if self.is_export { GrpcClient::import_events } else { GrpcClient::ingest_events };
+            let response = self.cluster.call_idempotent_at(node, method, request).await?;
             to_event_batch_result(response, batch.len())
         }
         .boxed()
@@ -290,12 +281,9 @@ impl BatchSender<v1::Item> for ImportTarget<'_> {
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
-            let send = |mut client: GrpcClient| {
-                let restore_deleted = self.restore_deleted;
-                let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted };
-                async move { client.import_items(request).await }
-            };
-            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            let restore_deleted = self.restore_deleted;
+            let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted };
+            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_items, request).await;
             let ids: Vec<&String> = batch.iter().map(|item| &item.item_id).collect();
             to_entity_batch_result(response.map(|response| response.left_out), "items", &ids)
         }
@@ -309,12 +297,9 @@ impl BatchSender<v1::User> for ImportTarget<'_> {
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
-            let send = |mut client: GrpcClient| {
-                let restore_deleted = self.restore_deleted;
-                let request = v1::ImportUsersRequest { users: batch.to_vec(), restore_deleted };
-                async move { client.import_users(request).await }
-            };
-            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            let restore_deleted = self.restore_deleted;
+            let request = v1::ImportUsersRequest { users: batch.to_vec(), restore_deleted };
+            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_users, request).await;
             let ids: Vec<&String> = batch.iter().map(|user| &user.user_id).collect();
             to_entity_batch_result(response.map(|response| response.left_out), "users", &ids)
         }
@@ -336,11 +321,7 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
             let import = self.import_number().await;
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportItemUpdatesRequest { updates: updates.collect(), replace, restore_deleted, import };
-            let send = |mut client: GrpcClient| {
-                let request = request.clone();
-                async move { client.import_item_updates(request).await }
-            };
-            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_item_updates, request).await;
             self.to_update_result(response, batch.len())
         }
         .boxed()
@@ -360,11 +341,7 @@ impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
             let updates = batch.iter().cloned().map(v1::UserUpdate::from);
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportUserUpdatesRequest { updates: updates.collect(), replace, restore_deleted };
-            let send = |mut client: GrpcClient| {
-                let request = request.clone();
-                async move { client.import_user_updates(request).await }
-            };
-            let response = self.cluster.call_starting_at(node, CallRetryPolicy::Idempotent, send).await;
+            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_user_updates, request).await;
             self.to_update_result(response, batch.len())
         }
         .boxed()

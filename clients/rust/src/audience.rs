@@ -1,6 +1,6 @@
 //! Runs the scan for an item's audience to its end, and merges the responses.
 
-use crate::cluster_client::{ClusterClient, GrpcClient};
+use crate::cluster_client::{ClusterClient, GrpcClient, GrpcMethod};
 use docent_proto::v1;
 use docent_types::audience::{
     DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SIZE, size_with_replacements,
@@ -8,7 +8,6 @@ use docent_types::audience::{
 use docent_types::{Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tonic::{Response, Status};
 
 /// The time for which each call scans if the request does not say. It is the interval between reports of progress.
 const SCAN_TIME: Duration = Duration::from_secs(2);
@@ -76,11 +75,7 @@ impl ClusterClient {
         Ok(v1::AudienceResponse { users, ..response })
     }
 
-    async fn call_with_retries<R: Clone, T>(
-        &self,
-        method: impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status> + Copy,
-        request: &R,
-    ) -> Result<T, Error> {
+    async fn call_with_retries<R: Clone, T>(&self, method: GrpcMethod<R, T>, request: &R) -> Result<T, Error> {
         for _ in 0..MAX_RETRIES {
             match self.call_idempotent(method, request.clone()).await {
                 Err(error) if error.kind.is_retryable() || error.kind == ErrorKind::DeadlineExceeded => {

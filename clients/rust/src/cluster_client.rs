@@ -4,16 +4,19 @@ use crate::address::NodeAddress;
 use crate::error::{AddressError, root_cause, server_error, tls_error, unreachable_error};
 use crate::options::{ClientOptions, KeyInterceptor};
 use crate::tls::{self, CONNECT_TIMEOUT, CaCertificates, TlsSetupError};
-use docent_proto::v1::docent_client::DocentClient;
+use docent_proto::client::{DocentClient, EncodedRequest, EncodedResponse, GrpcCall};
+use docent_proto::convert::error::from_status;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind};
 use hyper_util::rt::TokioIo;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
+use tonic::client::Grpc;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Response, Status};
@@ -24,7 +27,10 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const IN_PROCESS_URL: &str = "http://this-node:80";
 
 /// The generated gRPC client for one node. It has one method for each RPC of `docent.v1`.
-pub type GrpcClient = DocentClient<InterceptedService<Channel, KeyInterceptor>>;
+pub type GrpcClient = DocentClient;
+
+/// A method of [`GrpcClient`], such as `GrpcClient::recommend`, with the request `R` and the response `T`.
+pub type GrpcMethod<R, T> = fn(&mut GrpcClient, R) -> GrpcCall<T>;
 
 /// Whether a request may be sent again when it is unknown whether a node executed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,12 +121,13 @@ impl ClusterClient {
     ///
     /// # Errors
     /// See [`ClusterClient::call_starting_at`].
-    pub async fn call_idempotent<R: Clone, T>(
+    pub fn call_idempotent<R, T>(
         &self,
-        method: impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status>,
+        method: GrpcMethod<R, T>,
         request: R,
-    ) -> Result<T, Error> {
-        self.call_method(CallRetryPolicy::Idempotent, &method, &request).await
+    ) -> impl Future<Output = Result<T, Error>> {
+        let first_index = self.preferred_index.load(Ordering::Relaxed);
+        self.send(first_index, CallRetryPolicy::Idempotent, method(&mut GrpcClient::disconnected(), request))
     }
 
     /// Calls `method` with a request that must not be applied twice. It fails over only when a node certainly did not
@@ -128,21 +135,41 @@ impl ClusterClient {
     ///
     /// # Errors
     /// See [`ClusterClient::call_starting_at`].
-    pub async fn call_at_most_once<R: Clone, T>(
+    pub fn call_at_most_once<R, T>(
         &self,
-        method: impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status>,
+        method: GrpcMethod<R, T>,
         request: R,
-    ) -> Result<T, Error> {
-        self.call_method(CallRetryPolicy::Never, &method, &request).await
+    ) -> impl Future<Output = Result<T, Error>> {
+        let first_index = self.preferred_index.load(Ordering::Relaxed);
+        self.send(first_index, CallRetryPolicy::Never, method(&mut GrpcClient::disconnected(), request))
     }
 
-    async fn call_method<R: Clone, T>(
+    /// Like [`ClusterClient::call_idempotent`], but tries node `first_index` first, modulo the number of nodes.
+    ///
+    /// # Errors
+    /// See [`ClusterClient::call_starting_at`].
+    pub fn call_idempotent_at<R, T>(
         &self,
+        first_index: usize,
+        method: GrpcMethod<R, T>,
+        request: R,
+    ) -> impl Future<Output = Result<T, Error>> {
+        self.send(first_index, CallRetryPolicy::Idempotent, method(&mut GrpcClient::disconnected(), request))
+    }
+
+    async fn send<T>(&self, first_index: usize, retry_policy: CallRetryPolicy, call: GrpcCall<T>) -> Result<T, Error> {
+        let response = self.send_encoded(first_index, retry_policy, call.request).await?;
+        (call.decode)(response).map_err(|status| from_status(&status))
+    }
+
+    /// The future is boxed, so that the failover is compiled here once, and not for each method in each calling crate.
+    fn send_encoded(
+        &self,
+        first_index: usize,
         retry_policy: CallRetryPolicy,
-        method: &impl AsyncFn(&mut GrpcClient, R) -> Result<Response<T>, Status>,
-        request: &R,
-    ) -> Result<T, Error> {
-        self.call(retry_policy, |mut client| async move { method(&mut client, request.clone()).await }).await
+        request: EncodedRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<EncodedResponse, Error>> + Send + '_>> {
+        Box::pin(self.call_starting_at(first_index, retry_policy, move |client| client.send(request.clone())))
     }
 
     /// Runs `attempt` on the node that responded last, and on the others in turn if that fails.
@@ -281,9 +308,10 @@ impl NodeConnection {
 
     fn client_for(&self, channel: Channel) -> GrpcClient {
         // Pages of exports can exceed tonic's default limit of 4 MiB.
-        DocentClient::with_interceptor(channel, self.interceptor.clone())
+        let grpc = Grpc::new(InterceptedService::new(channel, self.interceptor.clone()))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        DocentClient::with_transport(grpc)
     }
 }
 
@@ -299,9 +327,7 @@ mod tests {
     fn connected_client(node_count: usize) -> ClusterClient {
         let cluster = ClusterClient::new(&vec!["127.0.0.1:1".to_owned(); node_count], TIMEOUT).unwrap();
         for node in &cluster.nodes {
-            node.client
-                .set(DocentClient::with_interceptor(node.endpoint.connect_lazy(), KeyInterceptor(None)))
-                .unwrap();
+            node.client.set(DocentClient::disconnected()).unwrap();
         }
         cluster
     }

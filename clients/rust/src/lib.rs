@@ -53,7 +53,8 @@ mod options;
 mod tls;
 
 pub use address::NodeAddress;
-pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient};
+pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient, GrpcMethod};
+pub use docent_proto::client::{GrpcCall, ResponseStream};
 pub use docent_proto::v1;
 pub use docent_types::{Error, ErrorKind};
 pub use error::{AddressError, is_cluster_unreachable, is_tls_misconfigured, server_error};

@@ -8,7 +8,7 @@ use docent_proto::v1::docent_client::DocentClient;
 use docent_types::ErrorKind;
 use std::sync::Arc;
 
-fn client(fake: &FakeCluster) -> DocentClient<axum::Router> {
+fn client(fake: &FakeCluster) -> DocentClient {
     DocentClient::new(docent_gateway::service(fake.gateway(), Arc::new(String::new), ListenScope::Loopback))
 }
 

@@ -239,10 +239,10 @@ bench-drain: programs ## Drains of the node that leads most shards, and its retu
 
 .PHONY: test-kafka bench-kafka
 test-kafka: test-binary ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
-	DOCENT_ROUNDS=36 cargo test --locked --workspace --test cluster -- kafka::faults:: --nocapture --test-threads 1
+	DOCENT_ROUNDS=36 cargo test --locked --workspace --test kafka -- faults:: --nocapture --test-threads 1
 
 bench-kafka: programs ## The Kafka connector's rate beside that of `docent import`. DOCENT_EVENTS=N, DOCENT_ROUNDS=N
-	cargo test --release --locked --workspace --test cluster -- kafka::rate:: --ignored --nocapture
+	cargo test --release --locked --workspace --test kafka -- rate:: --ignored --nocapture
 
 .PHONY: chaos chaos-smoke
 chaos: programs ## 200 simulated clusters and every scenario on real processes: at most 30 minutes on two cores. ARGS="--help"

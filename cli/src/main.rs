@@ -1,9 +1,9 @@
-//! The entry point of the `docent` binary. All logic is in the library of the same package.
+//! The entry point of the `docent` binary.
 
 /// With glibc's allocator, allocation took a sixth of an import's CPU time (Gowalla, 3 replicas). mimalloc needs less.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    docent::cli::main()
+    docent_commands::cli::main(&docent::commands::DocentBinary)
 }

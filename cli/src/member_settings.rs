@@ -3,7 +3,8 @@
 //! A variable's name is the member's prefix and the key in upper case, with `__` for each dot. The two underscores keep
 //! settings apart from the variables that Kubernetes creates for services, such as `DOCENT_NODE_PORT`.
 
-use crate::error::{CliError, Result};
+use docent_commands::error::{CliError, Result};
+use docent_commands::member_flags::MemberArgs;
 use docent_coordinator::CoordinatorSettings;
 use docent_node::NodeSettings;
 use serde::Serialize;
@@ -14,19 +15,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
-
-/// Flags of a member.
-#[derive(Debug, Default, clap::Args)]
-pub struct MemberArgs {
-    /// Path to the settings file; without it, the settings come from the environment and --set alone
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Override a setting, e.g. --set raft.heartbeat_interval_ms=100. Environment variables also work:
-    /// DOCENT_NODE__RAFT__HEARTBEAT_INTERVAL_MS=100 (DOCENT_COORDINATOR__... for a coordinator). Separate the entries
-    /// of a list with commas
-    #[arg(long = "set", value_name = "KEY=VALUE")]
-    pub set: Vec<String>,
-}
 
 /// The removed settings that nodes and coordinators had in common.
 const REMOVED_RAFT_KEYS: [&str; 5] = [
@@ -188,7 +176,7 @@ fn load_with_environment<T: MemberSettings>(
 
 /// Reads a settings file, and checks its keys and the types of its values.
 fn read_file<T: MemberSettings>(path: &Path) -> Result<Table> {
-    let text = crate::settings_file::read(path).map_err(|error| CliError::usage(error.to_string()))?;
+    let text = docent_commands::settings_file::read(path).map_err(|error| CliError::usage(error.to_string()))?;
     let file_error = |error: toml::de::Error| CliError::usage(format!("settings file {}: {error}", path.display()));
     // The parsed document gives errors with line numbers, which a table no longer has.
     let mut document = DeTable::parse(&text).map_err(file_error)?;
@@ -326,8 +314,8 @@ fn parse_toml_value(text: &str) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ExitStatusCode;
-    use crate::local::layout::{LocalClusterLayout, LocalMemberKind, RequestedTopology};
+    use docent_commands::error::ExitStatusCode;
+    use docent_commands::local::layout::{LocalClusterLayout, LocalMemberKind, RequestedTopology};
 
     fn load_from<T: MemberSettings>(args: &MemberArgs, variables: &[(&str, &str)]) -> Result<LoadedSettings<T>> {
         let environment = variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));

@@ -2,7 +2,7 @@
 //! input names the parser.
 
 use crate::choose_parser;
-use docent::{scenarios, schema};
+use docent_backup::{scenarios, schema};
 use docent_rules::field::NumericValue;
 use docent_rules::value_kinds::ValueKind;
 use docent_types::rules::ScenarioChanges;

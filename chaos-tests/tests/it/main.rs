@@ -45,7 +45,6 @@ mod hybrid;
 mod import_updates;
 mod importing;
 mod invalid_input;
-mod kafka;
 mod limits;
 mod list_kinds;
 mod lost_majority;

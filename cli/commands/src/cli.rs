@@ -1,20 +1,20 @@
 //! The command line: its global flags, the dispatch to each command, and the final error message and exit code.
 
-use crate::build_info;
 use crate::commands::{
-    audience, backup, completions, config, connect, data_dir, data_key, data_quality, demo, evaluate, experiments,
-    export, features, generate, import, imports, items, jobs, keys, manpages, member, models, placement, profile,
-    purge, recommend, recover, report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade,
-    users, verify,
+    audience, backup, completions, connect, data_key, data_quality, demo, evaluate, experiments, export, features,
+    generate, import, imports, items, jobs, keys, manpages, models, placement, profile, purge, recommend, recover,
+    report, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade, users, verify,
 };
 use crate::error::{CliError, ExitStatusCode, Result};
 use crate::global_flags::GlobalFlags;
 use crate::help;
-use crate::member_settings::MemberArgs;
+use crate::member_flags::{ConfigCommand, DataDirCommand, MemberArgs};
 use crate::output;
 use crate::path_arguments;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use docent_api::errors::ErrorResponse;
+use futures::future::LocalBoxFuture;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,13 +22,12 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(
     name = "docent",
-    version = build_info::version_text(),
     after_help = "Exit codes: 0 success, 1 failed, 2 wrong usage, 3 cluster unreachable or not ready, \
                   4 too many rejected lines."
 )]
 pub struct Cli {
     #[command(flatten)]
-    flags: GlobalFlags,
+    pub flags: GlobalFlags,
     #[command(subcommand)]
     command: CliCommand,
 }
@@ -45,7 +44,7 @@ enum CliCommand {
     Node(MemberArgs),
     /// Validate the settings of a node or a coordinator
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(ConfigCommand),
     /// Create or rotate the cluster secret, or print its CA certificate
     #[command(subcommand)]
     Secret(secret::SecretCommand),
@@ -77,7 +76,7 @@ enum CliCommand {
     Purge(purge::PurgeArgs),
     /// Search the files of a stopped member
     #[command(subcommand)]
-    DataDir(data_dir::DataDirCommand),
+    DataDir(DataDirCommand),
     /// Create, list, show, restore or expire backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -168,13 +167,41 @@ enum CliCommand {
     Manpages(manpages::ManpagesArgs),
 }
 
+/// What the binary supplies: its version, and the commands that need the code of a node, a coordinator or the Kafka
+/// client. This crate depends on none of those, so it compiles beside them and not again when they change.
+pub trait BinaryCommands {
+    /// Returns the text of `--version`.
+    fn version_text(&self) -> String;
+    /// Returns true for a build that is too slow for production, which servers then say when they start.
+    fn is_unoptimised(&self) -> bool;
+    /// Runs `docent coordinator`.
+    fn run_coordinator<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a>;
+    /// Runs `docent node`.
+    fn run_node<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a>;
+    /// Runs `docent config`.
+    fn check_config(&self, flags: &GlobalFlags, command: &ConfigCommand) -> Result<()>;
+    /// Runs `docent data-dir`.
+    fn search_data_dir(&self, flags: &GlobalFlags, command: &DataDirCommand) -> Result<()>;
+    /// Runs `docent recover --coordinator` with the survivor's settings file.
+    fn recover_coordinators<'a>(&self, flags: &'a GlobalFlags, config: Option<PathBuf>) -> CommandFuture<'a>;
+    /// Runs `docent connect kafka`, whose flags have been validated.
+    fn connect_kafka<'a>(&self, flags: &'a GlobalFlags, args: &'a connect::KafkaArgs) -> CommandFuture<'a>;
+}
+
+/// A running command.
+pub type CommandFuture<'a> = LocalBoxFuture<'a, Result<()>>;
+
+fn root_command(binary: &dyn BinaryCommands) -> Command {
+    Cli::command().version(binary.version_text())
+}
+
 /// Parses the process's command line, runs the command and returns the exit code.
-pub fn main() -> ExitCode {
-    let command = help::with_grouped_commands(path_arguments::reject_urls(Cli::command()));
+pub fn main(binary: &dyn BinaryCommands) -> ExitCode {
+    let command = help::with_grouped_commands(path_arguments::reject_urls(root_command(binary)));
     let matches = command.get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let is_json = cli.flags.is_json();
-    match run_in_runtime(cli) {
+    match run_in_runtime(cli, binary) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if is_json {
@@ -188,7 +215,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run_in_runtime(cli: Cli) -> Result<()> {
+fn run_in_runtime(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
     if matches!(cli.command, CliCommand::Coordinator(_) | CliCommand::Node(_)) {
         // This must happen before other threads exist, because the kernel ties the request to the calling thread.
         crate::local::children::exit_with_parent()?;
@@ -197,25 +224,25 @@ fn run_in_runtime(cli: Cli) -> Result<()> {
         cli.command,
         CliCommand::Up(_) | CliCommand::Demo(_) | CliCommand::Coordinator(_) | CliCommand::Node(_)
     );
-    if cfg!(unoptimised) && is_server {
-        output::print_note(format!("docent {}", build_info::version_text()));
+    if binary.is_unoptimised() && is_server {
+        output::print_note(format!("docent {}", binary.version_text()));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::failed(format!("cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(dispatch(cli));
+    let outcome = runtime.block_on(dispatch(cli, binary));
     // A reader thread may still be blocked on a disk. Its result is no longer needed, so do not wait for it.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome
 }
 
-async fn dispatch(cli: Cli) -> Result<()> {
+async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
     let flags = &cli.flags;
     match cli.command {
         CliCommand::Up(args) => up::run(flags, &args).await,
         CliCommand::Demo(args) => demo::run(&args).await,
-        CliCommand::Coordinator(args) => member::run_coordinator(&args).await,
-        CliCommand::Node(args) => member::run_node(&args).await,
-        CliCommand::Config(command) => config::run(flags, &command),
+        CliCommand::Coordinator(args) => binary.run_coordinator(&args).await,
+        CliCommand::Node(args) => binary.run_node(&args).await,
+        CliCommand::Config(command) => binary.check_config(flags, &command),
         CliCommand::DataKey(command) => data_key::run(flags, &command),
         CliCommand::Secret(command) => secret::run_secret(flags, &command),
         CliCommand::Token(command) => secret::run_token(flags, &command).await,
@@ -223,11 +250,11 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Keys(command) => keys::run(flags, &command).await,
         CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,
         CliCommand::Shards(command) => placement::run_shards(flags, &command).await,
-        CliCommand::Recover(args) => recover::run(flags, &args).await,
+        CliCommand::Recover(args) => recover::run(flags, &args, binary).await,
         CliCommand::Upgrade(command) => upgrade::run(flags, &command).await,
         CliCommand::Verify(args) => verify::run(flags, &args).await,
         CliCommand::Purge(args) => purge::run(flags, &args).await,
-        CliCommand::DataDir(command) => data_dir::run(flags, &command),
+        CliCommand::DataDir(command) => binary.search_data_dir(flags, &command),
         CliCommand::Backup(command) => backup::run(flags, &command).await,
         CliCommand::Recommend(args) => recommend::run_recommend(flags, &args).await,
         CliCommand::Explain(args) => recommend::run_explain(flags, &args).await,
@@ -258,12 +285,12 @@ async fn dispatch(cli: Cli) -> Result<()> {
         CliCommand::Export(args) => export::run(flags, &args).await,
         CliCommand::Import(args) => import::run(flags, &args).await,
         CliCommand::Imports(command) => imports::run(flags, &command).await,
-        CliCommand::Connect(command) => connect::run(flags, &command).await,
+        CliCommand::Connect(command) => connect::run(flags, &command, binary).await,
         CliCommand::DataQuality => data_quality::run(flags).await,
         CliCommand::Generate(args) => generate::run(&args),
         CliCommand::Profile(command) => profile::run(flags, &command),
-        CliCommand::Completions(args) => completions::run(&args),
-        CliCommand::Manpages(args) => manpages::run(&args),
+        CliCommand::Completions(args) => completions::run(&args, root_command(binary)),
+        CliCommand::Manpages(args) => manpages::run(&args, root_command(binary)),
     }
 }
 

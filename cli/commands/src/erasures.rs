@@ -2,8 +2,8 @@
 //!
 //! Without it, an erased user's old events would be accepted again after a move, and their opt-outs would be lifted.
 
-use crate::backup::{decode_hex, encode_hex};
 use crate::error::{CliError, Result};
+use docent_backup::{decode_hex, encode_hex};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::file::InputFile;
 use docent_proto::v1;

@@ -1,10 +1,13 @@
 //! The error type of all commands: a message, a hint on what to do next, and the process's exit code.
 
+use docent_backup::error::{BackupError, FailureOrigin};
 use docent_client::AddressError;
 use docent_storage::Location;
 use docent_types::{Error, ErrorKind};
 use std::fmt;
 use std::path::Path;
+
+pub use docent_client::{is_refusal, is_transient};
 
 /// The exit codes of a failed command. Scripts rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,9 +69,7 @@ impl CliError {
     /// Like [`CliError::io`], for a file that may lie in a bucket. Its kind is `Unavailable` if the bucket's server is
     /// unreachable or failing, which says nothing about the file.
     pub fn storage(action: &str, location: &Location, error: &std::io::Error) -> CliError {
-        let is_unavailable = error.kind() == std::io::ErrorKind::NotConnected;
-        let kind = if is_unavailable { ErrorKind::Unavailable } else { ErrorKind::Conflict };
-        CliError::new(ExitStatusCode::Failed, kind, format!("cannot {action} {location}: {error}"))
+        BackupError::storage(action, location, error).into()
     }
 
     /// Sets the hint that tells the user what to do next.
@@ -77,17 +78,6 @@ impl CliError {
         self.hint = Some(hint.into());
         self
     }
-}
-
-/// Returns true if repeating an idempotent request later may succeed, as after an election or a timeout.
-pub fn is_transient(error: &Error) -> bool {
-    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
-}
-
-/// Returns true if a node has refused the caller's key, or disagrees with it about TLS. Waiting does not change that.
-pub fn is_refusal(error: &Error) -> bool {
-    matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::PermissionDenied)
-        || docent_client::is_tls_misconfigured(error)
 }
 
 impl From<Error> for CliError {
@@ -137,6 +127,25 @@ impl From<Error> for CliError {
     }
 }
 
+impl From<BackupError> for CliError {
+    fn from(BackupError { origin, error, hint }: BackupError) -> CliError {
+        match origin {
+            FailureOrigin::Input => CliError { exit_code: ExitStatusCode::Usage, error, hint },
+            FailureOrigin::Operation => CliError { exit_code: ExitStatusCode::Failed, error, hint },
+            FailureOrigin::Cluster => {
+                let general = CliError::from(*error);
+                CliError { hint: hint.or(general.hint), ..general }
+            }
+        }
+    }
+}
+
+impl AsRef<Error> for CliError {
+    fn as_ref(&self) -> &Error {
+        &self.error
+    }
+}
+
 impl From<AddressError> for CliError {
     fn from(error: AddressError) -> CliError {
         CliError::usage(error.to_string())
@@ -164,6 +173,18 @@ impl std::error::Error for CliError {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_exits_as_unreachable_for_the_cluster_but_not_for_a_bucket() {
+        let no_leader = BackupError::from(Error::new(ErrorKind::Unavailable, "no leader"));
+        let failure = CliError::from(no_leader.with_hint("run it again"));
+        assert_eq!(failure.exit_code, ExitStatusCode::Unreachable);
+        assert_eq!(failure.hint.as_deref(), Some("run it again"));
+
+        let outage = std::io::Error::from(std::io::ErrorKind::NotConnected);
+        let failure = CliError::from(BackupError::storage("read", &Location::from(Path::new("b")), &outage));
+        assert_eq!((failure.exit_code, failure.error.kind), (ExitStatusCode::Failed, ErrorKind::Unavailable));
+    }
 
     #[test]
     fn an_error_names_its_field_and_the_next_step() {

@@ -119,7 +119,7 @@ impl GlobalFlags {
 }
 
 /// Returns the value of an environment variable, unless it is unset or empty.
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
     Some(value.to_string_lossy().into_owned())
 }

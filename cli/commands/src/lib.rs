@@ -1,14 +1,15 @@
-//! The `docent` command-line tool, which also starts the servers: `docent up`, `node`, `coordinator`, `import`,
-//! `train`, `recommend` and so on.
+//! The command line of `docent`, and all commands that are clients of a cluster: `docent up`, `import`, `train`,
+//! `recommend` and so on. The binary adds the others through [`cli::BinaryCommands`].
 //!
-//! This is the only crate that reads flags and environment variables, writes to the terminal or starts processes.
+//! Only the crates in `cli` read flags and environment variables, write to the terminal or start processes.
 //! Commands talk to a cluster only through the public `docent.v1` API, so any client can do what the CLI does.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`cli`], [`global_flags`], `help` | the dispatch of commands, the flags that all of them accept, and the help page |
 //! | `profiles` | the file that keeps the addresses, CA and key of each cluster |
-//! | [`member_settings`] | a member's settings from its file, the environment and flags |
+//! | [`member_flags`] | the flags of the commands that run a member or read its files |
+//! | [`signals`] | the signals that stop a command |
 //! | [`commands`] | one file for each command |
 //! | [`export_manifest`] | the file in which a full export names its data key |
 //! | [`error`] | error messages, hints and exit codes |
@@ -18,19 +19,12 @@
 //! | [`paging`] | the flags of commands that list in pages |
 //! | [`output_file`] | files that are either complete or absent |
 //! | `path_arguments`, `settings_file` | checks on the paths and small files that commands take |
-//! | [`schema`], [`scenarios`], [`schedules`], [`erasures`] | the file formats of these parts of a cluster's state |
+//! | [`erasures`] | the file of an export's erasures |
 //! | [`http_types`], [`json_lines`] | the JSON of `--output json`, and of exported and generated files |
 //! | [`import`] | the pipeline that sends files to a cluster |
-//! | `kafka` | the connector that sends Kafka topics to a cluster; only with the feature `kafka` |
-//! | [`backup`] | creating, verifying and restoring backups |
-//! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
-//! | `trace_export` | the export of a member's traces over OTLP |
 //! | [`generate`] | the deterministic data generator |
-//! | `build_info` | the version, commit and format of this binary |
 //! | [`local`] | the local cluster of `docent up` and `docent demo` |
 
-pub mod backup;
-mod build_info;
 pub mod cli;
 pub mod commands;
 pub mod erasures;
@@ -43,23 +37,15 @@ pub mod http_types;
 pub mod import;
 mod job_progress;
 pub mod json_lines;
-#[cfg(feature = "kafka")]
-mod kafka;
 pub mod local;
-pub mod member_settings;
+pub mod member_flags;
 mod model_summary;
 mod model_versions;
-pub mod omissions;
 pub mod output;
 pub mod output_file;
 mod page_stream;
 pub mod paging;
 mod path_arguments;
 mod profiles;
-pub mod scenarios;
-pub mod schedules;
-pub mod schema;
-mod settings_file;
-pub mod shard_splits;
-pub mod snapshot;
-mod trace_export;
+pub mod settings_file;
+pub mod signals;

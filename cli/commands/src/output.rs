@@ -1,12 +1,14 @@
 //! Command output: tables, JSON and progress.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
+use docent_backup::observer::{BackupObserver, StepProgress};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+
+pub use docent_api::text::{format_bytes, format_count, format_time, pluralize};
 
 /// The maximum width of a table in characters, both on a terminal and in a pipe.
 const MAX_TABLE_WIDTH: u16 = 120;
@@ -16,9 +18,6 @@ const MAX_TEXT_WIDTH: usize = 114;
 const MAX_UNWRAPPED_CELL_WIDTH: usize = 22;
 /// The spaces on both sides of a cell, which count towards a column's width.
 const CELL_PADDING: usize = 2;
-
-/// See [`send_notes_to_log`].
-static ARE_NOTES_LOGGED: AtomicBool = AtomicBool::new(false);
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -36,17 +35,8 @@ pub fn print_line(text: impl AsRef<str>) {
     let _ = writeln!(out, "{}", text.as_ref());
 }
 
-/// Sets whether notes and progress go to the process's log. A running node needs this for its scheduled backups.
-pub fn send_notes_to_log(is_enabled: bool) {
-    ARE_NOTES_LOGGED.store(is_enabled, Ordering::Relaxed);
-}
-
 /// Writes a line to stderr, which carries progress, notes and errors.
 pub fn print_note(text: impl AsRef<str>) {
-    if ARE_NOTES_LOGGED.load(Ordering::Relaxed) {
-        tracing::info!("{}", text.as_ref().trim());
-        return;
-    }
     let _ = writeln!(std::io::stderr().lock(), "{}", text.as_ref());
 }
 
@@ -71,6 +61,10 @@ pub fn print_json_line(value: &impl Serialize) {
 /// Long text is wrapped at spaces, so that the table fits 120 columns or a narrower terminal. Words are never split,
 /// because ids and paths must stay intact for copying and searching; very long ones can make the table wider.
 pub fn build_table(header: &[&str], right_aligned: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
+    lay_out_table(header, right_aligned, &mut rows.into_iter())
+}
+
+fn lay_out_table(header: &[&str], right_aligned: &[&str], rows: &mut dyn Iterator<Item = Vec<String>>) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(table.width().map_or(MAX_TABLE_WIDTH, |terminal_width| terminal_width.min(MAX_TABLE_WIDTH)));
@@ -129,38 +123,9 @@ pub fn wrap_text(text: &str) -> Vec<String> {
     lines
 }
 
-/// Formats a number with thousands separators, as in `1,234,567`.
-pub fn format_count(count: u64) -> String {
-    let digits = count.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// Formats a count with a noun that has a regular plural, as in `1 line` and `2 lines`.
-pub fn pluralize(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", format_count(count), if count == 1 { "" } else { "s" })
-}
-
-/// Formats a size in binary units, as in `12.30 MiB`.
-pub fn format_bytes(bytes: u64) -> String {
-    indicatif::BinaryBytes(bytes).to_string()
-}
-
 /// Formats a boolean as `yes` or `no`.
 pub fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
-}
-
-/// Formats milliseconds since 1970 as an RFC 3339 time, or as a plain number if they are out of the calendar's range.
-pub fn format_time(timestamp_ms: i64) -> String {
-    jiff::Timestamp::from_millisecond(timestamp_ms)
-        .map_or_else(|_| timestamp_ms.to_string(), |time| format!("{time:.0}"))
 }
 
 /// Reports progress on stderr: as a bar on a terminal, and otherwise as a line every few seconds if it has changed. If
@@ -197,7 +162,7 @@ fn describe_progress(position: u64, total: u64, elapsed: Duration, message: &str
 impl ProgressReporter {
     /// Creates a reporter for work of `total` units, such as bytes or events. A `total` of 0 means that it is unknown.
     pub fn new(label: &str, total: u64) -> ProgressReporter {
-        let is_terminal = std::io::stderr().is_terminal() && !ARE_NOTES_LOGGED.load(Ordering::Relaxed);
+        let is_terminal = std::io::stderr().is_terminal();
         let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target((total > 0).then_some(total), target);
         let template = match total {
@@ -259,6 +224,25 @@ impl Drop for ProgressReporter {
     }
 }
 
+impl StepProgress for ProgressReporter {
+    fn update(&mut self, position: u64, message: String) {
+        ProgressReporter::update(self, position, message);
+    }
+}
+
+/// Shows the notes and the progress of the backup library on stderr.
+pub struct TerminalObserver;
+
+impl BackupObserver for TerminalObserver {
+    fn note(&self, text: &str) {
+        print_note(text);
+    }
+
+    fn start_step(&self, label: &str, total: u64) -> Box<dyn StepProgress> {
+        Box::new(ProgressReporter::new(label, total))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -292,6 +276,12 @@ mod tests {
         let long_word = "x".repeat(200);
         assert_eq!(wrap_text(&format!("{long_word} end")), [long_word.as_str(), "end"]);
         assert!(wrap_text("").is_empty());
+    }
+
+    #[test]
+    fn sizes_have_binary_units() {
+        let sizes = [0, 1_023, 1_024, 3 << 19, u64::MAX].map(format_bytes);
+        assert_eq!(sizes, ["0 B", "1023 B", "1.00 KiB", "1.50 MiB", "16.00 EiB"]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use docent_types::limits::MAX_REQUEST_BYTES;
 use std::path::Path;
 
 /// Reads a whole local file, unless it is larger than any request that could carry its content.
-pub(crate) fn read(path: &Path) -> Result<String> {
+pub fn read(path: &Path) -> Result<String> {
     read_location(&Location::from(path))
 }
 

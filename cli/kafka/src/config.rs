@@ -2,10 +2,10 @@
 //!
 //! No error or log line quotes a value of the properties file that may be a secret.
 
-use crate::commands::connect::{BrokerFlags, KafkaArgs, SaslMechanism};
-use crate::error::{CliError, Result};
-use crate::global_flags::variable;
-use crate::settings_file;
+use docent_commands::commands::connect::{BrokerFlags, KafkaArgs, SaslMechanism};
+use docent_commands::error::{CliError, Result};
+use docent_commands::global_flags::variable;
+use docent_commands::settings_file;
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;

@@ -3,10 +3,10 @@
 use super::client_context::KafkaContext;
 use super::config::{KafkaConfig, client_creation_failed};
 use super::report::{ConnectorReport, ProblemSource};
-use crate::commands::connect::KafkaArgs;
-use crate::error::{CliError, Result};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use docent_commands::commands::connect::KafkaArgs;
+use docent_commands::error::{CliError, Result};
 use docent_ingest::row::RejectReason;
 use docent_ingest::stream::StreamMessage;
 use futures::future::join_all;

@@ -7,9 +7,9 @@ use super::batch::Batch;
 use super::dead_letters::{DeadLetter, DeadLetterSink};
 use super::offsets::PartitionOffsets;
 use super::report::{ConnectorReport, ProblemSource};
-use crate::error::{Result, is_transient};
-use crate::import::pipeline::send_with_retries;
-use crate::import::sender::{BatchResult, BatchSender, RecordOutcome};
+use docent_commands::error::{Result, is_transient};
+use docent_commands::import::pipeline::send_with_retries;
+use docent_commands::import::sender::{BatchResult, BatchSender, RecordOutcome};
 use docent_ingest::row::ImportRecord;
 use docent_types::Error;
 use futures::future::BoxFuture;
@@ -153,7 +153,7 @@ fn failure_to_retry(outcome: &RecordOutcome) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kafka::offsets::PartitionId;
+    use crate::offsets::PartitionId;
     use docent_ingest::events::EventDefaults;
     use docent_ingest::row::RejectReason;
     use docent_ingest::stream::{EventStreamReader, StreamFormat};

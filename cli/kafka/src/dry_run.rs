@@ -4,8 +4,8 @@
 use super::batch::to_stream_message;
 use super::offsets::{OffsetClient, to_partition_offsets};
 use super::report::print_warnings;
-use crate::error::{CliError, Result};
-use crate::output::{self, OutputFormat, pluralize};
+use docent_commands::error::{CliError, Result};
+use docent_commands::output::{self, OutputFormat, pluralize};
 use docent_ingest::row::EntityUpdate;
 use docent_ingest::stream::StreamReader;
 use docent_proto::v1::{Event, Item, User};
@@ -31,7 +31,7 @@ pub(super) trait Describe {
 
 impl Describe for Event {
     fn describe(&self) -> String {
-        crate::import::event_preview::describe_event(self)
+        docent_commands::import::event_preview::describe_event(self)
     }
 }
 

@@ -28,16 +28,17 @@ mod monitor;
 mod offsets;
 mod report;
 
-use crate::commands::connect::{KafkaArgs, RecordKind, StartPosition};
-use crate::commands::member::ShutdownSignals;
-use crate::error::{CliError, Result, is_transient};
-use crate::global_flags::GlobalFlags;
-use crate::import::sender::{BatchSender, ImportTarget};
-use crate::schema;
 use config::KafkaConfig;
 use dead_letters::DeadLetterSink;
 use delivery::DeliveryOptions;
+use docent_backup::schema;
 use docent_client::ClusterClient;
+use docent_commands::cli::CommandFuture;
+use docent_commands::commands::connect::{KafkaArgs, RecordKind, StartPosition};
+use docent_commands::error::{CliError, Result, is_transient};
+use docent_commands::global_flags::GlobalFlags;
+use docent_commands::import::sender::{BatchSender, ImportTarget};
+use docent_commands::signals::ShutdownSignals;
 use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamReader};
 use docent_runtime::Supervisor;
 use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
@@ -59,8 +60,12 @@ const CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which the schema is read again.
 const SCHEMA_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs `docent connect kafka`.
-pub(crate) async fn run(flags: &GlobalFlags, args: &KafkaArgs) -> Result<()> {
+/// Runs `docent connect kafka`. The future is boxed, so that it is compiled here and not in the binary.
+pub fn run<'a>(flags: &'a GlobalFlags, args: &'a KafkaArgs) -> CommandFuture<'a> {
+    Box::pin(run_connector(flags, args))
+}
+
+async fn run_connector(flags: &GlobalFlags, args: &KafkaArgs) -> Result<()> {
     let format = args.stream_format()?;
     match args.kind {
         RecordKind::Events => run_with_reader(flags, args, EventStreamReader::new(format)?).await,

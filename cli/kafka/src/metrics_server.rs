@@ -1,6 +1,6 @@
 //! Serves the connector's metrics at `GET /metrics`. They hold counts and the names of topics, and need no key.
 
-use crate::error::{CliError, Result};
+use docent_commands::error::{CliError, Result};
 use docent_runtime::listener::{ConnectionLimits, EvictableSocket};
 use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{LimitedListener, OnExit, Supervisor};

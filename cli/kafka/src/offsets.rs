@@ -6,7 +6,7 @@
 use super::client_context::{ClientError, KafkaConsumer, KafkaContext};
 use super::config::{KafkaConfig, client_creation_failed};
 use super::report::ConnectorReport;
-use crate::error::{CliError, Result};
+use docent_commands::error::{CliError, Result};
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{Offset, TopicPartitionList};

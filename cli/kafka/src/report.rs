@@ -4,9 +4,9 @@
 
 use super::dead_letters::{DeadLetter, DeadLetterSink};
 use super::offsets::PartitionId;
-use crate::import::pipeline::SendOutcome;
-use crate::output::{self, OutputFormat, format_count, pluralize};
 use docent_api::imports::ImportCounts;
+use docent_commands::import::pipeline::SendOutcome;
+use docent_commands::output::{self, OutputFormat, format_count, pluralize};
 use docent_ingest::warnings::ImportWarnings;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;

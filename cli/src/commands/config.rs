@@ -1,9 +1,11 @@
 //! `docent config check`: validates a member's settings as the member would, without starting it or changing anything.
 
-use crate::error::{CliError, Result};
-use crate::global_flags::GlobalFlags;
-use crate::member_settings::{self, LoadedSettings, MemberArgs, MemberSettings, values_by_key};
-use crate::{output, trace_export};
+use crate::member_settings::{self, LoadedSettings, MemberSettings, values_by_key};
+use crate::trace_export;
+use docent_commands::error::{CliError, Result};
+use docent_commands::global_flags::GlobalFlags;
+use docent_commands::member_flags::{CheckArgs, ConfigCommand, MemberRole};
+use docent_commands::output;
 use docent_coordinator::CoordinatorSettings;
 use docent_node::NodeSettings;
 use docent_runtime::Platform;
@@ -19,36 +21,6 @@ const HIDDEN: &str = "(hidden)";
 /// A setting whose key contains one of these holds a secret. The other secrets are in files, of which only the paths
 /// are shown.
 const SECRET_KEY_PARTS: [&str; 2] = ["placement_key", "header"];
-
-/// Subcommands of `docent config`.
-#[derive(Debug, clap::Subcommand)]
-pub enum ConfigCommand {
-    /// Validate a member's settings and the files that they name, and show where each value comes from; run it as the
-    /// member's user and with its environment
-    Check(CheckArgs),
-}
-
-/// Arguments of `docent config check`.
-#[derive(Debug, clap::Args)]
-pub struct CheckArgs {
-    /// The kind of member
-    #[arg(value_enum)]
-    role: MemberRole,
-    #[command(flatten)]
-    member: MemberArgs,
-    /// Also show the settings that have their default values
-    #[arg(long)]
-    all: bool,
-    /// Print only warnings and errors
-    #[arg(long, conflicts_with = "all")]
-    quiet: bool,
-}
-
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum MemberRole {
-    Node,
-    Coordinator,
-}
 
 /// One setting, as it is shown.
 #[derive(Debug, Serialize)]

@@ -1,25 +1,11 @@
 //! `docent data-dir search`: looks for a text in every file of a stopped member.
 
-use crate::error::{CliError, Result};
-use crate::global_flags::GlobalFlags;
-use crate::output;
+use docent_commands::error::{CliError, Result};
+use docent_commands::global_flags::GlobalFlags;
+use docent_commands::member_flags::DataDirCommand;
+use docent_commands::output;
 use docent_node::data_dir_search::{self, SearchReport};
 use serde_json::{Value, json};
-use std::path::PathBuf;
-
-/// Subcommands of `docent data-dir`.
-#[derive(Debug, clap::Subcommand)]
-pub enum DataDirCommand {
-    /// Decode every file and search it for a text; fails if the text is found or a file cannot be searched
-    Search {
-        /// The text to search for, such as an attribute of an erased user; case matters
-        #[arg(allow_hyphen_values = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        text: String,
-        /// The data directory of a stopped node or coordinator, or a copy of one
-        #[arg(long, value_name = "DIR")]
-        dir: PathBuf,
-    },
-}
 
 /// Runs the subcommand. It succeeds only if the text is certainly in no file.
 pub fn run(flags: &GlobalFlags, command: &DataDirCommand) -> Result<()> {

@@ -1,11 +1,12 @@
 //! `docent coordinator` and `docent node`: run one member of a cluster until a signal or a fatal error stops it.
 
-use crate::backup::scheduled::write_scheduled_backup;
 use crate::build_info;
-use crate::error::{CliError, ExitStatusCode, Result};
-use crate::member_settings::{self, LoadedSettings, MemberArgs};
-use crate::output;
+use crate::member_settings::{self, LoadedSettings};
 use crate::trace_export::TraceExport;
+use docent_backup::scheduled::write_scheduled_backup;
+use docent_commands::error::{CliError, ExitStatusCode, Result};
+use docent_commands::member_flags::MemberArgs;
+use docent_commands::signals::ShutdownSignals;
 use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_node::{Node, NodeSettings};
 use docent_runtime::{OnExit, Supervisor, telemetry};
@@ -13,7 +14,6 @@ use docent_types::sabotage::{self, Bug};
 use docent_types::{Error, ErrorKind};
 use std::future::Future;
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A coordinator's shutdown timeout; short, because it has little to flush.
 const COORDINATOR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,14 +61,18 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
     );
     let start = async {
         let node = start.await?;
-        node.take_scheduled_backups(write_scheduled_backup)?;
+        node.take_scheduled_backups(|backup| {
+            write_scheduled_backup(
+                backup.connection,
+                &backup.dir,
+                backup.number,
+                backup.retention_s,
+                backup.cancellation,
+            )
+        })?;
         Ok(node)
     };
-    output::send_notes_to_log(true);
-    let result = run_until_shutdown("node", start, supervisor, Node::shutdown).await;
-    // The error with which the process exits belongs on stderr, whatever the log's filter is.
-    output::send_notes_to_log(false);
-    result?;
+    run_until_shutdown("node", start, supervisor, Node::shutdown).await?;
     trace_export.flush();
     Ok(())
 }
@@ -127,35 +131,4 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
 pub fn startup_error(error: Error) -> CliError {
     let exit_code = if error.kind == ErrorKind::Invalid { ExitStatusCode::Usage } else { ExitStatusCode::Failed };
     CliError { exit_code, error: Box::new(error), hint: None }
-}
-
-/// Listens for SIGINT, SIGTERM and SIGHUP.
-pub struct ShutdownSignals {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Signal,
-}
-
-impl ShutdownSignals {
-    /// Installs the signal handlers. From then on, these signals no longer kill the process.
-    pub fn listen() -> Result<ShutdownSignals> {
-        Ok(ShutdownSignals {
-            interrupt: listen_for("SIGINT", SignalKind::interrupt())?,
-            terminate: listen_for("SIGTERM", SignalKind::terminate())?,
-            hangup: listen_for("SIGHUP", SignalKind::hangup())?,
-        })
-    }
-
-    /// Waits for the next signal and returns its name.
-    pub async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.interrupt.recv() => "SIGINT",
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.hangup.recv() => "SIGHUP",
-        }
-    }
-}
-
-fn listen_for(name: &str, kind: SignalKind) -> Result<Signal> {
-    signal(kind).map_err(|error| CliError::failed(format!("cannot install a handler for {name}: {error}")))
 }

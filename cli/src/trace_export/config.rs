@@ -1,8 +1,8 @@
 //! Combines `[telemetry.traces]` with OpenTelemetry's standard environment variables. A setting takes precedence over
 //! the variable of the same meaning.
 
-use crate::error::{CliError, Result};
-use crate::settings_file;
+use docent_commands::error::{CliError, Result};
+use docent_commands::settings_file;
 use docent_runtime::traces::TraceSettings;
 use opentelemetry_sdk::trace::Sampler;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};

@@ -8,8 +8,8 @@
 mod config;
 mod queue;
 
-use crate::error::{CliError, Result};
 use config::ExportConfig;
+use docent_commands::error::{CliError, Result};
 use docent_runtime::traces::{self, TraceSettings};
 use opentelemetry::trace::TracerProvider;
 use opentelemetry::{KeyValue, global};

@@ -1,21 +1,23 @@
 //! Creates a backup. Its files are written to a [`PendingBackup`], which is committed when they are complete.
 
-use crate::backup::manifest::{self, BackupManifest, ManifestHash, ShardFile};
-use crate::backup::pending::PendingBackup;
-use crate::backup::settings::BackupSettings;
-use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, serving_state, shard_file};
-use crate::error::{CliError, Result, is_transient};
-use crate::import::registry;
-use crate::local::readiness::fetch_cluster_status;
-use crate::output::{self, ProgressReporter};
+use crate::error::{BackupError, Result};
+use crate::manifest::{self, BackupManifest, ManifestHash, ShardFile};
+use crate::observer::{BackupObserver, StepProgress};
+use crate::pending::PendingBackup;
+use crate::settings::BackupSettings;
 use crate::snapshot::with_snapshot;
-use crate::{omissions, scenarios, schedules, schema};
-use docent_client::{ClusterClient, GrpcClient, ResponseStream};
+use crate::{
+    MAX_ATTEMPTS, RETRY_DELAY, encode_hex, erasure_list, omissions, scenarios, schedules, schema, serving_state,
+    shard_file,
+};
+use docent_api::text::{format_bytes, format_time, pluralize};
+use docent_client::{ClusterClient, GrpcClient, ResponseStream, is_transient};
 use docent_proto::v1;
 use docent_runtime::entropy;
 use docent_storage::Location;
 use docent_types::backup::ClusterLineage;
 use docent_types::{Error, ErrorKind};
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -23,22 +25,35 @@ use std::time::Duration;
 /// The number of shards to download concurrently. A node serves up to four streams.
 const MAX_CONCURRENT_SHARDS: usize = 3;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
-pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Backs up the cluster into `dir/name`, writes its erasure list into `dir`, and returns the backup's location and
 /// manifest. A failure leaves no partial backup.
-pub async fn create_backup(
+///
+/// The future is boxed, so that it is compiled here and not again in each crate that awaits it.
+pub fn create_backup<'a>(
+    cluster: &'a ClusterClient,
+    observer: &'a dyn BackupObserver,
+    dir: &'a Location,
+    name: &'a str,
+    created_ms: i64,
+) -> LocalBoxFuture<'a, Result<(Location, BackupManifest)>> {
+    Box::pin(write_backup(cluster, observer, dir, name, created_ms))
+}
+
+async fn write_backup(
     cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
     dir: &Location,
     name: &str,
     created_ms: i64,
 ) -> Result<(Location, BackupManifest)> {
     check_name(name)?;
-    let id = u64::from_be_bytes(entropy::bytes().map_err(|error| CliError::failed(error.to_string()))?);
+    let id = u64::from_be_bytes(entropy::bytes().map_err(|error| BackupError::failed(error.to_string()))?);
     let pending = PendingBackup::start(dir, name, id)?;
 
     // The models come first, so that the backup has every item that they know.
-    let serving_state = serving_state::download(cluster, pending.files(), id).await?;
+    let serving_state = serving_state::download(cluster, observer, pending.files(), id).await?;
     let placement = cluster
         .call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: true })
         .await?;
@@ -47,22 +62,23 @@ pub async fn create_backup(
     let schema = schema::fetch(cluster).await?;
     let omissions = omissions::describe_backup(cluster, &schema, &serving_state.versions).await?;
 
-    let shards = with_snapshot(cluster, async |snapshot| {
+    let shards = with_snapshot(cluster, observer, async |snapshot| {
         let request = v1::BackupShardRequest { shard: String::new(), snapshot: Some(snapshot.clone()), backup_id: id };
-        download_all_shards(cluster, pending.files(), &placement.shards, &request).await
+        download_all_shards(cluster, observer, pending.files(), &placement.shards, &request).await
     })
     .await?;
     // Read the import registry last. It then covers every import number in the backup's events, so none of them is
     // reused after a restore.
-    let imports = registry::list_imports(cluster).await?.into_iter().map(Into::into).collect();
+    let imports = cluster.call_idempotent(GrpcClient::list_imports, v1::ListImportsRequest {}).await?.imports;
+    let imports = imports.into_iter().map(Into::into).collect();
     // An upgrade may have been finalized during the download, and no record has a newer format than this.
-    let format = fetch_cluster_status(cluster).await?.format;
+    let format = cluster.call_idempotent(GrpcClient::get_cluster, v1::GetClusterRequest {}).await?.format;
     let manifest = BackupManifest {
         format,
         id,
         name: name.to_owned(),
         cluster_id: placement.cluster_id,
-        lineage: ClusterLineage::try_from(placement.lineage).map_err(CliError::failed)?,
+        lineage: ClusterLineage::try_from(placement.lineage).map_err(BackupError::failed)?,
         created_ms,
         sealed_placement_key: encode_hex(&placement.sealed_placement_key),
         placement_key_fingerprint: placement.placement_key_fingerprint,
@@ -75,7 +91,7 @@ pub async fn create_backup(
     let (manifest_text, manifest_hash) = manifest.encode()?;
     write_settings_and_hashes(cluster, pending.files(), &settings, manifest_hash).await?;
     // The list is written before the backup appears, so that there is never a backup that is newer than the list.
-    let list = erasure_list::write_list(cluster, dir).await;
+    let list = erasure_list::write_list(cluster, observer, dir).await;
     list.map_err(|failure| failure.with_hint("no backup was written; run the command again"))?;
     let target = pending.commit(&manifest, &manifest_text)?;
     Ok((target, manifest))
@@ -83,7 +99,7 @@ pub async fn create_backup(
 
 /// Returns the name of a backup that starts at `now_ms`, such as `2026-11-22T10-00-00Z`.
 pub fn default_name(now_ms: i64) -> String {
-    output::format_time(now_ms).replace(':', "-")
+    format_time(now_ms).replace(':', "-")
 }
 
 /// Tells the cluster that a backup is complete, for its status and its metrics.
@@ -100,19 +116,20 @@ pub async fn record_backup(cluster: &ClusterClient, location: &Location, manifes
 /// Writes the file of every shard into `dir`. `template` is the request for each, apart from the shard's id.
 async fn download_all_shards(
     cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
     dir: &Location,
     shards: &[v1::Shard],
     template: &v1::BackupShardRequest,
 ) -> Result<Vec<ShardFile>> {
     let progress =
-        Mutex::new(BackupProgress { reporter: ProgressReporter::new("backing up", 0), bytes: 0, finished_shards: 0 });
+        Mutex::new(BackupProgress { reporter: observer.start_step("backing up", 0), bytes: 0, finished_shards: 0 });
     let (users, items): (Vec<_>, Vec<_>) = shards.iter().cloned().partition(|shard| shard.id.starts_with("users/"));
     let mut files = Vec::new();
     // Download items last, so that the backup has every item that its events refer to.
     for mut group in [users, items] {
         while !group.is_empty() {
             let downloads = futures::stream::iter(std::mem::take(&mut group))
-                .map(|shard| download_shard(cluster, dir, shard, template, &progress));
+                .map(|shard| download_shard(cluster, observer, dir, shard, template, &progress));
             let results: Vec<ShardDownloadOutcome> = downloads.buffered(MAX_CONCURRENT_SHARDS).try_collect().await?;
             for result in results {
                 match result {
@@ -129,7 +146,7 @@ async fn download_all_shards(
 fn check_name(name: &str) -> Result<()> {
     let has_valid_characters = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
     if !(1..=100).contains(&name.len()) || !has_valid_characters || name.starts_with('.') {
-        return Err(CliError::usage(format!(
+        return Err(BackupError::invalid_input(format!(
             "--name {name:?}: must be 1 to 100 characters from a-z A-Z 0-9 - _ . and not begin with ."
         )));
     }
@@ -146,12 +163,12 @@ async fn write_settings_and_hashes(
     let hashes = manifest::hash_line(manifest::MANIFEST_FILE, &manifest_hash)
         + &manifest::hash_line(manifest::SETTINGS_FILE, &settings_file.blake3);
     let file = dir.join(manifest::HASH_FILE);
-    file.write_new(hashes.as_bytes()).map_err(|error| CliError::storage("write", &file, &error))
+    file.write_new(hashes.as_bytes()).map_err(|error| BackupError::storage("write", &file, &error))
 }
 
 /// The combined progress of all shard downloads.
 struct BackupProgress {
-    reporter: ProgressReporter,
+    reporter: Box<dyn StepProgress>,
     bytes: u64,
     finished_shards: u64,
 }
@@ -168,8 +185,7 @@ impl BackupProgress {
     }
 
     fn report(&mut self) {
-        let message =
-            format!("{}, {}", output::format_bytes(self.bytes), output::pluralize(self.finished_shards, "shard"));
+        let message = format!("{}, {}", format_bytes(self.bytes), pluralize(self.finished_shards, "shard"));
         self.reporter.update(self.bytes, message);
     }
 }
@@ -195,13 +211,14 @@ async fn fetch_successors(cluster: &ClusterClient, shard: &v1::Shard) -> Result<
 /// Downloads one shard into its file. The download restarts after a transient error, such as a change of leader.
 async fn download_shard(
     cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
     dir: &Location,
     shard: v1::Shard,
     template: &v1::BackupShardRequest,
     progress: &Mutex<BackupProgress>,
 ) -> Result<ShardDownloadOutcome> {
     let Some(file) = manifest::shard_file_name(&shard.id) else {
-        return Err(CliError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id)));
+        return Err(BackupError::failed(format!("the cluster has a shard of an unknown kind: {}", shard.id)));
     };
     let mut attempt = 0;
     let (summary, trailer) = loop {
@@ -214,11 +231,11 @@ async fn download_shard(
                 if !successors.is_empty() {
                     return Ok(ShardDownloadOutcome::Split(successors));
                 }
-                output::print_note(format!("{}: {}; retrying", shard.id, error.message));
+                observer.note(&format!("{}: {}; retrying", shard.id, error.message));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(DownloadError::Stream(error)) => {
-                return Err(CliError::from(error).with_hint("no backup was written; run the command again"));
+                return Err(BackupError::from(error).with_hint("no backup was written; run the command again"));
             }
             Err(DownloadError::File(failure)) => return Err(failure),
         }
@@ -242,7 +259,7 @@ async fn download_shard(
 /// The side that failed while a shard was streamed to its file.
 enum DownloadError {
     Stream(Error),
-    File(CliError),
+    File(BackupError),
 }
 
 /// Writes a shard's pages to its file, and returns the trailer of the last page.

@@ -1,11 +1,11 @@
 //! Writes a cluster's erasure list to the backup location, and chooses, verifies and sends the lists for a restore.
 
-use crate::backup::manifest::BackupManifest;
-use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY, restore};
-use crate::error::{CliError, Result, is_transient};
-use crate::output::{self, ProgressReporter};
-use crate::path_arguments::LocationParser;
-use docent_client::{ClusterClient, GrpcClient};
+use crate::error::{BackupError, Result};
+use crate::manifest::BackupManifest;
+use crate::observer::BackupObserver;
+use crate::{MAX_ATTEMPTS, RETRY_DELAY, restore};
+use docent_api::text::{format_time, pluralize};
+use docent_client::{ClusterClient, GrpcClient, is_transient};
 use docent_proto::convert::error::from_status;
 use docent_proto::v1;
 use docent_runtime::disk::RealDisk;
@@ -27,27 +27,23 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for one page. If few users have opted out, a page takes a scan of all users.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1_800);
 
-/// Flags that choose the erasure lists of a restore.
-#[derive(Debug, clap::Args)]
-pub struct ErasureListArgs {
-    /// File or s3:// URL with a list of erasures and opt-outs to apply; may be repeated [default: the *.erasures files
-    /// beside the backup]
-    #[arg(long, value_name = "FILE", value_parser = LocationParser)]
-    erasure_list: Vec<Location>,
-    /// Restore even if no list of this cluster is as new as the backup. People who were erased since the backup come
-    /// back, and their later opt-outs are lost
-    #[arg(long)]
-    allow_missing_erasure_list: bool,
+/// Chooses the erasure lists of a restore.
+#[derive(Debug, Default)]
+pub struct ErasureListOptions {
+    /// The lists to apply. If there are none, those beside the backup are used.
+    pub files: Vec<Location>,
+    /// Whether to restore even if no list is as new as the backup, which brings back people who were erased since.
+    pub allows_missing_list: bool,
 }
 
 /// Writes the cluster's current list into `dir`, and returns its location. A failure leaves the previous list in place.
-pub async fn write_list(cluster: &ClusterClient, dir: &Location) -> Result<Location> {
+pub async fn write_list(cluster: &ClusterClient, observer: &dyn BackupObserver, dir: &Location) -> Result<Location> {
     let mut attempt = 1;
     loop {
-        let writer = create_writer(dir).await?;
-        match download_list(cluster, dir, writer).await {
+        let writer = create_writer(observer, dir).await?;
+        match download_list(cluster, observer, dir, writer).await {
             Err(failure) if attempt < MAX_ATTEMPTS && is_worth_retrying(&failure.error) => {
-                output::print_note(format!("the erasure list: {}; retrying", failure.error.message));
+                observer.note(&format!("the erasure list: {}; retrying", failure.error.message));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             result => return result,
@@ -61,9 +57,9 @@ fn is_worth_retrying(error: &Error) -> bool {
     is_transient(error) || error.kind == ErrorKind::NotFound
 }
 
-async fn create_writer(dir: &Location) -> Result<ErasureListPublisher> {
+async fn create_writer(observer: &dyn BackupObserver, dir: &Location) -> Result<ErasureListPublisher> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
-    let mut progress = ProgressReporter::new("waiting", 0);
+    let mut progress = observer.start_step("waiting", 0);
     loop {
         match ErasureListPublisher::create(Arc::new(RealDisk), dir) {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && Instant::now() < deadline => {
@@ -75,27 +71,34 @@ async fn create_writer(dir: &Location) -> Result<ErasureListPublisher> {
     }
 }
 
-async fn download_list(cluster: &ClusterClient, dir: &Location, mut writer: ErasureListPublisher) -> Result<Location> {
+async fn download_list(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    dir: &Location,
+    mut writer: ErasureListPublisher,
+) -> Result<Location> {
     let mut parts = cluster.call_idempotent(GrpcClient::export_erasure_list, v1::ExportErasureListRequest {}).await?;
     loop {
         let part = match tokio::time::timeout(PAGE_TIMEOUT, parts.message()).await {
             Ok(Ok(Some(part))) => part,
             Ok(Ok(None)) => return Err(Error::new(ErrorKind::Unavailable, "the erasure list ended early").into()),
             Ok(Err(status)) => return Err(from_status(&status).into()),
-            Err(_) => return Err(CliError::failed("timed out waiting for a page of the erasure list")),
+            Err(_) => return Err(BackupError::failed("timed out waiting for a page of the erasure list")),
         };
         if !part.header.is_empty() {
             let header = ErasureListHeader::parse(part.header.as_bytes())?;
             let published = writer.finish(&header).map_err(|error| write_error(dir, &error))?;
-            published.warnings.iter().for_each(output::print_note);
+            for note in published.warnings {
+                observer.note(&note);
+            }
             return Ok(published.location);
         }
         writer.write_page(&part.page).map_err(|error| write_error(dir, &error))?;
     }
 }
 
-fn write_error(dir: &Location, error: &std::io::Error) -> CliError {
-    CliError::storage("write the erasure list to", dir, error)
+fn write_error(dir: &Location, error: &std::io::Error) -> BackupError {
+    BackupError::storage("write the erasure list to", dir, error)
 }
 
 /// A stored list. Its file stays open, so the list that is sent is the one that was verified, even if a purge replaces
@@ -108,13 +111,13 @@ pub struct ErasureListFile {
 
 impl ErasureListFile {
     fn open(path: &Location) -> Result<ErasureListFile> {
-        let file = path.open_pinned().map_err(|error| CliError::storage("read", path, &error))?;
+        let file = path.open_pinned().map_err(|error| BackupError::storage("read", path, &error))?;
         let summary = ErasureListReader::new(&file).map_err(|error| list_error(path, error))?.header.summary;
         Ok(ErasureListFile { location: path.clone(), summary, file })
     }
 
     fn reader(&self) -> Result<ErasureListReader<&File>> {
-        (&self.file).rewind().map_err(|error| CliError::storage("read", &self.location, &error))?;
+        (&self.file).rewind().map_err(|error| BackupError::storage("read", &self.location, &error))?;
         ErasureListReader::new(&self.file).map_err(|error| list_error(&self.location, error))
     }
 
@@ -136,8 +139,13 @@ impl ErasureListFile {
     }
 
     /// Stores the list in the user shards, which must be closed for the restore.
-    pub async fn send(&self, cluster: &ClusterClient, restore_id: RestoreId) -> Result<()> {
-        let mut progress = ProgressReporter::new("applying erasures", self.summary.pages);
+    pub async fn send(
+        &self,
+        cluster: &ClusterClient,
+        observer: &dyn BackupObserver,
+        restore_id: RestoreId,
+    ) -> Result<()> {
+        let mut progress = observer.start_step("applying erasures", self.summary.pages);
         let mut reader = self.reader()?;
         let mut number = 0;
         while let Some(page) = reader.next_page()? {
@@ -152,7 +160,7 @@ impl ErasureListFile {
             })
             .await?;
             number += 1;
-            progress.update(number, output::pluralize(number, "page"));
+            progress.update(number, pluralize(number, "page"));
         }
         Ok(())
     }
@@ -173,21 +181,21 @@ impl ErasureListFile {
             "erasure list {} is {} old (written {}), with {} and {}",
             self.location,
             self.format_age(now_ms),
-            output::format_time(self.summary.created_ms),
-            output::pluralize(self.summary.erasures, "erased id"),
-            output::pluralize(self.summary.opt_outs, "opt-out")
+            format_time(self.summary.created_ms),
+            pluralize(self.summary.erasures, "erased id"),
+            pluralize(self.summary.opt_outs, "opt-out")
         )
     }
 }
 
-fn list_error(path: &Location, error: Error) -> CliError {
-    CliError::failed(format!("{path}: {}", error.message))
+fn list_error(path: &Location, error: Error) -> BackupError {
+    BackupError::failed(format!("{path}: {}", error.message))
         .with_hint("write a new list with `docent purge --backup-dir DIR`, or name a good copy with --erasure-list")
 }
 
 /// Opens the lists in a backup location, sorted by name. Each fails by itself.
 pub fn open_lists(location: &Location) -> Result<Vec<Result<ErasureListFile>>> {
-    let find = || find_lists(location).map_err(|error| CliError::storage("read", location, &error));
+    let find = || find_lists(location).map_err(|error| BackupError::storage("read", location, &error));
     let mut files = find()?;
     let mut attempt = 1;
     loop {
@@ -241,24 +249,25 @@ fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation 
 /// Returns the lists to apply to the backup in `backup_dir`.
 ///
 /// # Errors
-/// Fails if a list cannot be read, or if none is current and the flags do not allow that.
+/// Fails if a list cannot be read, or if none is current and the options do not allow that.
 pub fn choose_lists(
-    args: &ErasureListArgs,
+    observer: &dyn BackupObserver,
+    options: &ErasureListOptions,
     backup_dir: &Location,
     backup: &BackupManifest,
 ) -> Result<Vec<ErasureListFile>> {
-    let location = backup_dir.parent().map_err(|error| CliError::storage("read", backup_dir, &error))?;
-    let is_named = !args.erasure_list.is_empty();
+    let location = backup_dir.parent().map_err(|error| BackupError::storage("read", backup_dir, &error))?;
+    let is_named = !options.files.is_empty();
     let opened =
-        if is_named { args.erasure_list.iter().map(ErasureListFile::open).collect() } else { open_lists(&location)? };
+        if is_named { options.files.iter().map(ErasureListFile::open).collect() } else { open_lists(&location)? };
 
     let mut lists = Vec::new();
     let mut rejections = Vec::new();
     let mut has_current_list = false;
     for list in opened {
         let list = match list {
-            Err(failure) if args.allow_missing_erasure_list && !is_named => {
-                output::print_note(format!("skipping {}", failure.error.message));
+            Err(failure) if options.allows_missing_list && !is_named => {
+                observer.note(&format!("skipping {}", failure.error.message));
                 continue;
             }
             list => list?,
@@ -266,7 +275,7 @@ pub fn choose_lists(
         let path = &list.location;
         match relation(&list.summary, backup) {
             ListRelation::Unrelated if is_named => {
-                return Err(CliError::usage(format!(
+                return Err(BackupError::invalid_input(format!(
                     "{path} belongs to another cluster than the backup; nothing was sent"
                 )));
             }
@@ -290,13 +299,13 @@ pub fn choose_lists(
         rejections.push(format!("{location} has no *.{FILE_EXTENSION} file"));
     }
     let problem = format!("there is no current erasure list for this backup: {}", rejections.join("; "));
-    if !args.allow_missing_erasure_list {
-        return Err(CliError::failed(format!("{problem}; nothing was sent")).with_hint(
+    if !options.allows_missing_list {
+        return Err(BackupError::failed(format!("{problem}; nothing was sent")).with_hint(
             "without it, erased people come back; name the newest list with --erasure-list FILE, or pass \
              --allow-missing-erasure-list and repeat the erasures and opt-outs yourself",
         ));
     }
-    output::print_note(format!("{problem}; repeat the erasures and opt-outs that were made after the backup"));
+    observer.note(&format!("{problem}; repeat the erasures and opt-outs that were made after the backup"));
     Ok(lists)
 }
 
@@ -310,7 +319,7 @@ pub fn digest_lists(lists: &[ErasureListFile]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::sample_manifest;
+    use crate::manifest::tests::sample_manifest;
     use docent_types::ClusterId;
     use docent_types::backup::ClusterLineage;
 

@@ -1,9 +1,9 @@
 //! Chooses and removes the backups that have passed their retention period, and those that were never finished.
 
-use crate::backup::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE, StoredBackup};
-use crate::backup::pending::{self, IncompleteBackup};
-use crate::backup::scheduled::SCHEDULED_PREFIX;
-use crate::error::{CliError, Result};
+use crate::error::{BackupError, Result};
+use crate::manifest::{self, BackupManifest, HASH_FILE, MANIFEST_FILE, StoredBackup};
+use crate::pending::{self, IncompleteBackup};
+use crate::scheduled::SCHEDULED_PREFIX;
 use docent_storage::Location;
 
 /// What an expiry does with the backups in a location.
@@ -63,7 +63,7 @@ pub fn plan_scheduled_expiry(location: &Location, cutoff_ms: i64, newest: &Backu
     Ok(plan)
 }
 
-fn unknown_age_note(backup: &Location, failure: &CliError) -> String {
+fn unknown_age_note(backup: &Location, failure: &BackupError) -> String {
     format!("keeping {backup}, whose age is unknown; remove it yourself: {}", failure.error.message)
 }
 
@@ -112,12 +112,12 @@ pub fn remove_backup(location: &Location) -> Result<()> {
     let data_files =
         backup.manifest.file_names().filter(|name| *name != HASH_FILE).map(|name| backup.files.join(&name));
     for file in data_files.chain([location.join(MANIFEST_FILE), backup.files.join(HASH_FILE)]) {
-        file.remove_file().map_err(|error| CliError::storage("remove", &file, &error))?;
+        file.remove_file().map_err(|error| BackupError::storage("remove", &file, &error))?;
     }
     if backup.files != *location {
         remove_folder(&backup.files)?;
     }
-    location.remove_empty_folder().map_err(|error| CliError::storage("remove", location, &error))
+    location.remove_empty_folder().map_err(|error| BackupError::storage("remove", location, &error))
 }
 
 /// Removes an incomplete backup. Returns false instead if it has grown or was completed since the plan was made.
@@ -130,13 +130,13 @@ pub fn remove_abandoned(planned: &IncompleteBackup) -> Result<bool> {
 }
 
 fn remove_folder(folder: &Location) -> Result<()> {
-    folder.remove_folder_with_files().map_err(|error| CliError::storage("remove", folder, &error))
+    folder.remove_folder_with_files().map_err(|error| BackupError::storage("remove", folder, &error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::manifest::tests::{sample_manifest, write_backup};
+    use crate::manifest::tests::{sample_manifest, write_backup};
     use docent_types::ClusterId;
     use docent_types::backup::ClusterLineage;
 

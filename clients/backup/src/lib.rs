@@ -1,4 +1,7 @@
-//! Backups. Each is a directory with one file per shard and a manifest that lists the files with their hashes.
+//! Creates, restores and expires backups through the public gRPC API. `docent backup` and the scheduled backups of a
+//! node both use this library, which reads no flags and prints nothing.
+//!
+//! A backup is a directory with one file per shard and a manifest that lists the files with their hashes.
 //!
 //! ```text
 //! DIR/NAME/manifest.json     format, cluster, encrypted placement key; per shard: log index, size, hashes
@@ -28,19 +31,29 @@
 //! | [`restore`] | restoring a backup into an empty cluster |
 //! | [`expire`] | removing old backups |
 //! | [`scheduled`] | the backups that a node takes by itself |
-//! | [`verify`] | restoring a backup into a temporary cluster |
+//! | [`schema`], [`scenarios`], [`schedules`] | the text forms of these settings, which exports and the CLI share |
+//! | [`snapshot`], [`omissions`] | the consistent snapshot behind a backup or an export, and what both omit |
+//! | [`shard_splits`] | splitting shards, until a cluster has those of a backup |
+//! | [`error`], [`observer`] | how failures, notes and progress reach the caller |
 
 pub mod create;
 pub mod erasure_list;
+pub mod error;
 pub mod expire;
 pub mod manifest;
+pub mod observer;
+pub mod omissions;
 pub mod pending;
 pub mod restore;
+pub mod scenarios;
 pub mod scheduled;
+pub mod schedules;
+pub mod schema;
 pub mod serving_state;
 pub mod settings;
 pub mod shard_file;
-pub mod verify;
+pub mod shard_splits;
+pub mod snapshot;
 
 use std::time::Duration;
 

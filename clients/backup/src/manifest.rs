@@ -1,9 +1,8 @@
 //! The manifest of a backup, and the functions that find, read and verify backups.
 
-use crate::backup::shard_file::ShardFileSummary;
-use crate::backup::{decode_hex, decode_hex_bytes, encode_hex, pending, shard_file};
-use crate::error::{CliError, Result};
-use crate::local::layout::RequestedTopology;
+use crate::error::{BackupError, Result};
+use crate::shard_file::ShardFileSummary;
+use crate::{decode_hex, decode_hex_bytes, encode_hex, pending, shard_file};
 use docent_placement::split::initial_shard_count;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
@@ -193,34 +192,21 @@ impl BackupManifest {
         let hint = "name the file with the data key of the cluster that was backed up with --data-key-file";
         let needed = format!("the backup needs data key {}", self.data_key_fingerprint);
         if !key_file.exists() {
-            return Err(CliError::usage(format!("{needed}, but {} does not exist", key_file.display())).with_hint(hint));
+            return Err(BackupError::invalid_input(format!("{needed}, but {} does not exist", key_file.display()))
+                .with_hint(hint));
         }
         let data_key = DataKey::read(key_file)?;
         if data_key.fingerprint().to_string() != self.data_key_fingerprint {
             let message = format!("{needed}, but {} holds data key {}", key_file.display(), data_key.fingerprint());
-            return Err(CliError::usage(message).with_hint(hint));
+            return Err(BackupError::invalid_input(message).with_hint(hint));
         }
         let sealed = decode_hex_bytes(&self.sealed_placement_key).unwrap_or_default();
         Ok(encode_hex(&BackupKey::new(&data_key).open(PageContext::PlacementKey, &sealed)?))
     }
 
-    /// Gives a new local cluster the shards and the placement key of this backup, and makes it require its data key.
-    ///
-    /// # Errors
-    /// Fails if `key_file` is missing or holds another key.
-    pub fn configure_local_cluster(&self, requested: &mut RequestedTopology, key_file: &Path) -> Result<()> {
-        let (users, items) = self.shard_counts();
-        // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
-        requested.user_shards = u16::try_from(users).ok();
-        requested.item_shards = u16::try_from(items).ok();
-        requested.placement_key = Some(self.placement_key(key_file)?);
-        requested.data_key_fingerprint = Some(self.data_key_fingerprint.clone());
-        Ok(())
-    }
-
     /// Returns the text of `manifest.json` and its hash.
     pub fn encode(&self) -> Result<(String, ManifestHash)> {
-        let text = serde_json::to_string_pretty(self).map_err(|error| CliError::failed(error.to_string()))?;
+        let text = serde_json::to_string_pretty(self).map_err(|error| BackupError::failed(error.to_string()))?;
         let text = format!("{text}\n");
         let hash = blake3::hash(text.as_bytes()).into();
         Ok((text, hash))
@@ -299,8 +285,8 @@ pub fn model_part_file_name(hash: &str) -> String {
     format!("model-{hash}.part")
 }
 
-fn corruption_error(file: &Location, reason: &str) -> CliError {
-    CliError::failed(format!("{file} is damaged: {reason}")).with_hint("use another backup; nothing was sent")
+fn corruption_error(file: &Location, reason: &str) -> BackupError {
+    BackupError::failed(format!("{file} is damaged: {reason}")).with_hint("use another backup; nothing was sent")
 }
 
 /// Returns true if the folder has a manifest, which only a complete backup has.
@@ -309,7 +295,7 @@ pub fn is_backup(folder: &Location) -> Result<bool> {
         Ok(manifest) => Ok(manifest.is_some()),
         // A volume's root has folders of other owners, such as lost+found.
         Err(_) if matches!(folder, Location::Local(_)) => Ok(false),
-        Err(error) => Err(CliError::storage("read", folder, &error)),
+        Err(error) => Err(BackupError::storage("read", folder, &error)),
     }
 }
 
@@ -317,11 +303,11 @@ pub fn is_backup(folder: &Location) -> Result<bool> {
 pub fn locate_backup(dir: &Location) -> Result<Location> {
     match list_backups(dir)?.as_slice() {
         [backup] => Ok(backup.clone()),
-        [] => Err(CliError::usage(format!("{dir} holds no backup (no {MANIFEST_FILE})"))),
+        [] => Err(BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})"))),
         several => {
             let names: Vec<String> = several.iter().map(Location::to_string).collect();
             let message = format!("{dir} holds {} backups", several.len());
-            Err(CliError::usage(message).with_hint(format!("name one: {}", names.join(", "))))
+            Err(BackupError::invalid_input(message).with_hint(format!("name one: {}", names.join(", "))))
         }
     }
 }
@@ -333,7 +319,7 @@ pub fn locate_backup(dir: &Location) -> Result<Location> {
 pub fn read_newest(dir: &Location) -> Result<StoredBackup> {
     let backups: Vec<StoredBackup> = list_backups(dir)?.iter().map(read).collect::<Result<_>>()?;
     let newest = backups.into_iter().max_by_key(|backup| backup.manifest.created_ms);
-    newest.ok_or_else(|| CliError::usage(format!("{dir} holds no backup (no {MANIFEST_FILE})")))
+    newest.ok_or_else(|| BackupError::invalid_input(format!("{dir} holds no backup (no {MANIFEST_FILE})")))
 }
 
 /// Lists the backups in `dir`, sorted by name. If `dir` is itself a backup, it is the only result.
@@ -342,7 +328,7 @@ pub fn list_backups(dir: &Location) -> Result<Vec<Location>> {
         return Ok(vec![dir.clone()]);
     }
     let mut found = Vec::new();
-    for folder in dir.list_folders().map_err(|error| CliError::storage("read", dir, &error))? {
+    for folder in dir.list_folders().map_err(|error| BackupError::storage("read", dir, &error))? {
         // Skip hidden directories, which hold backups that are still being written.
         if !folder.name().starts_with('.') && is_backup(&folder)? {
             found.push(folder);
@@ -372,7 +358,7 @@ pub fn read(location: &Location) -> Result<StoredBackup> {
 
     check_hash(&files, &path, &bytes)?;
     if !is_readable_format(header.format) {
-        return Err(CliError::usage(unsupported_format_error(&path.to_string(), header.format).message));
+        return Err(BackupError::invalid_input(unsupported_format_error(&path.to_string(), header.format).message));
     }
     let manifest: BackupManifest =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;
@@ -402,8 +388,8 @@ fn read_bounded(file: &Location) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn read_error(file: &Location, error: &std::io::Error) -> CliError {
-    CliError::storage("read", file, error).with_hint("use another backup; nothing was sent")
+fn read_error(file: &Location, error: &std::io::Error) -> BackupError {
+    BackupError::storage("read", file, error).with_hint("use another backup; nothing was sent")
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Lists the state that backups and exports do not include, so that the operator knows before it is missed.
 
 use crate::error::Result;
-use crate::model_versions;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::schema::spec::SchemaSpec;
@@ -13,7 +12,7 @@ pub async fn describe_backup(
     included_versions: &[u64],
 ) -> Result<Vec<String>> {
     let mut omissions = Vec::new();
-    for model in model_versions::fetch_all(cluster).await? {
+    for model in cluster.call_idempotent(GrpcClient::list_models, v1::ListModelsRequest {}).await?.models {
         if model.state == "staged" && !included_versions.contains(&model.version) {
             omissions.push(format!("model version {} was staged and is not included", model.version));
         }
@@ -25,7 +24,7 @@ pub async fn describe_backup(
 /// Returns one sentence for each omission of an export, including what to do about it.
 pub async fn describe_export(cluster: &ClusterClient, schema: &SchemaSpec) -> Result<Vec<String>> {
     let mut omissions = Vec::new();
-    for model in model_versions::fetch_all(cluster).await? {
+    for model in cluster.call_idempotent(GrpcClient::list_models, v1::ListModelsRequest {}).await?.models {
         let version = model.version;
         if model.state == "live" {
             omissions.push(format!(

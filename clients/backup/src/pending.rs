@@ -8,8 +8,8 @@
 //!
 //! Each attempt has a folder of its own, so it cannot change the files of another attempt with the same name.
 
-use crate::backup::manifest::{self, BackupManifest, MANIFEST_FILE};
-use crate::error::{CliError, Result};
+use crate::error::{BackupError, Result};
+use crate::manifest::{self, BackupManifest, MANIFEST_FILE};
 use docent_storage::Location;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -48,7 +48,7 @@ impl PendingBackup {
     /// # Errors
     /// Such a backup exists, or the folder cannot be used.
     pub fn start(folder: &Location, name: &str, id: u64) -> Result<PendingBackup> {
-        let unusable = |error: io::Error| CliError::storage("use", folder, &error);
+        let unusable = |error: io::Error| BackupError::storage("use", folder, &error);
         folder.create_folders(PRIVATE_FOLDER_MODE).map_err(unusable)?;
         let target = folder.join(name);
         let is_taken = match &target {
@@ -89,18 +89,18 @@ impl PendingBackup {
                 self.should_remove_files = true;
                 Err(already_exists(&self.target))
             }
-            Err(error) => Err(CliError::storage("write", &self.target, &error)
+            Err(error) => Err(BackupError::storage("write", &self.target, &error)
                 .with_hint("`docent backup list` shows whether the backup was written")),
         }
     }
 
     /// An expiry with a very short period may have taken this backup for an abandoned one.
     fn check_files_exist(&self, manifest: &BackupManifest) -> Result<()> {
-        let files = self.files.list_files().map_err(|error| CliError::storage("read", &self.files, &error))?;
+        let files = self.files.list_files().map_err(|error| BackupError::storage("read", &self.files, &error))?;
         let names: Vec<String> = files.iter().map(|file| file.location.name()).collect();
         match manifest.file_names().find(|needed| !names.contains(needed)) {
             None => Ok(()),
-            Some(missing) => Err(CliError::failed(format!("{} was removed meanwhile", self.files.join(&missing)))
+            Some(missing) => Err(BackupError::failed(format!("{} was removed meanwhile", self.files.join(&missing)))
                 .with_hint("no backup was written; give `docent backup expire` more time than a backup takes")),
         }
     }
@@ -115,8 +115,8 @@ impl Drop for PendingBackup {
     }
 }
 
-fn already_exists(backup: &Location) -> CliError {
-    CliError::usage(format!("{backup} already exists"))
+fn already_exists(backup: &Location) -> BackupError {
+    BackupError::invalid_input(format!("{backup} already exists"))
         .with_hint("choose another --name; a backup is never overwritten")
 }
 
@@ -164,12 +164,12 @@ pub fn find_incomplete_backups(folder: &Location) -> Result<Vec<IncompleteBackup
 }
 
 fn list_folders(folder: &Location) -> Result<Vec<Location>> {
-    folder.list_folders().map_err(|error| CliError::storage("read", folder, &error))
+    folder.list_folders().map_err(|error| BackupError::storage("read", folder, &error))
 }
 
 /// Returns `None` if the folder is empty or gone, or if it may belong to a complete backup.
 pub fn inspect_folder(files: &Location) -> Result<Option<IncompleteBackup>> {
-    let unreadable = |error: io::Error| CliError::storage("read", files, &error);
+    let unreadable = |error: io::Error| BackupError::storage("read", files, &error);
     let modified_ms = match files.list_files() {
         Ok(listed) => listed.iter().map(|file| file.modified_ms).max(),
         Err(error) if error.kind() == ErrorKind::NotFound => None,

@@ -1,16 +1,14 @@
 //! Restores a backup into an empty cluster. Nothing is changed before every file is authenticated and every shard is
 //! found to be empty, and no record is sent before the shards hold the erasure list.
 
-use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
-use crate::backup::manifest::{self, BackupManifest, ShardFile, StoredBackup};
-use crate::backup::settings::BackupSettings;
-use crate::backup::{decode_hex, serving_state, shard_file};
-use crate::error::{CliError, Result, is_transient};
-use crate::import::registry;
-use crate::local::readiness::fetch_cluster_status;
-use crate::output::{self, ProgressReporter};
-use crate::{scenarios, schedules, schema, shard_splits};
-use docent_client::{ClusterClient, GrpcClient};
+use crate::erasure_list::{self, ErasureListFile, ErasureListOptions};
+use crate::error::{BackupError, Result};
+use crate::manifest::{self, BackupManifest, ShardFile, StoredBackup};
+use crate::observer::{BackupObserver, StepProgress};
+use crate::settings::BackupSettings;
+use crate::{decode_hex, scenarios, schedules, schema, serving_state, shard_file, shard_splits};
+use docent_api::text::format_bytes;
+use docent_client::{ClusterClient, GrpcClient, is_transient};
 use docent_placement::split::can_reach_by_splits;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
@@ -41,7 +39,7 @@ pub enum RestoreResult {
 }
 
 /// The restore status of each shard of the target cluster.
-pub(super) type RestoreStatusByShard = BTreeMap<String, v1::RestoreStatus>;
+pub(crate) type RestoreStatusByShard = BTreeMap<String, v1::RestoreStatus>;
 
 /// A restore in progress.
 struct BackupRestorer<'a> {
@@ -55,18 +53,18 @@ struct BackupRestorer<'a> {
 
 /// A progress report that counts bytes.
 struct ByteProgress {
-    reporter: ProgressReporter,
+    reporter: Box<dyn StepProgress>,
     finished_bytes: u64,
 }
 
 impl ByteProgress {
-    fn new(label: &str, total_bytes: u64) -> ByteProgress {
-        ByteProgress { reporter: ProgressReporter::new(label, total_bytes), finished_bytes: 0 }
+    fn new(observer: &dyn BackupObserver, label: &str, total_bytes: u64) -> ByteProgress {
+        ByteProgress { reporter: observer.start_step(label, total_bytes), finished_bytes: 0 }
     }
 
     fn add(&mut self, bytes: u64) {
         self.finished_bytes += bytes;
-        self.reporter.update(self.finished_bytes, output::format_bytes(self.finished_bytes));
+        self.reporter.update(self.finished_bytes, format_bytes(self.finished_bytes));
     }
 }
 
@@ -78,12 +76,13 @@ impl ByteProgress {
 /// other data, other shards, an older format, or another placement key or data key.
 pub async fn restore_backup(
     cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
     backup: &StoredBackup,
-    list_args: &ErasureListArgs,
+    list_options: &ErasureListOptions,
     with_api_keys: bool,
 ) -> Result<RestoreResult> {
     let StoredBackup { files: dir, manifest, .. } = backup;
-    let mut progress = ByteProgress::new("verifying", manifest.total_bytes());
+    let mut progress = ByteProgress::new(observer, "verifying", manifest.total_bytes());
     backup.verify_files(&mut |bytes| progress.add(bytes))?;
     drop(progress);
     check_format(cluster, manifest).await?;
@@ -95,20 +94,22 @@ pub async fn restore_backup(
     let result = if statuses.values().all(|status| status.state == "restored" && is_from_backup(status, manifest.id)) {
         RestoreResult::AlreadyRestored
     } else {
-        let lists = erasure_list::choose_lists(list_args, &backup.location, manifest)?;
+        let lists = erasure_list::choose_lists(observer, list_options, &backup.location, manifest)?;
         for list in &lists {
             list.authenticate(cluster).await?;
         }
-        restore_shards(cluster, dir, manifest, &settings, &lists).await?;
+        restore_shards(cluster, observer, dir, manifest, &settings, &lists).await?;
         RestoreResult::Restored(lists)
     };
     // Do the rest even if the shards were already restored, because an earlier run may have stopped just after them.
     let request = v1::DescribePlacementRequest { with_key: false };
     if cluster.call_idempotent(GrpcClient::describe_placement, request).await?.is_restoring {
-        serving_state::upload_model_parts(cluster, backup).await?;
+        serving_state::upload_model_parts(cluster, observer, backup).await?;
     }
-    serving_state::restore_records(cluster, backup, with_api_keys).await?;
-    schedules::restore(cluster, saved_schedules).await?.iter().for_each(output::print_note);
+    serving_state::restore_records(cluster, observer, backup, with_api_keys).await?;
+    for note in schedules::restore(cluster, saved_schedules).await? {
+        observer.note(&note);
+    }
     Ok(result)
 }
 
@@ -119,6 +120,7 @@ fn is_from_backup(status: &v1::RestoreStatus, backup_id: u64) -> bool {
 
 async fn restore_shards(
     cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
     dir: &Location,
     manifest: &BackupManifest,
     settings: &BackupSettings,
@@ -129,12 +131,12 @@ async fn restore_shards(
     let mut statuses = fetch_restore_statuses(cluster, &shards).await?;
     check_empty(restore_id, &statuses)?;
     for list in lists {
-        output::print_note(list.describe(SystemClock::default().now_ms()));
+        observer.note(&list.describe(SystemClock::default().now_ms()));
     }
     while let Some(shard) = shards.iter().find(|shard| file_for_shard(manifest, shard).is_none()) {
-        output::print_note(format!("splitting the empty shard {}, as in the backup", shard.id));
+        observer.note(&format!("splitting the empty shard {}, as in the backup", shard.id));
         let plan = shard_splits::request(cluster, &shard.id, false).await?;
-        shard_splits::wait(cluster, &plan, SPLIT_TIMEOUT).await?;
+        shard_splits::wait(cluster, observer, &plan, SPLIT_TIMEOUT).await?;
         shards = check_target(cluster, manifest).await?;
         statuses = fetch_restore_statuses(cluster, &shards).await?;
     }
@@ -149,10 +151,10 @@ async fn restore_shards(
     schema::apply(cluster, schema::parse(&settings_path, &settings.schema)?, false).await?;
     scenarios::restore(cluster, &settings_path, &settings.scenarios).await?;
     for import in &settings.imports {
-        registry::record_import(cluster, import.clone().into()).await?;
+        cluster.call_idempotent(GrpcClient::record_import, v1::Import::from(import.clone())).await?;
     }
 
-    let progress = Mutex::new(ByteProgress::new("restoring", files.iter().map(|file| file.bytes).sum()));
+    let progress = Mutex::new(ByteProgress::new(observer, "restoring", files.iter().map(|file| file.bytes).sum()));
     let restorer = BackupRestorer { cluster, dir, manifest, restore_id, progress };
     // Close every shard to clients before sending any record, so that no write is applied to a half-restored cluster.
     for file in &files {
@@ -161,10 +163,10 @@ async fn restore_shards(
     // An earlier run that has sent a record to any shard had sent all the lists before.
     if !statuses.values().any(|status| status.state == "restored" || status.next_seq > 1) {
         for list in lists {
-            list.send(cluster, restore_id).await?;
+            list.send(cluster, observer, restore_id).await?;
         }
     }
-    output::print_note("all files are verified and all shards are closed to other writes; sending the records");
+    observer.note("all files are verified and all shards are closed to other writes; sending the records");
 
     // Restore items first, because a user shard publishes its item counts as soon as it is complete.
     let (users, items): (Vec<&ShardFile>, Vec<&ShardFile>) = files.iter().partition(|file| file.is_user_shard());
@@ -193,11 +195,11 @@ fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspac
 /// Checks that the cluster writes the backup's format or a newer one. Otherwise a member that goes back to its previous
 /// binary could not read the restored records.
 async fn check_format(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<()> {
-    let format = fetch_cluster_status(cluster).await?.format;
+    let format = cluster.call_idempotent(GrpcClient::get_cluster, v1::GetClusterRequest {}).await?.format;
     if format < manifest.format {
         let message =
             format!("the backup has format {}, but the cluster has format {format}; nothing was sent", manifest.format);
-        return Err(CliError::failed(message).with_hint("upgrade all members, and run `docent upgrade finalize`"));
+        return Err(BackupError::failed(message).with_hint("upgrade all members, and run `docent upgrade finalize`"));
     }
     Ok(())
 }
@@ -212,7 +214,7 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
             "the backup needs data key {}, but the cluster has data key {}; nothing was sent",
             manifest.data_key_fingerprint, target.data_key_fingerprint
         );
-        return Err(CliError::failed(message).with_hint(
+        return Err(BackupError::failed(message).with_hint(
             "start a new cluster whose data_key_file holds the key of the cluster that was backed up, or a local one \
              with `docent up --from-backup DIR --data-key-file FILE`",
         ));
@@ -220,7 +222,7 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
     let hint = "start a new cluster with the coordinator settings that `docent backup show DIR --settings` prints, \
                 or a local one with `docent up --from-backup DIR`";
     if target.placement_key_fingerprint != manifest.placement_key_fingerprint {
-        return Err(CliError::failed("the cluster has a different placement key than the backup").with_hint(hint));
+        return Err(BackupError::failed("the cluster has a different placement key than the backup").with_hint(hint));
     }
     if ![Keyspace::Users, Keyspace::Items]
         .into_iter()
@@ -231,12 +233,12 @@ async fn check_target(cluster: &ClusterClient, manifest: &BackupManifest) -> Res
             "the cluster's {} shards do not match the backup's: {users} of users and {items} of items",
             target.shards.len()
         );
-        return Err(CliError::failed(message).with_hint(hint));
+        return Err(BackupError::failed(message).with_hint(hint));
     }
     Ok(target.shards)
 }
 
-pub(super) async fn fetch_restore_statuses(
+pub(crate) async fn fetch_restore_statuses(
     cluster: &ClusterClient,
     shards: &[v1::Shard],
 ) -> Result<RestoreStatusByShard> {
@@ -267,7 +269,7 @@ fn check_empty(restore_id: RestoreId, statuses: &RestoreStatusByShard) -> Result
             _ => "has data of its own",
         };
         let message = format!("the cluster is not empty: shard {shard} {reason}; nothing was sent");
-        return Err(CliError::failed(message).with_hint(hint));
+        return Err(BackupError::failed(message).with_hint(hint));
     }
     Ok(())
 }
@@ -320,7 +322,7 @@ impl BackupRestorer<'_> {
 }
 
 /// Runs one idempotent step of a restore, and repeats it after transient errors.
-pub(super) async fn retry_step<T>(step: impl AsyncFn() -> Result<T, Error>) -> Result<T> {
+pub(crate) async fn retry_step<T>(step: impl AsyncFn() -> Result<T, Error>) -> Result<T> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match step().await {
@@ -331,7 +333,7 @@ pub(super) async fn retry_step<T>(step: impl AsyncFn() -> Result<T, Error>) -> R
                 return Err(error.into());
             }
             Err(error) => {
-                return Err(CliError::from(error)
+                return Err(BackupError::from(error)
                     .with_hint("incomplete shards stay closed; run the same restore again to resume"));
             }
         }

@@ -1,6 +1,6 @@
 //! Reads and writes scenarios as TOML, with one table for each, and transfers them to and from a cluster.
 
-use crate::error::{CliError, Result};
+use crate::error::{BackupError, Result};
 use docent_api::rules::Scenario;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
@@ -41,7 +41,7 @@ pub fn parse(file: &Path, text: &str) -> Result<v1::ChangeScenariosRequest> {
     let scenarios: ScenariosByName = toml::from_str(text).map_err(|error| {
         let text_before_error = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = 1 + text_before_error.matches('\n').count();
-        CliError::usage(format!("{}:{line}: {}", file.display(), error.message().trim())).with_hint(
+        BackupError::invalid_input(format!("{}:{line}: {}", file.display(), error.message().trim())).with_hint(
             "write a table such as [home] for each scenario, as in docs/business-rules.md; nothing was changed",
         )
     })?;
@@ -54,7 +54,7 @@ pub fn parse(file: &Path, text: &str) -> Result<v1::ChangeScenariosRequest> {
 
 /// Formats scenarios as the TOML that [`parse`] reads.
 pub fn to_toml(scenarios: &ScenariosByName) -> Result<String> {
-    toml::to_string(scenarios).map_err(|error| CliError::failed(format!("cannot write the scenarios: {error}")))
+    toml::to_string(scenarios).map_err(|error| BackupError::failed(format!("cannot write the scenarios: {error}")))
 }
 
 /// Sets the scenarios of an export or a backup.

@@ -1,16 +1,18 @@
 //! Takes a scheduled backup inside a node, and applies the retention. It uses the same calls as `docent backup create`.
 
-use crate::backup::manifest::BackupManifest;
-use crate::backup::{create, expire, restore};
-use crate::error::{CliError, Result};
+use crate::error::{BackupError, Result};
+use crate::manifest::BackupManifest;
+use crate::observer::LogObserver;
+use crate::{create, expire, restore};
 use docent_client::{ClusterClient, GrpcClient};
-use docent_node::scheduled_backup::ScheduledBackup;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
 use docent_types::{Error, ErrorKind};
 use std::time::Duration;
+use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 /// The start of the name of every scheduled backup. The retention removes no others.
 pub const SCHEDULED_PREFIX: &str = "scheduled-";
@@ -21,14 +23,22 @@ const DATA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes a backup and removes the expired ones. It blocks, and must run on a blocking thread of the node's runtime.
 ///
+/// `connection` leads to the node's gRPC API, and `number` makes the backup's name unique. Earlier scheduled backups
+/// expire after `retention_s` seconds. Closing `cancellation` abandons the work.
+///
 /// # Errors
 /// Fails if the backup was not written, was not recorded, or if an expired one could not be removed.
-pub fn write_scheduled_backup(backup: ScheduledBackup) -> Result<(), Error> {
-    let ScheduledBackup { number, dir, retention_s, connection, cancellation } = backup;
+pub fn write_scheduled_backup(
+    connection: DuplexStream,
+    dir: &Location,
+    number: u64,
+    retention_s: u64,
+    cancellation: oneshot::Receiver<()>,
+) -> Result<(), Error> {
     let work = async {
         let cluster = ClusterClient::from_connection(connection, CALL_TIMEOUT).await?;
         // The hints of these errors are for somebody at a terminal.
-        back_up_and_expire(&cluster, &dir, number, retention_s).await.map_err(|failure| *failure.error)
+        back_up_and_expire(&cluster, dir, number, retention_s).await.map_err(|failure| *failure.error)
     };
     Handle::current().block_on(async {
         tokio::select! {
@@ -44,7 +54,7 @@ async fn back_up_and_expire(cluster: &ClusterClient, dir: &Location, number: u64
     if let Location::Local(path) = dir
         && !path.is_dir()
     {
-        return Err(CliError::failed(format!("backup_dir {dir} does not exist or is not a directory")));
+        return Err(BackupError::failed(format!("backup_dir {dir} does not exist or is not a directory")));
     }
     while !has_data_to_back_up(cluster).await? {
         tokio::time::sleep(DATA_POLL_INTERVAL).await;
@@ -52,14 +62,14 @@ async fn back_up_and_expire(cluster: &ClusterClient, dir: &Location, number: u64
 
     let now_ms = SystemClock::default().now_ms();
     let name = format!("{SCHEDULED_PREFIX}{}-{number}", create::default_name(now_ms));
-    let (location, manifest) = create::create_backup(cluster, dir, &name, now_ms).await?;
+    let (location, manifest) = create::create_backup(cluster, &LogObserver, dir, &name, now_ms).await?;
     tracing::info!(%location, bytes = manifest.total_bytes(), "wrote a scheduled backup");
     create::record_backup(cluster, &location, &manifest).await?;
 
     let cutoff_ms = now_ms.saturating_sub_unsigned(retention_s.saturating_mul(1_000));
     remove_expired(dir, cutoff_ms, &manifest).map_err(|failure| {
         let cause = failure.error.message;
-        CliError::failed(format!("{location} was written, but expired backups were not removed: {cause}"))
+        BackupError::failed(format!("{location} was written, but expired backups were not removed: {cause}"))
     })
 }
 

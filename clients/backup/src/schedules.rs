@@ -2,12 +2,10 @@
 //!
 //! Unlike the schema and scenarios they are not saved as TOML, because a seed may exceed the range of TOML's integers.
 
-use crate::error::{CliError, Result};
-use crate::{output, settings_file};
+use crate::error::{BackupError, Result};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::convert::metadata;
 use docent_proto::v1;
-use docent_storage::Location;
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -56,22 +54,13 @@ async fn fetch(cluster: &ClusterClient) -> Result<Vec<SavedSchedule>> {
 /// Returns a cluster's schedules in the form that [`parse`] reads.
 pub async fn fetch_text(cluster: &ClusterClient) -> Result<String> {
     serde_json::to_string_pretty(&fetch(cluster).await?)
-        .map_err(|error| CliError::failed(format!("cannot write the schedules: {error}")))
+        .map_err(|error| BackupError::failed(format!("cannot write the schedules: {error}")))
 }
 
 /// Reads the schedules of a backup or an export. `file` is only for the message.
 pub fn parse(file: &Path, text: &str) -> Result<Vec<SavedSchedule>> {
     serde_json::from_str(text)
-        .map_err(|error| CliError::usage(format!("{}: cannot read the schedules: {error}", file.display())))
-}
-
-/// Reads the schedules of an export. Exports from earlier versions have no such file, which yields an empty list.
-pub fn read_file(file: &Location) -> Result<Vec<SavedSchedule>> {
-    let Some(text) = settings_file::read_if_exists(file)? else {
-        output::print_note(format!("{file} does not exist, so no schedule is restored"));
-        return Ok(Vec::new());
-    };
-    parse(&file.to_path_buf(), &text)
+        .map_err(|error| BackupError::invalid_input(format!("{}: cannot read the schedules: {error}", file.display())))
 }
 
 /// Creates the schedules that the cluster does not have. Returns a message for each one that was created or conflicts.
@@ -92,7 +81,7 @@ pub async fn restore(cluster: &ClusterClient, saved: Vec<SavedSchedule>) -> Resu
         }
         let request = v1::SetScheduleRequest { schedule: Some(schedule.into()) };
         cluster.call_idempotent(GrpcClient::set_schedule, request).await.map_err(|error| {
-            CliError::from(error)
+            BackupError::from(error)
                 .with_hint(format!("the data is restored, but schedule {name} is not; run the same command again"))
         })?;
         notes.push(format!("restored schedule {name}; its interval starts now"));

@@ -1,7 +1,7 @@
 //! Reads and writes the schema as TOML, and transfers it to and from a cluster.
 
-use crate::error::{CliError, Result};
-use crate::output;
+use crate::error::{BackupError, Result};
+use docent_api::text::pluralize;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::Error;
@@ -50,7 +50,7 @@ pub async fn apply_without_loss(cluster: &ClusterClient, file: &Path, spec: Sche
             "nothing was changed; check the periods, and confirm with `docent schema apply {} --accept-loss`",
             file.display()
         );
-        return Err(CliError::usage(message).with_hint(hint));
+        return Err(BackupError::invalid_input(message).with_hint(hint));
     }
     let revision = spec.revision.or(Some(preview.revision));
     Ok(apply(cluster, SchemaSpec { revision, ..spec }, false).await?)
@@ -58,7 +58,7 @@ pub async fn apply_without_loss(cluster: &ClusterClient, file: &Path, spec: Sche
 
 /// Says how many stored events a schema change would delete.
 pub fn describe_expiry(effect: &v1::SchemaEffect) -> String {
-    let events = output::pluralize(effect.expiring_events, "event");
+    let events = pluralize(effect.expiring_events, "event");
     if effect.is_complete {
         format!("{events} would expire and be deleted")
     } else {
@@ -89,10 +89,10 @@ pub fn parse(file: &Path, text: &str) -> Result<SchemaSpec> {
     }
 }
 
-fn invalid_schema_error(file: &Path, line: Option<usize>, message: &str) -> CliError {
+fn invalid_schema_error(file: &Path, line: Option<usize>, message: &str) -> BackupError {
     let line = line.map(|line| format!("{line}:")).unwrap_or_default();
     let message = message.trim().replace('\n', ", ");
-    CliError::usage(format!("{}:{line} {message}", file.display()))
+    BackupError::invalid_input(format!("{}:{line} {message}", file.display()))
         .with_hint("`docent schema show` prints the format; nothing was changed")
 }
 

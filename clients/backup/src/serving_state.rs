@@ -3,16 +3,17 @@
 //!
 //! The nodes encrypt and decrypt all of it. A model part is streamed in pages of 1 MiB, and has a file of its own.
 
-use crate::backup::create::PAGE_TIMEOUT;
-use crate::backup::manifest::{
+use crate::create::PAGE_TIMEOUT;
+use crate::error::{BackupError, Result};
+use crate::manifest::{
     FileChecksum, ModelPartFile, SERVING_STATE_FILE, ServingStateManifest, StoredBackup, model_part_file_name,
 };
-use crate::backup::restore::retry_step;
-use crate::backup::shard_file::{ShardFileReader, ShardFileWriter};
-use crate::backup::{MAX_ATTEMPTS, RETRY_DELAY};
-use crate::error::{CliError, Result, is_transient};
-use crate::output::{self, ProgressReporter};
-use docent_client::{ClusterClient, GrpcClient, ResponseStream};
+use crate::observer::BackupObserver;
+use crate::restore::retry_step;
+use crate::shard_file::{ShardFileReader, ShardFileWriter};
+use crate::{MAX_ATTEMPTS, RETRY_DELAY};
+use docent_api::text::format_bytes;
+use docent_client::{ClusterClient, GrpcClient, ResponseStream, is_transient};
 use docent_proto::convert::error::from_status;
 use docent_proto::v1;
 use docent_storage::Location;
@@ -27,15 +28,20 @@ const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// Fails if a part of a version that is still serving cannot be read from any node.
-pub async fn download(cluster: &ClusterClient, dir: &Location, backup_id: u64) -> Result<ServingStateManifest> {
+pub async fn download(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    dir: &Location,
+    backup_id: u64,
+) -> Result<ServingStateManifest> {
     let mut downloaded = BTreeMap::new();
     let mut attempt = 0;
     let (pages, parts) = loop {
         // Every attempt reads the state again, because a part is gone if its version was retired since the last one.
-        match download_once(cluster, dir, backup_id, attempt, &mut downloaded).await {
+        match download_once(cluster, observer, dir, backup_id, attempt, &mut downloaded).await {
             Ok(complete) => break complete,
             Err(failure) if attempt + 1 < MAX_ATTEMPTS && is_worth_retrying(&failure.error) => {
-                output::print_note(format!("the models: {}; retrying", failure.error.message));
+                observer.note(&format!("the models: {}; retrying", failure.error.message));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(failure) => return Err(failure.with_hint("no backup was written; run the command again")),
@@ -44,7 +50,7 @@ pub async fn download(cluster: &ClusterClient, dir: &Location, backup_id: u64) -
     };
     for unused in downloaded.keys().filter(|hash| !parts.contains_key(*hash)) {
         let file = dir.join(&model_part_file_name(unused));
-        file.remove_file().map_err(|error| CliError::storage("remove", &file, &error))?;
+        file.remove_file().map_err(|error| BackupError::storage("remove", &file, &error))?;
     }
     downloaded.retain(|hash, _| parts.contains_key(hash));
 
@@ -72,6 +78,7 @@ fn is_worth_retrying(error: &Error) -> bool {
 /// of its parts by hash.
 async fn download_once(
     cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
     dir: &Location,
     backup_id: u64,
     attempt: u32,
@@ -87,7 +94,7 @@ async fn download_once(
     let parts = models.flat_map(|model| model.parts.iter().chain(&model.global));
     let parts: BTreeMap<String, u64> = parts.map(|part| (part.hash.clone(), part.bytes)).collect();
 
-    let mut progress = ProgressReporter::new("backing up models", parts.values().sum());
+    let mut progress = observer.start_step("backing up models", parts.values().sum());
     let mut finished_bytes = 0u64;
     for (hash, part_bytes) in &parts {
         if !downloaded.contains_key(hash) {
@@ -95,7 +102,7 @@ async fn download_once(
             downloaded.insert(hash.clone(), ModelPartFile { hash: hash.clone(), part_bytes: *part_bytes, file });
         }
         finished_bytes += part_bytes;
-        progress.update(finished_bytes, output::format_bytes(finished_bytes));
+        progress.update(finished_bytes, format_bytes(finished_bytes));
     }
     Ok((pages, parts))
 }
@@ -118,15 +125,19 @@ async fn next_message<T>(stream: &mut ResponseStream<T>) -> Result<Option<T>, Er
 }
 
 /// Sends the backup's model parts to a cluster whose shards are restored. Parts that it has already are skipped.
-pub async fn upload_model_parts(cluster: &ClusterClient, backup: &StoredBackup) -> Result<()> {
+pub async fn upload_model_parts(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    backup: &StoredBackup,
+) -> Result<()> {
     let parts = &backup.manifest.serving_state.model_parts;
     let total_bytes = parts.iter().map(|part| part.part_bytes).fold(0, u64::saturating_add);
-    let mut progress = ProgressReporter::new("restoring models", total_bytes);
+    let mut progress = observer.start_step("restoring models", total_bytes);
     let mut finished_bytes = 0u64;
     for part in parts {
         upload_part(cluster, &backup.files.join(&model_part_file_name(&part.hash)), part).await?;
         finished_bytes = finished_bytes.saturating_add(part.part_bytes);
-        progress.update(finished_bytes, output::format_bytes(finished_bytes));
+        progress.update(finished_bytes, format_bytes(finished_bytes));
     }
     Ok(())
 }
@@ -138,7 +149,7 @@ async fn upload_part(cluster: &ClusterClient, file: &Location, part: &ModelPartF
         let mut offset = 0;
         loop {
             let Some(page) = reader.next_page()? else {
-                return Err(CliError::failed(format!("{file} is damaged: it ends before its model part does")));
+                return Err(BackupError::failed(format!("{file} is damaged: it ends before its model part does")));
             };
             let hash = part.hash.clone();
             let request = v1::RestoreModelPartRequest { hash, part_bytes: part.part_bytes, offset, page: page.into() };
@@ -152,15 +163,20 @@ async fn upload_part(cluster: &ClusterClient, file: &Location, part: &ModelPartF
             }
         }
     }
-    Err(CliError::unreachable(format!("the nodes lost the first pages of {file} {MAX_ATTEMPTS} times"))
+    Err(BackupError::unreachable(format!("the nodes lost the first pages of {file} {MAX_ATTEMPTS} times"))
         .with_hint("check `docent status`, and run the same restore again to resume"))
 }
 
 /// Applies the records of the serving state, and returns once the live version serves. The model parts must have been
 /// uploaded. In a cluster whose restore is complete, only API keys are added.
-pub async fn restore_records(cluster: &ClusterClient, backup: &StoredBackup, with_api_keys: bool) -> Result<()> {
+pub async fn restore_records(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    backup: &StoredBackup,
+    with_api_keys: bool,
+) -> Result<()> {
     let mut reader = ShardFileReader::open(&backup.files.join(SERVING_STATE_FILE))?;
-    let mut progress = ProgressReporter::new("loading models", 0);
+    let mut progress = observer.start_step("loading models", 0);
     let mut number = 0;
     while let Some(record) = reader.next_page()? {
         let backup_id = backup.manifest.id;

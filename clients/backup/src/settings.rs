@@ -1,9 +1,9 @@
 //! The part of a backup that is not in a shard. The nodes encrypt it and bind it to the manifest, so reading it back
 //! also proves that the manifest, and through its hashes every shard file, is authentic.
 
-use crate::backup::manifest::{ManifestHash, SETTINGS_FILE};
-use crate::backup::shard_file::{ShardFileReader, ShardFileSummary, ShardFileWriter};
-use crate::error::{CliError, Result};
+use crate::error::{BackupError, Result};
+use crate::manifest::{ManifestHash, SETTINGS_FILE};
+use crate::shard_file::{ShardFileReader, ShardFileSummary, ShardFileWriter};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_storage::Location;
@@ -38,12 +38,12 @@ impl BackupSettings {
         dir: &Location,
         manifest: ManifestHash,
     ) -> Result<ShardFileSummary> {
-        let json = serde_json::to_vec(self).map_err(|error| CliError::failed(error.to_string()))?;
+        let json = serde_json::to_vec(self).map_err(|error| BackupError::failed(error.to_string()))?;
         if json.len() > MAX_SETTINGS_BYTES {
             let message =
                 format!("the settings have {} bytes, and a restore reads at most {MAX_SETTINGS_BYTES}", json.len());
             return Err(
-                CliError::failed(message).with_hint("no backup was written; remove large scenarios and try again")
+                BackupError::failed(message).with_hint("no backup was written; remove large scenarios and try again")
             );
         }
         let mut writer = ShardFileWriter::create(&dir.join(SETTINGS_FILE))?;
@@ -83,8 +83,8 @@ fn settings_page(manifest: ManifestHash, number: u64, content: Vec<u8>) -> v1::B
     v1::BackupSettingsPage { manifest_hash: manifest.to_vec().into(), number, content: content.into() }
 }
 
-fn rejection(dir: &Location, reason: &str) -> CliError {
-    CliError::failed(format!("{dir}: {reason}")).with_hint("use another backup; nothing was sent")
+fn rejection(dir: &Location, reason: &str) -> BackupError {
+    BackupError::failed(format!("{dir}: {reason}")).with_hint("use another backup; nothing was sent")
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The file that holds one shard's records, or a backup's settings: a magic number, encrypted pages of the form
 //! `[length: u32 LE][page]`, and a final page of length 0.
 
-use crate::backup::encode_hex;
-use crate::error::{CliError, Result};
+use crate::encode_hex;
+use crate::error::{BackupError, Result};
 use docent_storage::{FilePurpose, FileWriter, Location};
 use std::io::{BufReader, BufWriter, Read, Write};
 
@@ -36,7 +36,7 @@ impl ShardFileWriter {
     /// finished.
     pub fn create(location: &Location) -> Result<ShardFileWriter> {
         let created = FileWriter::create(location, FilePurpose::Backup);
-        let file = created.map_err(|error| CliError::storage("write", location, &error))?;
+        let file = created.map_err(|error| BackupError::storage("write", location, &error))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut writer =
             ShardFileWriter { location: location.clone(), out, hasher: blake3::Hasher::new(), bytes: 0, pages: 0 };
@@ -47,7 +47,7 @@ impl ShardFileWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.hasher.update(bytes);
         self.bytes += bytes.len() as u64;
-        self.out.write_all(bytes).map_err(|error| CliError::storage("write", &self.location, &error))
+        self.out.write_all(bytes).map_err(|error| BackupError::storage("write", &self.location, &error))
     }
 
     /// Writes a page. An empty page is skipped, because it would mark the end of the file.
@@ -56,7 +56,7 @@ impl ShardFileWriter {
             return Ok(());
         }
         if records.len() > MAX_PAGE_BYTES as usize {
-            return Err(CliError::failed(format!("a page of {} bytes is too large", records.len())));
+            return Err(BackupError::failed(format!("a page of {} bytes is too large", records.len())));
         }
         self.write(&(records.len() as u32).to_le_bytes())?;
         self.pages += 1;
@@ -66,9 +66,9 @@ impl ShardFileWriter {
     /// Writes the end marker and makes the file durable.
     pub fn finish(mut self) -> Result<ShardFileSummary> {
         self.write(&0u32.to_le_bytes())?;
-        self.out.flush().map_err(|error| CliError::storage("write", &self.location, &error))?;
+        self.out.flush().map_err(|error| BackupError::storage("write", &self.location, &error))?;
         let (file, _) = self.out.into_parts();
-        file.finish().map_err(|error| CliError::storage("write", &self.location, &error))?;
+        file.finish().map_err(|error| BackupError::storage("write", &self.location, &error))?;
         Ok(ShardFileSummary { bytes: self.bytes, pages: self.pages, blake3: *self.hasher.finalize().as_bytes() })
     }
 }
@@ -81,15 +81,15 @@ pub struct ShardFileReader {
     page_number: u64,
 }
 
-fn corruption_error(location: &Location, reason: &str) -> CliError {
-    CliError::failed(format!("{location} does not match the manifest: {reason}"))
+fn corruption_error(location: &Location, reason: &str) -> BackupError {
+    BackupError::failed(format!("{location} does not match the manifest: {reason}"))
         .with_hint("use another backup; a restore sends nothing before every file is verified")
 }
 
 impl ShardFileReader {
     /// Opens a file and checks its magic number.
     pub fn open(location: &Location) -> Result<ShardFileReader> {
-        let file = location.open().map_err(|error| CliError::storage("read", location, &error))?;
+        let file = location.open().map_err(|error| BackupError::storage("read", location, &error))?;
         let input = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut reader = ShardFileReader { location: location.clone(), input, page_number: 0 };
         let mut magic = [0; MAGIC.len()];
@@ -106,7 +106,7 @@ impl ShardFileReader {
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<()> {
         self.input.read_exact(bytes).map_err(|error| match error.kind() {
             std::io::ErrorKind::UnexpectedEof => corruption_error(&self.location, "it is truncated"),
-            _ => CliError::storage("read", &self.location, &error),
+            _ => BackupError::storage("read", &self.location, &error),
         })
     }
 
@@ -143,13 +143,13 @@ pub fn verify(
 ) -> Result<()> {
     let mut file = location.open().map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => corruption_error(location, "it is missing"),
-        _ => CliError::storage("read", location, &error),
+        _ => BackupError::storage("read", location, &error),
     })?;
     let mut hasher = blake3::Hasher::new();
     let mut bytes = 0;
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let read_count = file.read(&mut buffer).map_err(|error| CliError::storage("read", location, &error))?;
+        let read_count = file.read(&mut buffer).map_err(|error| BackupError::storage("read", location, &error))?;
         if read_count == 0 {
             break;
         }

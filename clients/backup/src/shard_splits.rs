@@ -1,9 +1,8 @@
 //! Starts shard splits and waits for them, for `docent shards split` and for a restore.
 
-use crate::error::{CliError, Result, is_refusal};
-use crate::local::readiness;
-use crate::output::ProgressReporter;
-use docent_client::{ClusterClient, GrpcClient};
+use crate::error::{BackupError, Result};
+use crate::observer::BackupObserver;
+use docent_client::{ClusterClient, GrpcClient, is_refusal};
 use docent_proto::v1;
 use docent_proto::v1::change_placement_request::Change;
 use std::time::Duration;
@@ -23,13 +22,18 @@ pub async fn request(cluster: &ClusterClient, target: &str, is_dry_run: bool) ->
 ///
 /// # Errors
 /// Fails if one of the splits is cancelled, or after `timeout`.
-pub async fn wait(cluster: &ClusterClient, plan: &v1::ChangePlacementResponse, timeout: Duration) -> Result<()> {
+pub async fn wait(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    plan: &v1::ChangePlacementResponse,
+    timeout: Duration,
+) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let total = plan.splits.len();
-    let mut progress = ProgressReporter::new("splitting", 100 * total as u64);
+    let mut progress = observer.start_step("splitting", 100 * total as u64);
     let mut finished_percent = 0;
     loop {
-        match readiness::fetch_cluster_status(cluster).await {
+        match cluster.call_idempotent(GrpcClient::get_cluster, v1::GetClusterRequest {}).await {
             // The responding node has not heard of the splits yet.
             Ok(state) if state.metadata_index < plan.metadata_index => {}
             Ok(state) => {
@@ -37,7 +41,6 @@ pub async fn wait(cluster: &ClusterClient, plan: &v1::ChangePlacementResponse, t
                 let Some(furthest) =
                     unfinished.iter().max_by_key(|split| (split.step != "queued", split.copied_percent))
                 else {
-                    progress.clear();
                     return Ok(());
                 };
                 let done = total - unfinished.len();
@@ -50,7 +53,7 @@ pub async fn wait(cluster: &ClusterClient, plan: &v1::ChangePlacementResponse, t
             Err(error) => progress.update(finished_percent, error.message),
         }
         if Instant::now() >= deadline {
-            return Err(CliError::failed(format!("not done after {} s; the splits continue", timeout.as_secs()))
+            return Err(BackupError::failed(format!("not done after {} s; the splits continue", timeout.as_secs()))
                 .with_hint("check progress with `docent shards list`"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -66,7 +69,7 @@ fn unfinished_splits<'a>(
     for shard in state.shards.iter().filter(|shard| plan.splits.iter().any(|split| split.shard == shard.id)) {
         match &shard.split {
             Some(split) => unfinished.push(split),
-            None => return Err(CliError::failed(format!("the split of shard {} was cancelled", shard.id))),
+            None => return Err(BackupError::failed(format!("the split of shard {} was cancelled", shard.id))),
         }
     }
     Ok(unfinished)

@@ -1,10 +1,9 @@
 //! Runs a backup or an export on one snapshot of all user shards, so that merges during it lose nothing.
 
-use crate::error::Result;
-use crate::output;
+use crate::observer::BackupObserver;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
-use docent_types::ErrorKind;
+use docent_types::{Error, ErrorKind};
 
 /// The maximum number of attempts when the snapshot is lost because a node failed.
 const MAX_ATTEMPTS: u32 = 3;
@@ -13,7 +12,11 @@ const MAX_ATTEMPTS: u32 = 3;
 ///
 /// # Errors
 /// Returns the error of `work`, or the cluster's error if no snapshot can be taken.
-pub async fn with_snapshot<T>(cluster: &ClusterClient, work: impl AsyncFn(&v1::Snapshot) -> Result<T>) -> Result<T> {
+pub async fn with_snapshot<T, E: From<Error> + AsRef<Error>>(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    work: impl AsyncFn(&v1::Snapshot) -> Result<T, E>,
+) -> Result<T, E> {
     let mut attempt = 0;
     loop {
         attempt += 1;
@@ -21,11 +24,11 @@ pub async fn with_snapshot<T>(cluster: &ClusterClient, work: impl AsyncFn(&v1::S
         let result = work(&snapshot).await;
 
         if let Err(error) = cluster.call_idempotent(GrpcClient::release_snapshot, snapshot).await {
-            output::print_note(format!("cannot release the snapshot, which will expire automatically: {error}"));
+            observer.note(&format!("cannot release the snapshot, which will expire automatically: {error}"));
         }
         match result {
-            Err(failure) if failure.error.kind == ErrorKind::NotFound && attempt < MAX_ATTEMPTS => {
-                output::print_note("a node that held the snapshot became unavailable; restarting with a new snapshot");
+            Err(failure) if failure.as_ref().kind == ErrorKind::NotFound && attempt < MAX_ATTEMPTS => {
+                observer.note("a node that held the snapshot became unavailable; restarting with a new snapshot");
             }
             result => return result,
         }

@@ -63,6 +63,16 @@ pub(crate) fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'
     innermost
 }
 
+/// Returns true if repeating an idempotent request later may succeed, as after an election or a timeout.
+pub fn is_transient(error: &Error) -> bool {
+    error.kind.is_retryable() || matches!(error.kind, ErrorKind::Unknown | ErrorKind::DeadlineExceeded)
+}
+
+/// Returns true if a node has refused the caller's key, or disagrees with it about TLS. Waiting does not change that.
+pub fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::PermissionDenied) || is_tls_misconfigured(error)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

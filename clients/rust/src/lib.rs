@@ -57,6 +57,6 @@ pub use cluster_client::{CallRetryPolicy, ClusterClient, GrpcClient, GrpcMethod}
 pub use docent_proto::client::{GrpcCall, ResponseStream};
 pub use docent_proto::v1;
 pub use docent_types::{Error, ErrorKind};
-pub use error::{AddressError, is_cluster_unreachable, is_tls_misconfigured, server_error};
+pub use error::{AddressError, is_cluster_unreachable, is_refusal, is_tls_misconfigured, is_transient, server_error};
 pub use options::{ClientKey, ClientOptions, KeyInterceptor, MalformedKeyError};
 pub use tls::{CaCertificates, MalformedCaError};

@@ -27,6 +27,7 @@
 //! | [`purges`] | purges, and the receipts of erasures |
 //! | [`backups`] | the schedule and the outcomes of backups |
 //! | [`errors`] | the error body and HTTP statuses |
+//! | [`text`] | counts, sizes and times in messages |
 //! | `request_options` | the fields and parameters that are derived from the table of request options |
 //! | `page_limit` | the schema of the `limit` parameter of a listing |
 //! | `route` | the description of one HTTP route |
@@ -79,6 +80,7 @@ pub mod schedules;
 pub mod schema;
 mod serde_names;
 pub mod studies;
+pub mod text;
 mod time;
 mod training_combinations;
 pub mod uploads;

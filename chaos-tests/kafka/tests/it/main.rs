@@ -9,9 +9,18 @@
 //! | `faults` | outages, kills and rebalances |
 //! | `rate` | the benchmark against `docent import` |
 
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_methods,
+    reason = "a test fails by panicking, and waits by the machine's clock"
+)]
+
 mod faults;
 mod fixture;
 mod proxy;
 mod rate;
 mod records;
 mod security;
+#[allow(dead_code, reason = "the other tests of clusters use the rest")]
+#[path = "../../../tests/it/support.rs"]
+mod support;

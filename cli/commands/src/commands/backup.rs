@@ -1,14 +1,14 @@
 //! `docent backup create|list|show|verify|restore|expire`.
 
-use crate::backup::erasure_list::{self, ErasureListArgs, ErasureListFile};
-use crate::backup::restore::RestoreResult;
-use crate::backup::verify::VerifyArgs;
-use crate::backup::{create, expire, manifest, restore, verify};
+use crate::commands::backup_verify::{self, VerifyArgs};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
-use crate::output;
+use crate::output::{self, TerminalObserver};
 use crate::path_arguments::LocationParser;
 use docent_api::keys::parse_lifetime_ms;
+use docent_backup::erasure_list::{self, ErasureListFile, ErasureListOptions};
+use docent_backup::restore::RestoreResult;
+use docent_backup::{create, expire, manifest, restore};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_storage::Location;
@@ -83,6 +83,25 @@ pub enum BackupCommand {
     },
 }
 
+/// Flags that choose the erasure lists of a restore.
+#[derive(Debug, clap::Args)]
+pub struct ErasureListArgs {
+    /// File or s3:// URL with a list of erasures and opt-outs to apply; may be repeated [default: the *.erasures files
+    /// beside the backup]
+    #[arg(long, value_name = "FILE", value_parser = LocationParser)]
+    erasure_list: Vec<Location>,
+    /// Restore even if no list of this cluster is as new as the backup. People who were erased since the backup come
+    /// back, and their later opt-outs are lost
+    #[arg(long)]
+    allow_missing_erasure_list: bool,
+}
+
+impl ErasureListArgs {
+    pub(super) fn options(&self) -> ErasureListOptions {
+        ErasureListOptions { files: self.erasure_list.clone(), allows_missing_list: self.allow_missing_erasure_list }
+    }
+}
+
 /// Runs a subcommand of `docent backup`.
 pub async fn run(flags: &GlobalFlags, command: &BackupCommand) -> Result<()> {
     match command {
@@ -102,7 +121,7 @@ async fn run_create(flags: &GlobalFlags, dir: &Location, name: Option<&str>) -> 
         Some(name) => name.to_owned(),
         None => create::default_name(now_ms),
     };
-    let (path, manifest) = create::create_backup(&cluster, dir, &name, now_ms).await?;
+    let (path, manifest) = create::create_backup(&cluster, &TerminalObserver, dir, &name, now_ms).await?;
     // A backup needs no coordinator, and is most wanted when they are down.
     if let Err(failure) = create::record_backup(&cluster, &path, &manifest).await {
         output::print_note(format!(
@@ -203,9 +222,9 @@ fn run_list(flags: &GlobalFlags, dir: &Location) -> Result<()> {
     }
     for path in paths {
         let name = path.name();
-        let damage = match manifest::read(&path) {
+        let damage = match manifest::read(&path).map_err(CliError::from) {
             Ok(backup) => {
-                let damage = backup.verify_files(&mut |_| ()).err();
+                let damage = backup.verify_files(&mut |_| ()).err().map(CliError::from);
                 let manifest = &backup.manifest;
                 json_entries.push(backup_json(&path, manifest, damage.as_ref()));
                 rows.push(vec![
@@ -273,8 +292,9 @@ fn run_show(dir: &Location, settings: bool, data_key_file: &Path) -> Result<()> 
 }
 
 async fn run_verify(flags: &GlobalFlags, dir: &Location, args: &VerifyArgs) -> Result<()> {
-    let backup = manifest::read_newest(dir).map_err(|failure| verify::classify_failure(&dir.to_string(), failure))?;
-    let sample = verify::verify_backup(&backup, args).await?;
+    let backup = manifest::read_newest(dir)
+        .map_err(|failure| backup_verify::classify_failure(&dir.to_string(), failure.into()))?;
+    let sample = backup_verify::verify_backup(&backup, args).await?;
     if flags.is_json() {
         let mut value = backup_json(&backup.location, &backup.manifest, None);
         value["queried_users"] = Value::from(sample.users);
@@ -303,7 +323,8 @@ async fn run_restore(
     let backup = manifest::read(&path)?;
     let manifest = &backup.manifest;
     let cluster = flags.cluster_client()?;
-    let result = restore::restore_backup(&cluster, &backup, list_args, with_api_keys).await?;
+    let result =
+        restore::restore_backup(&cluster, &TerminalObserver, &backup, &list_args.options(), with_api_keys).await?;
     if manifest.serving_state.api_keys > 0 {
         let keys = output::pluralize(manifest.serving_state.api_keys, "API key");
         output::print_note(if with_api_keys {

@@ -1,15 +1,15 @@
 //! Proves that a backup is restorable: restores it into a temporary cluster on this machine, and queries that.
 
-use crate::backup::erasure_list::ErasureListArgs;
-use crate::backup::manifest::{BackupManifest, StoredBackup};
-use crate::backup::restore;
-use crate::commands::member::ShutdownSignals;
+use crate::commands::backup::ErasureListArgs;
 use crate::commands::up::STOP_TIMEOUT;
 use crate::error::{CliError, ExitStatusCode, Result, is_transient};
 use crate::local::children::MemberProcesses;
 use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::readiness;
-use crate::output;
+use crate::output::{self, TerminalObserver};
+use crate::signals::ShutdownSignals;
+use docent_backup::manifest::{BackupManifest, StoredBackup};
+use docent_backup::restore;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_runtime::entropy;
@@ -91,7 +91,7 @@ fn request_topology(manifest: &BackupManifest, args: &VerifyArgs) -> Result<Requ
         data_key_file: Some(args.data_key_file.clone()),
         ..RequestedTopology::default()
     };
-    manifest.configure_local_cluster(&mut requested, &args.data_key_file)?;
+    requested.match_backup(manifest, &args.data_key_file)?;
     Ok(requested)
 }
 
@@ -117,7 +117,7 @@ async fn restore_and_query(
     readiness::wait_until_ready(layout, members, TIMEOUT).await.map_err(inconclusive)?;
     let cluster = layout.client(1, TIMEOUT)?;
     let work = async {
-        restore::restore_backup(&cluster, backup, lists, true).await?;
+        restore::restore_backup(&cluster, &TerminalObserver, backup, &lists.options(), true).await?;
         query_sample(&cluster, &backup.manifest).await
     };
     work.await.map_err(|failure| classify_failure(&backup.location.to_string(), failure))

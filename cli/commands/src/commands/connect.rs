@@ -1,5 +1,6 @@
 //! `docent connect kafka`. The flags are in every build, and the connector only in those with the feature `kafka`.
 
+use crate::cli::BinaryCommands;
 use crate::commands::import::{EventFlags, EventFormatFlag, MAX_CONCURRENT_BATCHES, TextFlags, check_range};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
@@ -189,17 +190,8 @@ impl KafkaArgs {
 }
 
 /// Runs a connector until it is stopped.
-pub async fn run(flags: &GlobalFlags, command: &ConnectCommand) -> Result<()> {
+pub async fn run(flags: &GlobalFlags, command: &ConnectCommand, binary: &dyn BinaryCommands) -> Result<()> {
     let ConnectCommand::Kafka(args) = command;
     args.validate()?;
-    run_kafka(flags, args).await
-}
-
-#[cfg(feature = "kafka")]
-use crate::kafka::run as run_kafka;
-
-#[cfg(not(feature = "kafka"))]
-async fn run_kafka(_flags: &GlobalFlags, _args: &KafkaArgs) -> Result<()> {
-    Err(CliError::failed("this build of docent has no Kafka client; `make demo` leaves it out to build faster")
-        .with_hint("run `make build`, and use target/dist/docent"))
+    binary.connect_kafka(flags, args).await
 }

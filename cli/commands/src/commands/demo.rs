@@ -2,7 +2,6 @@
 //! stops the cluster.
 
 use crate::commands::generate::DatasetSizeFlags;
-use crate::commands::member::ShutdownSignals;
 use crate::commands::up::{self, STOP_TIMEOUT};
 use crate::commands::{import, recommend, train, users};
 use crate::error::{CliError, Result};
@@ -14,6 +13,7 @@ use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::{access, readiness};
 use crate::model_summary;
 use crate::output;
+use crate::signals::ShutdownSignals;
 use docent_client::ClusterClient;
 use docent_proto::v1;
 use docent_types::training::{RawSettings, SettingValue};

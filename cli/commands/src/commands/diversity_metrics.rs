@@ -6,7 +6,7 @@
 
 use crate::error::{CliError, Result};
 use crate::page_stream::next_page;
-use crate::schema;
+use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};

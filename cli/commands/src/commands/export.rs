@@ -6,6 +6,7 @@ mod stored_recommendations;
 
 pub use record_writer::NestedFormat;
 
+use crate::erasures;
 use crate::error::{CliError, Result};
 use crate::export_manifest::ExportManifest;
 use crate::generate::event_writer::{EVENT_COLUMNS, format_csv_record};
@@ -16,8 +17,8 @@ use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::page_stream::next_page;
 use crate::path_arguments::LocationParser;
-use crate::snapshot::with_snapshot;
-use crate::{erasures, omissions, scenarios, schedules, schema};
+use docent_backup::snapshot::with_snapshot;
+use docent_backup::{omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient, ResponseStream};
 use docent_proto::v1;
 use docent_storage::Location;
@@ -211,7 +212,7 @@ async fn export_all(source: ExportSource<'_>, dir: &Location, format: NestedForm
     {
         OutputFile::write_text(&dir.join(name), &text)?;
     }
-    with_snapshot(cluster, async |snapshot| {
+    with_snapshot(cluster, &output::TerminalObserver, async |snapshot| {
         let manifest = ExportManifest {
             data_key_fingerprint: snapshot.data_key_fingerprint.clone(),
             is_pseudonymous: source.is_pseudonymous || snapshot.is_pseudonymous,

@@ -4,7 +4,8 @@ use super::query_flags::UserQueryFlags;
 use super::recommend::request_recommendations;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
-use crate::{http_types, output, schema};
+use crate::{http_types, output};
+use docent_backup::schema;
 use docent_client::GrpcClient;
 use docent_proto::v1;
 

@@ -5,8 +5,8 @@ use crate::global_flags::{GlobalFlags, print_confirmation};
 use crate::http_types;
 use crate::output;
 use crate::paging::{self, PageFlags};
-use crate::schema;
 use docent_api::items::ListItemsResponse;
+use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 

@@ -1,8 +1,7 @@
 //! `docent manpages`: writes a manual page for every command, from the same definitions as `--help`.
 
-use crate::cli::Cli;
 use crate::error::{CliError, Result};
-use clap::{Arg, CommandFactory};
+use clap::{Arg, Command};
 use std::path::PathBuf;
 
 /// Flags of `docent manpages`.
@@ -14,9 +13,9 @@ pub struct ManpagesArgs {
 }
 
 /// Writes `docent.1`, `docent-backup.1`, `docent-backup-create.1` and so on, replacing files of these names.
-pub fn run(args: &ManpagesArgs) -> Result<()> {
+pub fn run(args: &ManpagesArgs, root: Command) -> Result<()> {
     std::fs::create_dir_all(&args.out).map_err(|error| CliError::io("create", &args.out, &error))?;
-    let root = Cli::command().mut_args(list_global_flag_separately);
+    let root = root.mut_args(list_global_flag_separately);
     clap_mangen::generate_to(root, &args.out).map_err(|error| CliError::io("write to", &args.out, &error))
 }
 

@@ -2,10 +2,9 @@
 
 pub mod audience;
 pub mod backup;
+pub mod backup_verify;
 pub mod completions;
-pub mod config;
 pub mod connect;
-pub mod data_dir;
 pub mod data_key;
 pub mod data_quality;
 pub mod demo;
@@ -23,7 +22,6 @@ pub mod items;
 pub mod jobs;
 pub mod keys;
 pub mod manpages;
-pub mod member;
 pub mod models;
 pub mod placement;
 pub mod profile;

@@ -6,7 +6,7 @@ use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
-use crate::shard_splits;
+use docent_backup::shard_splits;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_proto::v1::change_placement_request::Change;
@@ -140,7 +140,8 @@ async fn split_shards(
 ) -> Result<()> {
     let plan = shard_splits::request(cluster, target, options.dry_run).await?;
     if options.wait {
-        shard_splits::wait(cluster, &plan, Duration::from_secs(options.wait_timeout)).await?;
+        shard_splits::wait(cluster, &output::TerminalObserver, &plan, Duration::from_secs(options.wait_timeout))
+            .await?;
     }
 
     if flags.is_json() {

@@ -1,11 +1,11 @@
 //! `docent purge`: removes erased and deleted personal data from the files of all nodes.
 
-use crate::backup::erasure_list;
 use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::output::{self, ProgressReporter};
 use crate::path_arguments::LocationParser;
+use docent_backup::erasure_list;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_storage::Location;
@@ -37,7 +37,7 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
     let mut status = cluster.call_idempotent(GrpcClient::start_purge, v1::StartPurgeRequest {}).await?;
     let number = status.number;
     if let Some(dir) = &args.backup_dir {
-        let path = erasure_list::write_list(&cluster, dir).await;
+        let path = erasure_list::write_list(&cluster, &output::TerminalObserver, dir).await;
         let path =
             path.map_err(|failure| failure.with_hint("the purge has started all the same; run the command again"))?;
         output::print_note(format!("wrote the erasure list to {path}"));

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::output;
-use crate::schema;
+use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 

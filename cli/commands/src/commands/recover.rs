@@ -1,14 +1,11 @@
 //! `docent recover`: restarts a shard, or the coordinators, from one survivor after a majority is permanently lost.
 
-use crate::commands::member;
+use crate::cli::BinaryCommands;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
-use crate::member_settings::{self, MemberArgs};
 use crate::output;
 use docent_client::GrpcClient;
-use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_proto::v1;
-use docent_runtime::{Platform, Supervisor};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,9 +33,9 @@ pub struct RecoverArgs {
 }
 
 /// Recovers the coordinators or one shard if the flags ask for it, and otherwise lists the shards that need recovery.
-pub async fn run(flags: &GlobalFlags, args: &RecoverArgs) -> Result<()> {
+pub async fn run(flags: &GlobalFlags, args: &RecoverArgs, binary: &dyn BinaryCommands) -> Result<()> {
     if let Some(config) = &args.coordinator {
-        return recover_coordinators(flags, config.clone()).await;
+        return binary.recover_coordinators(flags, config.clone()).await;
     }
     match (&args.shard, args.from, args.last_index) {
         (Some(shard), Some(node), Some(last_index)) => recover_shard(flags, shard.clone(), node, last_index).await,
@@ -56,21 +53,6 @@ async fn recover_shard(flags: &GlobalFlags, shard: String, node: u64, last_index
         output::print_line(
             "remove the lost nodes with `docent nodes remove`; the shard is then replicated to available nodes",
         );
-    }
-    Ok(())
-}
-
-async fn recover_coordinators(flags: &GlobalFlags, config: Option<PathBuf>) -> Result<()> {
-    let args = MemberArgs { config, set: Vec::new() };
-    let settings = member_settings::load::<CoordinatorSettings>(&args)?.settings;
-    let id = settings.id;
-    let index =
-        Coordinator::recover(settings, Platform::real(), Supervisor::new()).await.map_err(member::startup_error)?;
-    if flags.is_json() {
-        output::print_json(&json!({ "coordinator": id, "index": index }));
-    } else {
-        output::print_line(format!("coordinator {id} continues alone from log index {index}: start it"));
-        output::print_line("then start the others on empty directories; they will copy its state");
     }
     Ok(())
 }

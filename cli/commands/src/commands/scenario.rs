@@ -2,7 +2,8 @@
 
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
-use crate::{output, scenarios};
+use crate::output;
+use docent_backup::scenarios;
 use docent_proto::v1;
 use docent_types::request_options::REQUEST_OPTIONS;
 use serde_json::json;

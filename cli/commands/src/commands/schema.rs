@@ -3,8 +3,8 @@
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::output;
-use crate::schema;
 use docent_api::schema::SchemaEffect;
+use docent_backup::schema;
 use docent_proto::v1;
 use serde_json::json;
 use std::path::PathBuf;

@@ -5,7 +5,7 @@ use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::local::readiness;
 use crate::output::{self, ProgressReporter};
-use crate::shard_splits;
+use docent_backup::shard_splits;
 use docent_client::ClusterClient;
 use docent_proto::v1;
 use std::time::Duration;

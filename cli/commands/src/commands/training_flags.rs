@@ -1,8 +1,11 @@
 //! The flags for a training job's settings. They are generated from each algorithm's table of settings.
 
 use clap::{Arg, ArgGroup, ArgMatches, Command};
+use docent_algorithms::presets::ALGORITHMS;
 use docent_proto::v1;
-use docent_types::training::{ALGORITHM_KEY, COMMON_SETTINGS, RawSettings, SettingRange, SettingValue};
+use docent_types::training::{
+    ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, RawSettings, SettingRange, SettingValue,
+};
 
 /// The id of the group of all flags of [`ModelArgs`].
 pub const MODEL_FLAG_GROUP: &str = "model";
@@ -25,7 +28,7 @@ fn setting_flag(key: &'static str, range: SettingRange, help: String) -> Arg {
 
 impl clap::Args for ModelArgs {
     fn augment_args(command: Command) -> Command {
-        let registry = docent_node::startup::algorithm_registry();
+        let registry: AlgorithmRegistry = ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect();
         // The common boolean settings have hand-written flags in `JobArgs`.
         let common_flags = COMMON_SETTINGS
             .iter()

@@ -1,7 +1,5 @@
 //! `docent up`: a local cluster of separate processes in the foreground.
 
-use crate::backup::manifest;
-use crate::commands::member::ShutdownSignals;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::local::children::{MemberProcesses, log_tail};
@@ -10,6 +8,8 @@ use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::{access, readiness};
 use crate::output;
 use crate::path_arguments::LocationParser;
+use crate::signals::ShutdownSignals;
+use docent_backup::manifest;
 use docent_proto::v1;
 use docent_storage::Location;
 use serde_json::json;
@@ -73,7 +73,7 @@ pub async fn run(flags: &GlobalFlags, args: &UpArgs) -> Result<()> {
         let manifest = manifest::read(&manifest::locate_backup(dir)?)?.manifest;
         let data_dir: PathBuf = args.data_dir.components().collect();
         let key_file = args.data_key_file.clone().unwrap_or_else(|| data_key::default_path(&data_dir));
-        manifest.configure_local_cluster(&mut requested, &key_file)?;
+        requested.match_backup(&manifest, &key_file)?;
     }
     let mut signals = ShutdownSignals::listen()?;
     let layout = LocalClusterLayout::prepare(&args.data_dir, &requested)?;

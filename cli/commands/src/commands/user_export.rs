@@ -3,10 +3,11 @@
 use crate::error::Result;
 use crate::output_file::OutputFile;
 use crate::path_arguments::LocationParser;
-use crate::{http_types, output, schema};
+use crate::{http_types, output};
 use docent_api::events::Event;
 use docent_api::experiments::ExperimentRef;
 use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge};
+use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_storage::Location;

@@ -2,7 +2,7 @@
 //! line against the schema.
 
 use crate::error::{CliError, Result};
-use crate::schema;
+use docent_backup::schema;
 use docent_client::ClusterClient;
 use docent_ingest::attributes::{PREVIEW_RECORDS, describe_attribute_types};
 use docent_ingest::convert::AttributeConverter;

@@ -1,7 +1,8 @@
 //! Previews how the cluster will interpret a source's events, by sampling the start of the source before sending any.
 
 use crate::error::Result;
-use crate::{output, schema};
+use crate::output;
+use docent_backup::schema;
 use docent_client::ClusterClient;
 use docent_ingest::preview::PreviewedSource;
 use docent_ingest::rating_scale::{
@@ -50,7 +51,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
 }
 
 /// Formats an event for display.
-pub(crate) fn describe_event(event: &Event) -> String {
+pub fn describe_event(event: &Event) -> String {
     let Event { user_id, item_id, r#type, value, timestamp_ms, .. } = event;
     let value = value.map(|value| format!(" {value}")).unwrap_or_default();
     format!("user {user_id}, item {item_id}, {type}{value}, {}", output::format_time(timestamp_ms.unwrap_or_default()))

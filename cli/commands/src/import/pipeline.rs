@@ -119,17 +119,24 @@ struct CompletedBatch {
 /// # Errors
 /// The source cannot be read, a batch cannot be delivered within the retry timeout, or the first lines are all
 /// rejected.
-pub async fn run<S, D>(
+pub async fn run<T: ImportRecord>(
     kind: &'static str,
-    source: S,
-    sender: &D,
+    source: impl ImportSource<Record = T> + 'static,
+    sender: &impl BatchSender<T>,
     options: PipelineOptions,
     report: &mut ImportReport,
-) -> Result<()>
-where
-    S: ImportSource + 'static,
-    D: BatchSender<S::Record>,
-{
+) -> Result<()> {
+    run_boxed(kind, Box::new(source), sender, options, report).await
+}
+
+/// The source is boxed, so that the pipeline is compiled for each kind of record and not for each kind of file.
+async fn run_boxed<T: ImportRecord>(
+    kind: &'static str,
+    source: Box<dyn ImportSource<Record = T>>,
+    sender: &impl BatchSender<T>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
     let started = Instant::now();
     let name = source.name().to_owned();
     let warnings = source.warnings();
@@ -149,7 +156,7 @@ where
     // Batches are spread over the nodes in turn.
     let mut next_node = 0;
     // A batch waits while an earlier one with the same item or user is in flight, so that the last line wins.
-    let mut waiting: Option<RecordBatch<S::Record>> = None;
+    let mut waiting: Option<RecordBatch<T>> = None;
     let mut keys_in_flight = HashSet::new();
     loop {
         // There is no rate to report until the first batch is complete.

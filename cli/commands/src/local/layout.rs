@@ -16,6 +16,7 @@
 use crate::error::{CliError, Result};
 use crate::local::access::{self, LocalCredentials};
 use crate::local::data_key::LocalDataKey;
+use docent_backup::manifest::BackupManifest;
 use docent_client::ClusterClient;
 use docent_security::{ClusterSecret, JoinTokenOptions};
 use serde::{Deserialize, Serialize};
@@ -97,6 +98,20 @@ pub struct RequestedTopology {
 }
 
 impl RequestedTopology {
+    /// Gives a new local cluster the shards and the placement key of a backup, and makes it require its data key.
+    ///
+    /// # Errors
+    /// Fails if `key_file` is missing or holds another key.
+    pub fn match_backup(&mut self, manifest: &BackupManifest, key_file: &Path) -> Result<()> {
+        let (users, items) = manifest.shard_counts();
+        // The conversions cannot fail, because the coordinator allows at most 64 shards of each kind.
+        self.user_shards = u16::try_from(users).ok();
+        self.item_shards = u16::try_from(items).ok();
+        self.placement_key = Some(manifest.placement_key(key_file)?);
+        self.data_key_fingerprint = Some(manifest.data_key_fingerprint.clone());
+        Ok(())
+    }
+
     /// Fills in the defaults for a new cluster in `dir`, validates the result, and then finds or creates its data key.
     fn resolve(&self, dir: &Path) -> Result<LocalTopology> {
         let nodes = self.nodes.unwrap_or(3);

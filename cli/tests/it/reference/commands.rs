@@ -4,8 +4,8 @@
 
 use super::markdown;
 use clap::{Arg, Args, Command, CommandFactory};
-use docent::cli::Cli;
-use docent::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
+use docent_commands::cli::Cli;
+use docent_commands::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
 
 const INTRODUCTION: &str = "\
 # Commands

@@ -78,7 +78,7 @@ fn format_default(key: &str, default: &Value) -> String {
     }
     match default.as_u64() {
         Some(bytes) if key.contains("bytes") && bytes >= 1024 => {
-            format!("`{bytes}` ({})", docent::output::format_bytes(bytes).replace(".00", ""))
+            format!("`{bytes}` ({})", docent_commands::output::format_bytes(bytes).replace(".00", ""))
         }
         _ => format!("`{default}`"),
     }

@@ -207,6 +207,7 @@ where
 {
     // The preview may add a rating scale to the schema, which a dry run or an undo must not do.
     let is_read_only = target.is_dry_run || target.is_undo;
+    let source: Box<dyn row::ImportSource<Record = Event>> = Box::new(source);
     let source = preview_events(source, target.cluster, is_read_only).await?;
     pipeline::run("events", source, target, options, report).await
 }

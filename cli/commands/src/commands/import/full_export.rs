@@ -8,7 +8,8 @@ use crate::import::bucket_files::input_path;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
-use crate::{erasures, output, scenarios, schedules, schema, settings_file};
+use crate::{erasures, output, settings_file};
+use docent_backup::{scenarios, schedules, schema};
 use docent_ingest::entities::{self, EntityReadOptions};
 use docent_ingest::events::{EventDefaults, JsonlEventSource};
 use docent_ingest::file::InputFile;
@@ -32,7 +33,7 @@ pub(super) async fn import(
     let users = open_data_file(dir, &format.file_name(export::USERS_TABLE))?;
     let items = open_data_file(dir, &format.file_name(export::ITEMS_TABLE))?;
     let events = open_data_file(dir, &format.file_name(export::EVENTS_TABLE))?;
-    let saved_schedules = schedules::read_file(&dir.join(export::SCHEDULES_FILE))?;
+    let saved_schedules = read_schedules(&dir.join(export::SCHEDULES_FILE))?;
     let manifest = ExportManifest::read(dir)?;
     let erasures_file = dir.join(export::ERASURES_FILE);
     let erasures = exists(&erasures_file)?.then(|| open_data_file(dir, export::ERASURES_FILE)).transpose()?;
@@ -148,4 +149,13 @@ async fn import_schema(target: &ImportTarget<'_>, file: &Location, report: &mut 
         report.add_plan_notes(vec![format!("{file}: applied the export's schema, which changed {types}")]);
     }
     Ok(())
+}
+
+/// Reads the schedules of an export. Exports from earlier versions have no such file, which yields an empty list.
+fn read_schedules(file: &Location) -> Result<Vec<schedules::SavedSchedule>> {
+    let Some(text) = settings_file::read_if_exists(file)? else {
+        output::print_note(format!("{file} does not exist, so no schedule is restored"));
+        return Ok(Vec::new());
+    };
+    Ok(schedules::parse(&file.to_path_buf(), &text)?)
 }

@@ -1,0 +1,59 @@
+//! The commands that need the code of a node, a coordinator or the Kafka client.
+
+pub mod config;
+pub mod data_dir;
+pub mod member;
+pub mod recover;
+
+use crate::build_info;
+use docent_commands::cli::{BinaryCommands, CommandFuture};
+use docent_commands::commands::connect::KafkaArgs;
+use docent_commands::error::Result;
+use docent_commands::global_flags::GlobalFlags;
+use docent_commands::member_flags::{ConfigCommand, DataDirCommand, MemberArgs};
+use std::path::PathBuf;
+
+/// Supplies these commands to the command line.
+pub struct DocentBinary;
+
+impl BinaryCommands for DocentBinary {
+    fn version_text(&self) -> String {
+        build_info::version_text()
+    }
+
+    fn is_unoptimised(&self) -> bool {
+        cfg!(unoptimised)
+    }
+
+    fn run_coordinator<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a> {
+        Box::pin(member::run_coordinator(args))
+    }
+
+    fn run_node<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a> {
+        Box::pin(member::run_node(args))
+    }
+
+    fn check_config(&self, flags: &GlobalFlags, command: &ConfigCommand) -> Result<()> {
+        config::run(flags, command)
+    }
+
+    fn search_data_dir(&self, flags: &GlobalFlags, command: &DataDirCommand) -> Result<()> {
+        data_dir::run(flags, command)
+    }
+
+    fn recover_coordinators<'a>(&self, flags: &'a GlobalFlags, config: Option<PathBuf>) -> CommandFuture<'a> {
+        Box::pin(recover::recover_coordinators(flags, config))
+    }
+
+    #[cfg(feature = "kafka")]
+    fn connect_kafka<'a>(&self, flags: &'a GlobalFlags, args: &'a KafkaArgs) -> CommandFuture<'a> {
+        docent_kafka::run(flags, args)
+    }
+
+    #[cfg(not(feature = "kafka"))]
+    fn connect_kafka<'a>(&self, _flags: &'a GlobalFlags, _args: &'a KafkaArgs) -> CommandFuture<'a> {
+        let message = "this build of docent has no Kafka client; `make demo` leaves it out to build faster";
+        let failure = docent_commands::error::CliError::failed(message);
+        Box::pin(std::future::ready(Err(failure.with_hint("run `make build`, and use target/dist/docent"))))
+    }
+}

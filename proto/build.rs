@@ -1,5 +1,7 @@
 //! Compiles the `.proto` files with protox (pure Rust): no `protoc` is needed on the machine.
 
+mod json_messages;
+
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
 use std::fmt::Write;
 use std::path::Path;
@@ -16,7 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Packed rows and bodies are taken out of the receive buffer without a copy.
     let builder = tonic_prost_build::configure().bytes(".").btree_map(".");
     builder.clone().compile_fds(protox::compile([files[1]], ["."])?)?;
-    builder.build_client(false).compile_fds(protox::compile([files[0]], ["."])?)?;
+    json_messages::derive_serialize(builder).build_client(false).compile_fds(protox::compile([files[0]], ["."])?)?;
     // The builder has no option to change the codec of the public services, so the generated code is patched.
     let services = Path::new(&std::env::var("OUT_DIR")?).join("docent.v1.rs");
     let code = std::fs::read_to_string(&services)?;

@@ -5,6 +5,7 @@
 mod api_compatibility;
 mod config_check;
 mod formats;
+mod json_messages;
 mod reference;
 
 use std::path::Path;

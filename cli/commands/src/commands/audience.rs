@@ -6,7 +6,6 @@ use crate::json_lines::write_line;
 use crate::output::{self, ProgressReporter};
 use crate::output_file::OutputFile;
 use crate::path_arguments::LocationParser;
-use docent_api::audience::{AudienceMember, AudienceResponse};
 use docent_proto::v1;
 use docent_storage::Location;
 use docent_types::audience::{DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_SIZE};
@@ -48,7 +47,7 @@ pub async fn run(flags: &GlobalFlags, args: &AudienceArgs) -> Result<()> {
         let position = (response.progress * f32::from(PROGRESS_STEPS)) as u64;
         progress.update(position, output::pluralize(response.scanned_users, "user"));
     });
-    let audience = to_http_audience(scan.await?);
+    let audience = scan.await?;
     progress.clear();
 
     if let Some(mut file) = file {
@@ -74,21 +73,6 @@ pub async fn run(flags: &GlobalFlags, args: &AudienceArgs) -> Result<()> {
     Ok(())
 }
 
-fn user_row(rank: u32, user: &AudienceMember) -> Vec<String> {
+fn user_row(rank: u32, user: &v1::AudienceMember) -> Vec<String> {
     vec![rank.to_string(), user.user_id.clone(), format!("{:.4}", user.score)]
-}
-
-/// Converts the result of a complete scan.
-fn to_http_audience(audience: v1::AudienceResponse) -> AudienceResponse {
-    let users =
-        audience.users.into_iter().map(|v1::AudienceMember { user_id, score }| AudienceMember { user_id, score });
-    AudienceResponse {
-        users: users.collect(),
-        version: audience.version,
-        progress: audience.progress,
-        scanned_users: audience.scanned_users,
-        scored_users: audience.scored_users,
-        next_cursor: None,
-        warnings: audience.warnings,
-    }
 }

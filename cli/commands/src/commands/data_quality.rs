@@ -3,19 +3,18 @@
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::output::{self, pluralize};
-use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
 use docent_client::GrpcClient;
 use docent_proto::v1;
 
 /// Prints the warnings about the stored data, and the size of the sample that they are based on.
 pub async fn run(flags: &GlobalFlags) -> Result<()> {
     let cluster = flags.cluster_client()?;
-    let report = to_report(cluster.call_idempotent(GrpcClient::get_data_quality, v1::GetDataQualityRequest {}).await?);
+    let report = cluster.call_idempotent(GrpcClient::get_data_quality, v1::GetDataQualityRequest {}).await?;
     if flags.is_json() {
         output::print_json(&report);
         return Ok(());
     }
-    let sample = &report.sample;
+    let sample = report.sample.unwrap_or_default();
     output::print_line(format!(
         "checked {} of {} ({}) and {} ({})",
         pluralize(sample.events, "event"),
@@ -35,17 +34,4 @@ pub async fn run(flags: &GlobalFlags) -> Result<()> {
 
 fn describe_extent(has_all: bool) -> &'static str {
     if has_all { "all" } else { "a sample" }
-}
-
-fn to_report(report: v1::DataQualityReport) -> DataQualityReport {
-    let v1::DataSampleSize { users, events, items, has_all_events, has_all_items } = report.sample.unwrap_or_default();
-    let warnings = report
-        .warnings
-        .into_iter()
-        .map(|v1::DataQualityWarning { kind, message, fix }| DataQualityWarning { kind, message, fix });
-    DataQualityReport {
-        measured_at_ms: report.measured_at_ms,
-        sample: DataSampleSize { users, events, items, has_all_events, has_all_items },
-        warnings: warnings.collect(),
-    }
 }

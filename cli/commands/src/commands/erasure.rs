@@ -2,7 +2,6 @@
 
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
-use crate::http_types;
 use crate::output;
 use docent_api::purges::DeleteUserResponse;
 use docent_client::{ClusterClient, GrpcClient};
@@ -32,7 +31,7 @@ pub async fn show_receipt(flags: &GlobalFlags, cluster: &ClusterClient, receipt_
     let request = v1::GetErasureReceiptRequest { receipt_id: receipt_id.to_owned() };
     let receipt = cluster.call_idempotent(GrpcClient::get_erasure_receipt, request).await?;
     if flags.is_json() {
-        output::print_json(&http_types::erasure_receipt(&receipt));
+        output::print_json(&receipt);
         return Ok(());
     }
 

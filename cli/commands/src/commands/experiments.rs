@@ -2,8 +2,7 @@
 
 use crate::error::Result;
 use crate::global_flags::{GlobalFlags, print_confirmation};
-use crate::{http_types, output};
-use docent_api::experiments::{ArmComparison, Experiment, ExperimentArm, ExperimentOutcome, ListExperimentsResponse};
+use crate::output;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
 use docent_types::experiment::ExperimentMetric;
@@ -114,7 +113,6 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
             cluster.call_idempotent(GrpcClient::end_experiment, v1::EndExperimentRequest { name }).await?
         }
     };
-    let experiment = http_types::experiment(&experiment)?;
     if flags.is_json() {
         output::print_json(&experiment);
     } else {
@@ -125,9 +123,9 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
 
 async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
     let response = cluster.call_idempotent(GrpcClient::list_experiments, v1::ListExperimentsRequest {}).await?;
-    let experiments = http_types::convert_all(&response.experiments, http_types::experiment)?;
+    let experiments = &response.experiments;
     if flags.is_json() {
-        output::print_json(&ListExperimentsResponse { experiments });
+        output::print_json(&response);
         return Ok(());
     }
     if experiments.is_empty() {
@@ -136,7 +134,7 @@ async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
     }
     let header = ["name", "started", "ended", "users", "metric", "verdict"];
     output::print_table(&header, &["users"], experiments.iter().map(experiment_row));
-    for experiment in &experiments {
+    for experiment in experiments {
         for warning in &experiment.warnings {
             output::print_note(format!("{}: {warning}", experiment.name));
         }
@@ -144,10 +142,11 @@ async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
     Ok(())
 }
 
-fn experiment_row(experiment: &Experiment) -> Vec<String> {
-    let verdict = match (&experiment.verdict.winner, experiment.verdict.outcome) {
+fn experiment_row(experiment: &v1::Experiment) -> Vec<String> {
+    let conclusion = experiment.verdict.clone().unwrap_or_default();
+    let verdict = match (conclusion.winner, conclusion.outcome.as_str()) {
         (Some(winner), _) => format!("{winner} wins"),
-        (None, ExperimentOutcome::Invalid) => "sample ratio mismatch".to_owned(),
+        (None, "invalid") => "sample ratio mismatch".to_owned(),
         (None, _) => "undecided".to_owned(),
     };
     vec![
@@ -155,12 +154,12 @@ fn experiment_row(experiment: &Experiment) -> Vec<String> {
         output::format_time(experiment.started_ms),
         experiment.ended_ms.map(output::format_time).unwrap_or_default(),
         output::format_count(experiment.arms.iter().map(|arm| arm.users).sum()),
-        experiment.metric.name().to_owned(),
+        experiment.metric.clone(),
         verdict,
     ]
 }
 
-fn print_experiment(experiment: &Experiment) {
+fn print_experiment(experiment: &v1::Experiment) {
     let name = &experiment.name;
     output::print_line(match experiment.ended_ms.zip(experiment.end_reason.as_ref()) {
         Some((ended_ms, reason)) => format!("experiment {name} ended at {}: {reason}", output::format_time(ended_ms)),
@@ -172,11 +171,13 @@ fn print_experiment(experiment: &Experiment) {
         let time = output::format_time(counted_at_ms);
         output::print_line(format!("counted at {time}; differences from the control have 95% intervals"));
     }
-    output::print_line(&experiment.verdict.message);
+    if let Some(verdict) = &experiment.verdict {
+        output::print_line(&verdict.message);
+    }
     experiment.warnings.iter().for_each(output::print_note);
 }
 
-fn arm_row(arm: &ExperimentArm) -> Vec<String> {
+fn arm_row(arm: &v1::ExperimentArm) -> Vec<String> {
     let mut serves = match (arm.version, &arm.schedule) {
         (Some(version), _) => format!("version {version}"),
         (None, Some(schedule)) => format!("schedule {schedule}"),
@@ -187,15 +188,15 @@ fn arm_row(arm: &ExperimentArm) -> Vec<String> {
     }
     let share = if arm.stopped_ms.is_some() { "stopped".to_owned() } else { format!("{:.1}%", 100.0 * arm.share) };
     let mut row = vec![arm.name.clone(), share, serves, output::format_count(arm.users)];
-    for metric in ExperimentMetric::ALL {
-        let figures = arm.metric(metric);
+    for metric in [&arm.clicks, &arm.purchases, &arm.revenue] {
+        let figures = metric.clone().unwrap_or_default();
         let comparison = figures.comparison.map(format_comparison).unwrap_or_default();
         row.push(format!("{:.3}{comparison}", figures.per_user));
     }
     row
 }
 
-fn format_comparison(ArmComparison { difference, interval, .. }: ArmComparison) -> String {
+fn format_comparison(v1::ArmComparison { difference, interval, .. }: v1::ArmComparison) -> String {
     match interval {
         Some(interval) => format!(" ({difference:+.3})\n{:+.3} to {:+.3}", interval.low, interval.high),
         None => format!(" ({difference:+.3})\nno interval yet"),

@@ -4,7 +4,7 @@ use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::output;
 use clap::builder::PossibleValuesParser;
-use docent_api::keys::{ApiKey, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse, parse_lifetime_ms};
+use docent_api::keys::parse_lifetime_ms;
 use docent_client::GrpcClient;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
@@ -130,12 +130,12 @@ async fn create(flags: &GlobalFlags, args: &CreateKeyArgs) -> Result<()> {
         attributes: args.attributes.clone(),
     };
     let created = flags.cluster_client()?.call_at_most_once(GrpcClient::create_key, request).await?;
-    let key = to_http_key(created.key.unwrap_or_default());
     if flags.is_json() {
-        output::print_json(&CreateKeyResponse { key, secret: created.secret });
+        output::print_json(&created);
         return Ok(());
     }
     output::print_line(created.secret);
+    let key = created.key.unwrap_or_default();
     let purpose = match args.kind() {
         ApiKeyKind::Secret => key.roles.join(", "),
         ApiKeyKind::Publishable => "web pages".to_owned(),
@@ -151,7 +151,7 @@ async fn create(flags: &GlobalFlags, args: &CreateKeyArgs) -> Result<()> {
 async fn list(flags: &GlobalFlags) -> Result<()> {
     let response = flags.cluster_client()?.call_idempotent(GrpcClient::list_keys, v1::ListKeysRequest {}).await?;
     if flags.is_json() {
-        output::print_json(&ListKeysResponse { keys: response.keys.into_iter().map(to_http_key).collect() });
+        output::print_json(&response);
         return Ok(());
     }
     let rows = response.keys.into_iter().map(|key| {
@@ -196,7 +196,7 @@ async fn revoke(flags: &GlobalFlags, id_or_key: &str) -> Result<()> {
     let request = v1::RevokeKeyRequest { key_id: id.to_string() };
     let response = flags.cluster_client()?.call_idempotent(GrpcClient::revoke_key, request).await?;
     if flags.is_json() {
-        output::print_json(&RevokeKeyResponse { unreachable_nodes: response.unreachable_nodes });
+        output::print_json(&response);
         return Ok(());
     }
     output::print_line(format!("key {id} is revoked"));
@@ -257,22 +257,4 @@ fn print_bootstrap_key(flags: &GlobalFlags, secret_file: &Path) -> Result<()> {
 
 fn format_time_or_never(time_ms: Option<i64>) -> String {
     time_ms.map_or_else(|| "never".to_owned(), output::format_time)
-}
-
-fn to_http_key(key: v1::ApiKey) -> ApiKey {
-    ApiKey {
-        id: key.id,
-        name: key.name,
-        kind: key.kind,
-        roles: key.roles,
-        state: key.state,
-        created_ms: key.created_ms,
-        expires_ms: key.expires_ms,
-        revoked_ms: key.revoked_ms,
-        last_used_ms: key.last_used_ms,
-        rate_limit: key.rate_limit,
-        origins: key.origins,
-        scenarios: key.scenarios,
-        attributes: key.attributes,
-    }
 }

@@ -2,7 +2,6 @@
 
 use crate::error::{CliError, Result, is_transient};
 use crate::global_flags::GlobalFlags;
-use crate::http_types;
 use crate::output::{self, ProgressReporter};
 use crate::path_arguments::LocationParser;
 use docent_backup::erasure_list;
@@ -53,7 +52,7 @@ pub async fn run(flags: &GlobalFlags, args: &PurgeArgs) -> Result<()> {
 
     let is_complete = status.completed >= number;
     if flags.is_json() {
-        output::print_json(&http_types::purge_status(&status));
+        output::print_json(&status);
     } else if is_complete {
         output::print_line(format!("purge {number} is complete on all nodes"));
     } else if !args.wait {

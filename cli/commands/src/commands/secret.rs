@@ -4,7 +4,6 @@ use crate::commands::schedule::parse_duration_ms;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::output;
-use docent_api::join_tokens::{JoinToken, ListJoinTokensResponse};
 use docent_client::GrpcClient;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
@@ -105,14 +104,14 @@ pub async fn run_token(flags: &GlobalFlags, command: &TokenCommand) -> Result<()
     match command {
         TokenCommand::Create(args) => create_token(flags, args),
         TokenCommand::List => {
-            let tokens = list_tokens(flags).await?;
+            let response = list_tokens(flags).await?;
             if flags.is_json() {
-                output::print_json(&ListJoinTokensResponse { tokens });
+                output::print_json(&response);
             } else {
                 output::print_table(
                     &["id", "state", "reusable", "expires", "nodes"],
                     &[],
-                    tokens.iter().map(token_row),
+                    response.tokens.iter().map(token_row),
                 );
             }
             Ok(())
@@ -141,18 +140,9 @@ fn create_token(flags: &GlobalFlags, args: &CreateTokenArgs) -> Result<()> {
     Ok(())
 }
 
-async fn list_tokens(flags: &GlobalFlags) -> Result<Vec<JoinToken>> {
-    let cluster = flags.cluster_client()?;
-    let response = cluster.call_idempotent(GrpcClient::list_join_tokens, v1::ListJoinTokensRequest {}).await?;
-    let tokens = response.tokens.into_iter().map(|v1::JoinToken { id, state, is_reusable, expires_ms, nodes }| {
-        JoinToken { id, state, is_reusable, expires_ms, nodes }
-    });
-    Ok(tokens.collect())
-}
-
 async fn revoke_token(flags: &GlobalFlags, id: JoinTokenId) -> Result<()> {
     let id = id.to_string();
-    let was_used = list_tokens(flags).await?.iter().any(|token| token.id == id && !token.nodes.is_empty());
+    let was_used = list_tokens(flags).await?.tokens.iter().any(|token| token.id == id && !token.nodes.is_empty());
     let request = v1::RevokeJoinTokenRequest { id: id.clone() };
     flags.cluster_client()?.call_idempotent(GrpcClient::revoke_join_token, request).await?;
     if flags.is_json() {
@@ -165,7 +155,11 @@ async fn revoke_token(flags: &GlobalFlags, id: JoinTokenId) -> Result<()> {
     Ok(())
 }
 
-fn token_row(token: &JoinToken) -> Vec<String> {
+async fn list_tokens(flags: &GlobalFlags) -> Result<v1::ListJoinTokensResponse> {
+    Ok(flags.cluster_client()?.call_idempotent(GrpcClient::list_join_tokens, v1::ListJoinTokensRequest {}).await?)
+}
+
+fn token_row(token: &v1::JoinToken) -> Vec<String> {
     let expiry = match token.expires_ms {
         Some(expires_ms) => output::format_time(expires_ms),
         None if token.is_reusable.is_some() => "never".to_owned(),

@@ -2,37 +2,27 @@
 
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::Result;
-use docent_api::Timestamp;
-use docent_api::backups::{BackupFailure, BackupStatus, CompletedBackup};
 use docent_api::cluster::{
     ChildShard, Cluster, HealthProblem, Member, MemberBuild, Replica, ReplicaMove, Shard, ShardSplit,
 };
 use docent_proto::v1;
 use docent_types::health::HealthProblemKind;
+use serde::Serialize;
 
-fn backup_status(status: &v1::BackupStatus) -> BackupStatus {
-    let last_success = status.last_success.as_ref().map(|backup| CompletedBackup {
-        location: backup.location.clone(),
-        bytes: backup.bytes,
-        finished_at: Timestamp(backup.finished_ms),
-    });
-    let failure = status.failure.as_ref().map(|failure| BackupFailure {
-        node: failure.node,
-        failed_at: Timestamp(failure.failed_ms),
-        message: failure.message.clone(),
-    });
-    BackupStatus {
-        interval_s: status.interval_s,
-        retention_s: status.retention_s,
-        running_node: status.running_node,
-        last_success,
-        failure,
-    }
+/// The JSON of a [`Cluster`], whose last two fields need no conversion.
+#[derive(Serialize)]
+pub struct ClusterStatus<'a> {
+    #[serde(flatten)]
+    converted: Cluster,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    purge: Option<&'a v1::PurgeStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backups: Option<&'a v1::BackupStatus>,
 }
 
 /// Converts the cluster's status.
-pub fn cluster(cluster: &v1::Cluster) -> Result<Cluster> {
-    Ok(Cluster {
+pub fn cluster(cluster: &v1::Cluster) -> Result<ClusterStatus<'_>> {
+    let converted = Cluster {
         cluster_id: non_empty(&cluster.cluster_id),
         node: cluster.node,
         is_ready: cluster.is_ready,
@@ -40,13 +30,14 @@ pub fn cluster(cluster: &v1::Cluster) -> Result<Cluster> {
         replication: narrow(cluster.replication)?,
         metadata_index: cluster.metadata_index,
         format: cluster.format,
-        purge: cluster.purge.as_ref().map(super::purge_status),
-        backups: cluster.backups.as_ref().map(backup_status),
+        purge: None,
+        backups: None,
         coordinators: convert_all(&cluster.coordinators, member)?,
         nodes: convert_all(&cluster.nodes, member)?,
         shards: convert_all(&cluster.shards, shard)?,
         problems: convert_all(&cluster.problems, health_problem)?,
-    })
+    };
+    Ok(ClusterStatus { converted, purge: cluster.purge.as_ref(), backups: cluster.backups.as_ref() })
 }
 
 /// Converts a planned or running replica move.

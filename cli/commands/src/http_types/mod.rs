@@ -1,5 +1,5 @@
 //! Converts gRPC messages to the serde types of the HTTP API, so that `--output json` has the shape that the OpenAPI
-//! document describes.
+//! document describes. The messages in `proto/json_messages.rs` have that shape already, and are printed as they are.
 //!
 //! gRPC writes an absent value as 0 or as the empty string, and the variant of an enum as its name. A conversion fails
 //! if it meets a name that this binary does not know.
@@ -8,16 +8,12 @@
 
 mod cluster;
 mod data;
-mod experiments;
 mod fields;
-mod purges;
 mod recommendations;
 mod training;
 
-pub use cluster::{cluster, replica_move, shard_split};
+pub use cluster::{ClusterStatus, cluster, replica_move, shard_split};
 pub use data::{event, item, user};
-pub use experiments::experiment;
 pub use fields::convert_all;
-pub use purges::{erasure_receipt, purge_status};
 pub use recommendations::{explanation, recommend_response, recommendation_history, stored_recommendation};
 pub use training::{job, model, schedule, study};

@@ -5,7 +5,7 @@
 use clap::Command;
 
 /// The headings of the help page, each with its commands in the order in which they are listed.
-const COMMAND_GROUPS: &[(&str, &[&str])] = &[
+pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Run a cluster", &["demo", "up", "coordinator", "node", "config", "secret", "data-key", "token"]),
     (
         "Manage data",
@@ -37,7 +37,7 @@ const COMMAND_GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Replaces the flat list of subcommands on the help page of `root` with the grouped one.
-pub(crate) fn with_grouped_commands(root: Command) -> Command {
+pub fn with_grouped_commands(root: Command) -> Command {
     let header_style = *root.get_styles().get_header();
     let name_style = *root.get_styles().get_literal();
     let name_width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
@@ -53,29 +53,4 @@ pub(crate) fn with_grouped_commands(root: Command) -> Command {
     }
     template += &format!("\n{header_style}Options:{header_style:#}\n{{options}}{{after-help}}");
     root.help_template(template)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::Cli;
-    use clap::CommandFactory;
-
-    #[test]
-    fn every_command_is_in_exactly_one_group() {
-        let root = Cli::command();
-        let mut commands: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
-        let mut grouped: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        commands.sort_unstable();
-        grouped.sort_unstable();
-        assert_eq!(commands, grouped, "add a new command to COMMAND_GROUPS, or `docent --help` will not list it");
-    }
-
-    #[test]
-    fn the_help_page_shows_headings_commands_and_flags() {
-        let page = with_grouped_commands(Cli::command()).render_help().to_string();
-        for expected in ["Train models:", "List training jobs", "--node", "Exit codes"] {
-            assert!(page.contains(expected), "{expected:?} is not in\n{page}");
-        }
-    }
 }

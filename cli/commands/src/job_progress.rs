@@ -17,12 +17,12 @@ fn percent_suffix(progress: &v1::JobProgress) -> String {
 }
 
 /// Describes what a job is doing, such as "counting item pairs, 38 %".
-pub(crate) fn describe_activity(progress: &v1::JobProgress) -> String {
+pub fn describe_activity(progress: &v1::JobProgress) -> String {
     format!("{}{}", progress.activity, percent_suffix(progress))
 }
 
 /// Describes how far a whole job is, such as "job 21 % done, about 3 min left".
-pub(crate) fn describe_share(progress: &v1::JobProgress) -> String {
+pub fn describe_share(progress: &v1::JobProgress) -> String {
     let done = format!("job {} % done", (100.0 * progress.share).floor());
     match progress.remaining_seconds {
         None => done,
@@ -103,41 +103,5 @@ fn headline(progress: &v1::JobProgress) -> String {
         // The number of steps depends on the algorithm, which may be chosen only after the data is loaded.
         0 => format!("step {}: {}", progress.step, progress.activity),
         steps => format!("step {} of {steps}: {}", progress.step, progress.activity),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn describe(step: u32, phase: &str, activity: &str) -> String {
-        let progress = v1::JobProgress {
-            step,
-            phase: phase.into(),
-            activity: activity.into(),
-            epoch: 3,
-            epochs: 8,
-            ..Default::default()
-        };
-        describe_activity(&progress)
-    }
-
-    #[test]
-    fn the_share_is_followed_by_an_estimate_once_there_is_one() {
-        for (share, remaining_seconds, expected) in [
-            (0.0, None, "job 0 % done"),
-            (0.219, Some(170.0), "job 21 % done, about 3 min left"),
-            (0.999, Some(0.2), "job 99 % done, about 1 s left"),
-        ] {
-            assert_eq!(describe_share(&v1::JobProgress { share, remaining_seconds, ..Default::default() }), expected);
-        }
-    }
-
-    #[test]
-    fn only_steps_with_epochs_show_a_percentage() {
-        assert_eq!(describe(1, "load", "loading interactions"), "loading interactions");
-        assert_eq!(describe(2, "count_pairs", "counting item pairs"), "counting item pairs, 38 %");
-        assert_eq!(describe(3, "load", "training embeddings"), "training embeddings");
-        assert_eq!(describe(4, "fit_ranker", "training the ranker"), "training the ranker");
     }
 }

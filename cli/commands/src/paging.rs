@@ -53,14 +53,3 @@ pub fn abbreviate(text: &str, max_chars: usize) -> String {
     }
     printable.take(max_chars - 1).chain(['…']).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_text_is_cut_between_characters_and_loses_its_control_characters() {
-        assert_eq!(abbreviate("a\nb", 3), "a b");
-        assert_eq!(abbreviate("äöüß", 3), "äö…");
-    }
-}

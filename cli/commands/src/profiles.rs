@@ -26,7 +26,7 @@ pub(crate) struct ClusterProfile {
 /// The contents of the file.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct ProfileFile {
+pub struct ProfileFile {
     /// The profile of commands that name neither a profile nor a node.
     pub(crate) current: Option<String>,
     pub(crate) profiles: BTreeMap<String, ClusterProfile>,
@@ -41,7 +41,7 @@ impl ProfileFile {
         }
     }
 
-    fn read_from(path: &Path) -> Result<ProfileFile> {
+    pub fn read_from(path: &Path) -> Result<ProfileFile> {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -123,7 +123,7 @@ fn lock(path: &Path) -> io::Result<File> {
 }
 
 /// Replaces a file by one with mode 0600, so that a reader sees either the old or the new contents.
-pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let partial = path.with_extension("partial");
     if let Err(error) = std::fs::remove_file(&partial)
         && error.kind() != ErrorKind::NotFound
@@ -134,21 +134,4 @@ pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(&partial, path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_malformed_or_exposed_file_is_refused_without_quoting_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("profiles.toml");
-        replace(&path, "[profiles.a]\nnodes = \"docent_sk_fake\"\n").unwrap();
-        let message = ProfileFile::read_from(&path).err().unwrap().to_string();
-        assert!(message.contains("line 2") && !message.contains("docent_sk_"), "{message}");
-
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(ProfileFile::read_from(&path).err().unwrap().to_string().contains("chmod 600"));
-    }
 }

@@ -24,13 +24,3 @@ fn read_location(file: &Location) -> Result<String> {
     }
     String::from_utf8(bytes).map_err(|_| CliError::failed(format!("cannot read {file}: it is not UTF-8")))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_endless_file_is_refused() {
-        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("larger than 8 MiB"));
-    }
-}

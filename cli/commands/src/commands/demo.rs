@@ -33,34 +33,34 @@ const MAX_CANDIDATE_USERS: u64 = 50;
 pub struct DemoArgs {
     /// MovieLens directory to import [default: a generated dataset]
     #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
+    pub data: Option<PathBuf>,
     /// Leave the cluster running (in the foreground) and its directory in place
     #[arg(long)]
-    keep: bool,
+    pub keep: bool,
     /// Directory for the cluster's data [default: a temporary directory, removed at the end]
     #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
     /// Base port, as in `docent up`
     #[arg(long, value_name = "P")]
-    base_port: Option<u16>,
+    pub base_port: Option<u16>,
     /// Number of embedding dimensions
     #[arg(long)]
-    dim: Option<u32>,
+    pub dim: Option<u32>,
     /// User to request recommendations for [default: the first user with enough events]
     #[arg(long)]
-    user: Option<String>,
+    pub user: Option<String>,
     #[command(flatten)]
-    size: DatasetSizeFlags,
+    pub size: DatasetSizeFlags,
 }
 
 /// The cluster's data directory. A temporary one is removed on drop.
-struct DemoDirectory {
-    dir: PathBuf,
+pub struct DemoDirectory {
+    pub dir: PathBuf,
     is_temporary: bool,
 }
 
 impl DemoDirectory {
-    fn new(args: &DemoArgs) -> DemoDirectory {
+    pub fn new(args: &DemoArgs) -> DemoDirectory {
         match &args.data_dir {
             Some(dir) => DemoDirectory { dir: dir.clone(), is_temporary: false },
             None => {
@@ -246,31 +246,4 @@ fn print_heading(text: &str) {
 
 fn print_indented(text: &str) {
     output::print_line(format!("   {text}"));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn default_args() -> DemoArgs {
-        let size = DatasetSizeFlags { users: 1, items: 1, events: 1, seed: 1 };
-        DemoArgs { data: None, keep: false, data_dir: None, base_port: None, dim: None, user: None, size }
-    }
-
-    #[test]
-    fn a_temporary_directory_is_removed() {
-        let directory = DemoDirectory::new(&default_args());
-        assert!(directory.dir.starts_with(std::env::temp_dir()));
-        std::fs::create_dir_all(&directory.dir).unwrap();
-        let dir = directory.dir.clone();
-        drop(directory);
-        assert!(!dir.exists());
-    }
-
-    #[test]
-    fn a_directory_that_the_user_named_is_kept() {
-        let given_dir = tempfile::tempdir().unwrap();
-        drop(DemoDirectory::new(&DemoArgs { data_dir: Some(given_dir.path().to_owned()), ..default_args() }));
-        assert!(given_dir.path().exists());
-    }
 }

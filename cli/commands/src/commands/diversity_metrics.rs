@@ -83,7 +83,7 @@ async fn sample_likes(cluster: &ClusterClient) -> Result<BTreeMap<String, BTreeS
 
 /// The metrics of one user's list, each between 0 and 1.
 #[derive(Debug)]
-struct ListDiversity {
+pub struct ListDiversity {
     /// The mean distance between two items of the list.
     intra_list_distance: f64,
     /// The mean distance between an item of the list and an item that the user likes.
@@ -91,13 +91,13 @@ struct ListDiversity {
 }
 
 /// For each item, the indexes of the sampled users who like it.
-struct ItemAudiences<'a> {
+pub struct ItemAudiences<'a> {
     users_by_item: BTreeMap<&'a String, Vec<usize>>,
     user_count: usize,
 }
 
 impl<'a> ItemAudiences<'a> {
-    fn new(likes: &'a BTreeMap<String, BTreeSet<String>>) -> ItemAudiences<'a> {
+    pub fn new(likes: &'a BTreeMap<String, BTreeSet<String>>) -> ItemAudiences<'a> {
         let mut users_by_item: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (user, items) in likes.values().enumerate() {
             for item in items {
@@ -115,7 +115,7 @@ impl<'a> ItemAudiences<'a> {
     }
 
     /// Measures one list. Returns `None` if it has fewer than two items or the user likes nothing.
-    fn evaluate_list(&self, list: &[String], history: &BTreeSet<String>) -> Option<ListDiversity> {
+    pub fn evaluate_list(&self, list: &[String], history: &BTreeSet<String>) -> Option<ListDiversity> {
         if list.len() < 2 || history.is_empty() {
             return None;
         }
@@ -139,23 +139,5 @@ impl<'a> ItemAudiences<'a> {
             intra_list_distance: 1.0 - similarity_within_list / (item_count * (item_count - 1.0) / 2.0),
             unexpectedness: 1.0 - similarity_to_history / (item_count * history.len() as f64),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_metrics_match_a_manual_calculation() {
-        // Each item is one letter, and each user is named after the items that they like.
-        let mut likes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for user in ["h", "ha", "ab", "b"] {
-            likes.insert(user.to_owned(), user.chars().map(String::from).collect());
-        }
-        // The cosine is 1/2 between a and b and between a and h, and 0 between b and h.
-        let result = ItemAudiences::new(&likes).evaluate_list(&["a", "b"].map(String::from), &likes["h"]).unwrap();
-        assert!((result.intra_list_distance - 0.5).abs() < 1e-9, "{result:?}");
-        assert!((result.unexpectedness - 0.75).abs() < 1e-9, "{result:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! `docent export all|events|items|users|vectors|recommendations|stored-recommendations`.
 
-mod parquet_tables;
-mod record_writer;
+pub mod parquet_tables;
+pub mod record_writer;
 mod stored_recommendations;
 
 pub use record_writer::NestedFormat;
@@ -357,7 +357,7 @@ struct VectorRecord {
 }
 
 /// Decodes `dim` little-endian `f32` values.
-fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<f32>> {
+pub fn decode_vector(bytes: &[u8], dim: u32) -> Result<Vec<f32>> {
     let (values, rest) = bytes.as_chunks::<4>();
     if !rest.is_empty() || values.len() != dim as usize {
         return Err(CliError::failed(format!(
@@ -402,7 +402,7 @@ async fn export_recommendations(
 }
 
 /// Formats `user<TAB>item item ...`. Ids that contain white space would be ambiguous, so they are rejected.
-fn format_recommendation_line(user: &v1::UserRecommendations) -> io::Result<String> {
+pub fn format_recommendation_line(user: &v1::UserRecommendations) -> io::Result<String> {
     let mut ids = std::iter::once(&user.user_id).chain(&user.item_ids);
     if ids.any(|id| id.contains(char::is_whitespace)) {
         return Err(io::Error::other(
@@ -410,29 +410,4 @@ fn format_recommendation_line(user: &v1::UserRecommendations) -> io::Result<Stri
         ));
     }
     Ok(format!("{}\t{}", user.user_id, user.item_ids.join(" ")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_vector_keeps_its_exact_values_and_must_match_its_dimension() {
-        let bytes: Vec<u8> = [0.1f32, -3.5e-12].iter().flat_map(|value| value.to_le_bytes()).collect();
-        assert_eq!(serde_json::to_string(&decode_vector(&bytes, 2).unwrap()).unwrap(), "[0.1,-3.5e-12]");
-        assert!(decode_vector(&bytes, 3).is_err());
-        assert!(decode_vector(&bytes[1..], 2).is_err());
-    }
-
-    fn format_line(user_id: &str, item_ids: [&str; 2]) -> io::Result<String> {
-        let item_ids = item_ids.map(str::to_owned).to_vec();
-        format_recommendation_line(&v1::UserRecommendations { user_id: user_id.to_owned(), item_ids })
-    }
-
-    #[test]
-    fn a_line_of_recommendations_cannot_hold_ids_with_white_space() {
-        assert_eq!(format_line("u", ["a", "b"]).unwrap(), "u\ta b");
-        assert!(format_line("u v", ["a", "b"]).is_err());
-        assert!(format_line("u", ["a\tb", "b"]).is_err());
-    }
 }

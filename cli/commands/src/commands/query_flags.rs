@@ -38,7 +38,7 @@ pub(super) struct QueryFlags {
 
 /// Flags of the commands that recommend for a user or a basket.
 #[derive(Debug, clap::Args)]
-pub(super) struct UserQueryFlags {
+pub struct UserQueryFlags {
     #[command(flatten)]
     list: PersonalQueryFlags,
     /// Recommend what goes with these items, in place of the user's history
@@ -66,7 +66,7 @@ pub(super) struct PersonalQueryFlags {
 
 /// Flags of the commands that list popular or trending items.
 #[derive(Debug, clap::Args)]
-pub(super) struct PopularQueryFlags {
+pub struct PopularQueryFlags {
     #[command(flatten)]
     list: QueryFlags,
     #[command(flatten)]
@@ -210,14 +210,14 @@ impl QueryFlags {
 
 impl PopularQueryFlags {
     /// Builds a request from all flags but the category.
-    pub(super) fn to_request(&self) -> v1::RecommendRequest {
+    pub fn to_request(&self) -> v1::RecommendRequest {
         self.list.to_request_with_options(self.options.0.with_defaults(&self.list.options.0))
     }
 }
 
 impl UserQueryFlags {
     /// Builds a request from the flags. `user_id` is empty to recommend for the basket alone.
-    pub(super) fn to_request(&self, user_id: String) -> v1::RecommendRequest {
+    pub fn to_request(&self, user_id: String) -> v1::RecommendRequest {
         v1::RecommendRequest { item_ids: self.basket.clone(), ..self.list.to_request(user_id) }
     }
 }
@@ -228,52 +228,5 @@ impl PersonalQueryFlags {
         let mut request = self.list.to_request_with_options(self.options.0.with_defaults(&self.list.options.0));
         request.context.extend(self.context.clone());
         v1::RecommendRequest { user_id, at_ms: self.at, candidates: self.candidates.clone(), ..request }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::Parser;
-    use docent_types::query::RecommendRequest;
-    use docent_types::request_options::REQUEST_OPTIONS;
-
-    #[derive(Debug, Parser)]
-    struct TestCommand {
-        #[command(flatten)]
-        flags: UserQueryFlags,
-    }
-
-    #[derive(Debug, Parser)]
-    struct PopularTestCommand {
-        #[command(flatten)]
-        flags: PopularQueryFlags,
-    }
-
-    #[test]
-    fn every_request_option_has_a_flag_that_reaches_the_request() {
-        for option in REQUEST_OPTIONS {
-            let dashes = if option.name.len() == 1 { "-" } else { "--" };
-            let mut arguments = vec!["recommend".to_owned(), format!("{dashes}{}", option.name.replace('_', "-"))];
-            if option.allowed != AllowedValues::Switch {
-                arguments.push(option.allowed.example());
-            }
-            let message = if option.scope == OptionScope::PopularLists {
-                let request = PopularTestCommand::try_parse_from(arguments).unwrap().flags.to_request();
-                v1::RecommendRequest { user_id: "ann".to_owned(), ..request }
-            } else {
-                TestCommand::try_parse_from(arguments).unwrap().flags.to_request("ann".to_owned())
-            };
-
-            let mut expected = BusinessRules::default();
-            option.set_from_text(&mut expected, &option.allowed.example()).unwrap();
-            assert_eq!(RecommendRequest::try_from(message).unwrap().rules, expected);
-        }
-    }
-
-    #[test]
-    fn a_value_out_of_range_is_a_usage_error() {
-        let error = TestCommand::try_parse_from(["recommend", "-n", "0"]).unwrap_err();
-        assert!(error.to_string().contains("n is 0; it must be 1 to 1000"), "{error}");
     }
 }

@@ -107,7 +107,7 @@ pub fn print_members(state: &v1::Cluster) {
     output::print_table(&header, &["replicas", "leaders"], rows);
 }
 
-fn member_row(role: &str, member: &v1::Member) -> Vec<String> {
+pub fn member_row(role: &str, member: &v1::Member) -> Vec<String> {
     let liveness = match member.seconds_since_last_seen {
         _ if member.is_alive => "up".to_owned(),
         Some(seconds) => format!("down (last seen {seconds} s ago)"),
@@ -156,16 +156,4 @@ fn format_move(replica_move: &v1::ReplicaMove) -> String {
     let from = if replica_move.from == 0 { String::new() } else { format!("{} ", replica_move.from) };
     let cancelled = if replica_move.is_cancelled { ", cancelled" } else { "" };
     format!("{from}-> {} ({}{cancelled})", replica_move.to, replica_move.cause)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_member_that_is_down_is_shown_with_the_age_of_its_last_heartbeat() {
-        let member = v1::Member { seconds_since_last_seen: Some(12), ..v1::Member::default() };
-        assert_eq!(member_row("node", &member).last().unwrap(), "down (last seen 12 s ago)");
-        assert_eq!(member_row("node", &v1::Member::default()).last().unwrap(), "down");
-    }
 }

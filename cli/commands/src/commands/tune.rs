@@ -61,7 +61,7 @@ fn parse_number(text: &str) -> std::result::Result<f64, String> {
 }
 
 /// Parses `setting=low..high`, `setting=low..high:log` or `setting=a,b,c`.
-fn parse_dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
+pub fn parse_dimension(text: &str) -> std::result::Result<v1::Dimension, String> {
     let (setting, values) = text.split_once('=').ok_or("write it as setting=low..high or setting=a,b,c")?;
     let setting = setting.replace('-', "_");
     let log = values.ends_with(":log");
@@ -220,27 +220,4 @@ fn print_study(flags: &GlobalFlags, study: &v1::Study) {
 
 fn score_or_lowest(trial: &v1::Trial) -> f64 {
     trial.score.unwrap_or(f64::NEG_INFINITY)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_and_lists_of_choices_are_parsed() {
-        let range = parse_dimension("regularization=0.001..0.1:log").unwrap();
-        assert_eq!(range.setting, "regularization");
-        assert_eq!(range.low, 0.001);
-        assert_eq!(range.high, 0.1);
-        assert!(range.log);
-        assert_eq!(parse_dimension("popularity-bias=0..1").unwrap().setting, "popularity_bias");
-        assert_eq!(parse_dimension("dim=32,64").unwrap().one_of, [32.0, 64.0]);
-    }
-
-    #[test]
-    fn a_malformed_dimension_is_rejected() {
-        for text in ["dim", "dim=", "dim=a..b", "dim=1,x", "dim=1,2:log"] {
-            assert!(parse_dimension(text).is_err(), "{text}");
-        }
-    }
 }

@@ -70,7 +70,7 @@ fn replica_json(replica: &v1::ReplicaDigest) -> Value {
     })
 }
 
-fn verification_json(verdict: &v1::ShardVerification) -> Value {
+pub fn verification_json(verdict: &v1::ShardVerification) -> Value {
     let digest = majority_digest(verdict);
     json!({
         "shard": verdict.shard,
@@ -100,7 +100,7 @@ fn print_verifications(verdicts: &[v1::ShardVerification]) {
     output::print_table(&header, &["index", "records"], rows);
 }
 
-fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {
+pub fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {
     let mut problems = Vec::new();
     for verdict in verdicts.iter().filter(|verdict| !verdict.is_consistent) {
         let shard = &verdict.shard;
@@ -121,33 +121,4 @@ fn check_consistency(verdicts: &[v1::ShardVerification]) -> Result<()> {
     let hint = "if a node gave no digest, check that it is running (`docent status`), then verify again; if its \
                 replica has diverged, rebuild the replica by moving it to another node (`docent shards move`)";
     Err(CliError::failed(problems.join("\n")).with_hint(hint))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn replica(node: u64, content: &str, is_divergent: bool) -> v1::ReplicaDigest {
-        v1::ReplicaDigest { node, content: content.into(), is_divergent, ..v1::ReplicaDigest::default() }
-    }
-
-    #[test]
-    fn diverged_and_missing_replicas_are_reported_by_node_and_shard() {
-        let unreachable = v1::ReplicaDigest {
-            node: 3,
-            error: Some(v1::ErrorDetail { message: "down".into(), ..v1::ErrorDetail::default() }),
-            ..v1::ReplicaDigest::default()
-        };
-        let verdict = v1::ShardVerification {
-            shard: "users/1".into(),
-            replicas: vec![replica(1, "bad", true), replica(2, "good", false), unreachable],
-            ..v1::ShardVerification::default()
-        };
-        let message = check_consistency(std::slice::from_ref(&verdict)).unwrap_err().to_string();
-        assert!(message.contains("users/1: node 1 has diverged"), "{message}");
-        assert!(message.contains("users/1: node 3 gave no digest: down"), "{message}");
-        assert!(!message.contains("node 2"), "{message}");
-        assert_eq!(verification_json(&verdict)["digest"], "good");
-        assert!(check_consistency(&[v1::ShardVerification { is_consistent: true, ..verdict }]).is_ok());
-    }
 }

@@ -20,7 +20,7 @@ pub(super) fn non_zero(id: u64) -> Option<u64> {
 }
 
 /// Returns the enum variant that has this name in both APIs.
-pub(super) fn parse_variant<T: DeserializeOwned>(name: &str) -> Result<T> {
+pub fn parse_variant<T: DeserializeOwned>(name: &str) -> Result<T> {
     T::deserialize(StrDeserializer::<NameError>::new(name)).map_err(unreadable_response)
 }
 
@@ -32,16 +32,4 @@ pub(super) fn narrow<T: TryFrom<u32>>(number: u32) -> Result<T> {
 fn unreadable_response(cause: impl std::fmt::Display) -> CliError {
     CliError::failed(format!("cannot read the cluster's response: {cause}"))
         .with_hint("use the same version of docent as the cluster")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_types::metadata::JobState;
-
-    #[test]
-    fn an_unknown_variant_is_an_error_that_names_it() {
-        assert_eq!(parse_variant::<JobState>("running").unwrap(), JobState::Running);
-        assert!(parse_variant::<JobState>("paused").unwrap_err().to_string().contains("paused"));
-    }
 }

@@ -8,7 +8,7 @@
 
 mod cluster;
 mod data;
-mod fields;
+pub mod fields;
 mod recommendations;
 mod training;
 

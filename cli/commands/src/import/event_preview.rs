@@ -79,21 +79,3 @@ async fn declare_scale(
 async fn fetch_schema(cluster: &ClusterClient) -> Result<Schema, Error> {
     schema::fetch(cluster).await?.into_schema().map_err(|error| Error::new(ErrorKind::Internal, error.message))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_event_is_described_in_one_line() {
-        let event = Event {
-            user_id: "t1".into(),
-            item_id: "lamp".into(),
-            r#type: "rating".into(),
-            value: Some(4.5),
-            timestamp_ms: Some(1_614_846_600_000),
-            ..Event::default()
-        };
-        assert_eq!(describe_event(&event), "user t1, item lamp, rating 4.5, 2021-03-04T08:30:00Z");
-    }
-}

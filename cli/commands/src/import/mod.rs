@@ -24,8 +24,6 @@ pub mod pipeline;
 pub mod registry;
 pub mod report;
 pub mod sender;
-#[cfg(test)]
-mod tests;
 pub mod undo;
 pub mod visitor_merges;
 pub mod whole_catalog;

@@ -246,31 +246,3 @@ fn format_expired_notice(source: &SourceSummary) -> Option<String> {
     let notice = format!("{}: left out {count} older than the retention period (keep_days in the schema)", source.name);
     (source.counts.expired > 0).then_some(notice)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::error::ExitStatusCode;
-
-    #[test]
-    fn all_rejections_are_written_few_are_printed_and_too_many_fail_the_import() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("rejects");
-        let mut report = ImportReport::new(99, Some(&path), false).unwrap();
-        let reason = RejectReason::for_field("value", "must be a finite number");
-        let printed: Vec<String> =
-            (1..=100).filter_map(|line| report.record_rejection("f.csv", line, &reason).unwrap()).collect();
-        assert_eq!(printed.len(), 21);
-        assert_eq!(printed[0], "f.csv:1: value: must be a finite number");
-        let failure = report.finish(output::OutputFormat::Json).unwrap_err();
-        assert_eq!(failure.exit_code, ExitStatusCode::Rejected);
-        assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 100);
-    }
-
-    #[test]
-    fn exactly_as_many_rejections_as_allowed_do_not_fail_the_import() {
-        let mut report = ImportReport::new(1, None, false).unwrap();
-        report.record_rejection("f", 1, &RejectReason::for_line("malformed")).unwrap();
-        assert!(report.finish(output::OutputFormat::Json).is_ok());
-    }
-}

@@ -23,7 +23,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 /// The share of the shown items that may be hidden without confirmation.
-const MAX_HIDDEN_PERCENT: u64 = 50;
+pub const MAX_HIDDEN_PERCENT: u64 = 50;
 /// The share that applies instead if a file may have been cut short.
 const MAX_HIDDEN_PERCENT_IF_CUT: u64 = 10;
 /// Up to this many items that only events have named, such as `(not set)`, do not count towards that share.
@@ -96,22 +96,22 @@ impl ListedItems {
 
 /// How many of the items that are shown now the files have, and how many they lack.
 #[derive(Clone, Copy, Debug, Default)]
-struct ShownCounts {
-    listed: u64,
-    missing: u64,
+pub struct ShownCounts {
+    pub listed: u64,
+    pub missing: u64,
 }
 
 impl ShownCounts {
-    fn hides_more_than(self, percent: u64) -> bool {
+    pub fn hides_more_than(self, percent: u64) -> bool {
         self.missing * 100 > (self.listed + self.missing) * percent
     }
 }
 
 /// The counts of the items that have metadata, and of the stubs that only events have named.
 #[derive(Clone, Copy, Debug, Default)]
-struct CatalogCounts {
-    described: ShownCounts,
-    stubs: ShownCounts,
+pub struct CatalogCounts {
+    pub described: ShownCounts,
+    pub stubs: ShownCounts,
 }
 
 impl CatalogCounts {
@@ -122,7 +122,7 @@ impl CatalogCounts {
 
     /// Returns true if the import would hide more than `percent` of the described items, or of all items. The second
     /// test catches a file whose ids are not those that the events use.
-    fn hides_more_than(self, percent: u64) -> bool {
+    pub fn hides_more_than(self, percent: u64) -> bool {
         let all = self.all();
         let do_stubs_count = self.stubs.missing > MAX_UNCOUNTED_STUBS || all.listed == 0;
         self.described.hides_more_than(percent) || (do_stubs_count && all.hides_more_than(percent))
@@ -339,31 +339,5 @@ impl ImportSource for MissingItemSource {
         let Some(MissingItem { item_id, expires_ms }) = self.items.next() else { return Ok(None) };
         let item = v1::Item { item_id, expires_ms: Some(expires_ms), ..v1::Item::default() };
         Ok(Some(SourceRow { line: self.position(), record: Ok(EntityUpdate::new(item)) }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The arguments are the numbers of listed and missing items.
-    fn needs_confirmation(described: [u64; 2], stubs: [u64; 2]) -> bool {
-        let [described, stubs] = [described, stubs].map(|[listed, missing]| ShownCounts { listed, missing });
-        CatalogCounts { described, stubs }.hides_more_than(MAX_HIDDEN_PERCENT)
-    }
-
-    #[test]
-    fn hiding_more_than_half_of_the_described_items_needs_confirmation() {
-        assert!(!needs_confirmation([0, 0], [0, 0]));
-        assert!(!needs_confirmation([50, 50], [0, 0]));
-        assert!(needs_confirmation([49, 51], [0, 0]));
-        assert!(needs_confirmation([49, 51], [1_000, 0]));
-    }
-
-    #[test]
-    fn a_few_stray_ids_need_no_confirmation_but_a_file_with_other_ids_than_the_events_does() {
-        assert!(!needs_confirmation([1, 1], [0, 1]));
-        assert!(needs_confirmation([0, 0], [0, 3]));
-        assert!(needs_confirmation([100, 0], [0, 500]));
     }
 }

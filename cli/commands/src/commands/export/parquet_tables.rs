@@ -17,7 +17,7 @@ fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-pub(super) fn event_columns() -> Vec<Column<Event>> {
+pub fn event_columns() -> Vec<Column<Event>> {
     vec![
         Column::new("event_id", Text(|event| Some(&event.event_id))),
         Column::new("user_id", Text(|event| Some(&event.user_id))),
@@ -32,7 +32,7 @@ pub(super) fn event_columns() -> Vec<Column<Event>> {
     ]
 }
 
-pub(super) fn item_columns() -> Vec<Column<Item>> {
+pub fn item_columns() -> Vec<Column<Item>> {
     vec![
         Column::new("item_id", Text(|item| Some(&item.item_id))),
         Column::new("title", Text(|item| non_empty(&item.title))),
@@ -46,7 +46,7 @@ pub(super) fn item_columns() -> Vec<Column<Item>> {
     ]
 }
 
-pub(super) fn user_columns() -> Vec<Column<User>> {
+pub fn user_columns() -> Vec<Column<User>> {
     let consent_flags: Vec<Column<User>> = vec![
         Column::new("collect", Flag(|user| Some(consent(user).collect))),
         Column::new("recommend", Flag(|user| Some(consent(user).recommend))),
@@ -95,91 +95,4 @@ pub(super) fn served_item_columns() -> Vec<Column<ServedItem>> {
         Column::new("purchased", Flag(|served| Some(served.is_purchased))),
         Column::new("event_types", TextList(|served| &served.event_types)),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_ingest::file::InputFile;
-    use docent_ingest::json::JsonObject;
-    use docent_ingest::object_mapper::ObjectMapper;
-    use docent_ingest::object_reader::ObjectReader;
-    use docent_ingest::parquet::writer::ParquetWriter;
-    use std::collections::BTreeMap;
-
-    fn write_and_read<R>(columns: Vec<Column<R>>, records: &[R]) -> Vec<JsonObject> {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        let mut writer = ParquetWriter::new(&mut file, columns).unwrap();
-        records.iter().for_each(|record| writer.write(record).unwrap());
-        writer.finish().unwrap();
-        let mut reader = ObjectReader::open(&InputFile::open(file.path()).unwrap()).unwrap();
-        std::iter::from_fn(|| reader.next_object().unwrap()).map(|row| row.record.unwrap()).collect()
-    }
-
-    fn awkward_texts() -> BTreeMap<String, String> {
-        [("price", "9.90"), ("empty", ""), ("is_new", "True"), ("note", " a|b\n\u{e9}")]
-            .map(|(name, text)| (name.to_owned(), text.to_owned()))
-            .into()
-    }
-
-    #[test]
-    fn events_are_imported_as_they_were_exported() {
-        let plain = Event { event_id: "e".into(), user_id: " 007".into(), item_id: "1.0".into(), ..Event::default() };
-        let full = Event {
-            r#type: "rating".into(),
-            value: Some(-3.5e-12),
-            timestamp_ms: Some(1_001),
-            session_id: "s".into(),
-            recommendation_id: "r".into(),
-            position: Some(u32::MAX),
-            context: awkward_texts(),
-            ..plain.clone()
-        };
-        let events = [full, plain];
-        let objects = write_and_read(event_columns(), &events).into_iter();
-        let mapped = objects.flat_map(|object| ObjectMapper::default().read_events(object));
-        let read: Vec<Event> = mapped.map(|mapped| mapped.unwrap().event).collect();
-        assert_eq!(read, events);
-    }
-
-    #[test]
-    fn items_are_imported_as_they_were_exported() {
-        let stub = Item { item_id: "stub".into(), ..Item::default() };
-        let full = Item {
-            title: "1984".into(),
-            categories: vec!["a|b".into(), "Home > Light".into()],
-            description: "two\nlines".into(),
-            published_ms: Some(-1),
-            available_from_ms: Some(1_999),
-            expires_ms: Some(i64::MAX),
-            attributes: awkward_texts(),
-            is_taken_down: true,
-            ..stub.clone()
-        };
-        let items = [stub, full];
-        for (object, item) in write_and_read(item_columns(), &items).into_iter().zip(&items) {
-            let update = ObjectMapper::default().read_item(object).unwrap();
-            assert_eq!(update.record, *item);
-            assert!(update.is_verbatim, "the attributes would be converted");
-        }
-    }
-
-    #[test]
-    fn users_are_imported_as_they_were_exported() {
-        let consent = Some(Consent { collect: true, recommend: false, train: true }.into());
-        let plain = User { user_id: "ada".into(), consent, ..User::default() };
-        let full = User {
-            attributes: awkward_texts(),
-            blocks: vec!["lamp".into(), "7".into()],
-            merged: vec!["visitor".into()],
-            last_erased_ms: Some(5),
-            ..plain.clone()
-        };
-        let users = [full, User { merged_into: "bob".into(), ..plain.clone() }, plain];
-        for (object, user) in write_and_read(user_columns(), &users).into_iter().zip(&users) {
-            let update = ObjectMapper::default().read_user(object).unwrap();
-            assert_eq!(update.record, *user);
-            assert!(update.is_verbatim && update.removed_attributes.is_empty(), "{update:?}");
-        }
-    }
 }

@@ -11,7 +11,7 @@ use std::io::{self, IsTerminal, Write};
 
 /// The formats of events and of stored recommendations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum TableFormat {
+pub enum TableFormat {
     /// One JSON object per line
     Jsonl,
     /// Comma-separated with a header
@@ -61,11 +61,7 @@ pub(super) enum ListFormat {
 ///
 /// # Errors
 /// Parquet would be written to a terminal.
-pub(super) fn choose_format<F: ValueEnum + PartialEq>(
-    flag: Option<F>,
-    out: Option<&Location>,
-    default: F,
-) -> Result<F> {
+pub fn choose_format<F: ValueEnum + PartialEq>(flag: Option<F>, out: Option<&Location>, default: F) -> Result<F> {
     let name = out.map(Location::name).unwrap_or_default();
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
     if flag.is_none() && is_unavailable_format::<F>(extension) {
@@ -83,7 +79,7 @@ pub(super) fn choose_format<F: ValueEnum + PartialEq>(
 }
 
 /// Returns true if `extension` names a format of other exports that is not among the formats `F`.
-fn is_unavailable_format<F: ValueEnum>(extension: &str) -> bool {
+pub fn is_unavailable_format<F: ValueEnum>(extension: &str) -> bool {
     TableFormat::from_str(extension, true).is_ok() && F::from_str(extension, true).is_err()
 }
 
@@ -149,25 +145,5 @@ impl<'a, R> RecordWriter<'a, R> {
             writer.finish().map_err(|error| self.output_name.write_error(&error))?;
         }
         Ok(self.written)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_flag_wins_over_the_extension() {
-        let choose = |flag, name: &str| choose_format(flag, Some(&Location::Local(name.into())), TableFormat::Jsonl);
-        assert_eq!(choose(None, "day.1.PARQUET").unwrap(), TableFormat::Parquet);
-        assert_eq!(choose(None, "parquet").unwrap(), TableFormat::Jsonl);
-        assert_eq!(choose(Some(TableFormat::Csv), "events.parquet").unwrap(), TableFormat::Csv);
-    }
-
-    #[test]
-    fn only_the_extension_of_a_format_that_the_export_lacks_is_reported() {
-        assert!(is_unavailable_format::<NestedFormat>("csv"));
-        assert!(!is_unavailable_format::<NestedFormat>("jsonl"));
-        assert!(!is_unavailable_format::<NestedFormat>("txt"));
     }
 }

@@ -1,6 +1,6 @@
 //! Checks that the import readers and the HTTP API both accept the lines that an export writes.
 
-use crate::http_types;
+use docent_commands::http_types;
 use docent_ingest::json;
 use docent_ingest::row::RejectReason;
 use docent_proto::v1;

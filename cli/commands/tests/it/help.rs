@@ -1,0 +1,23 @@
+//! The unit tests of `src/help.rs`.
+
+use clap::{Command, CommandFactory};
+use docent_commands::cli::Cli;
+use docent_commands::help::{COMMAND_GROUPS, with_grouped_commands};
+
+#[test]
+fn every_command_is_in_exactly_one_group() {
+    let root = Cli::command();
+    let mut commands: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
+    let mut grouped: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    commands.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(commands, grouped, "add a new command to COMMAND_GROUPS, or `docent --help` will not list it");
+}
+
+#[test]
+fn the_help_page_shows_headings_commands_and_flags() {
+    let page = with_grouped_commands(Cli::command()).render_help().to_string();
+    for expected in ["Train models:", "List training jobs", "--node", "Exit codes"] {
+        assert!(page.contains(expected), "{expected:?} is not in\n{page}");
+    }
+}

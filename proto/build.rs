@@ -15,21 +15,22 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(set)?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("layouts.rs"), layouts(&pool)?)?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("client_methods.rs"), client_methods(&pool)?)?;
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("server_methods.rs"), server_methods(&pool)?)?;
     // Packed rows and bodies are taken out of the receive buffer without a copy.
     let builder = tonic_prost_build::configure().bytes(".").btree_map(".");
     builder.clone().compile_fds(protox::compile([files[1]], ["."])?)?;
-    json_messages::derive_serialize(builder).build_client(false).compile_fds(protox::compile([files[0]], ["."])?)?;
-    // The builder has no option to change the codec of the public services, so the generated code is patched.
-    let services = Path::new(&std::env::var("OUT_DIR")?).join("docent.v1.rs");
-    let code = std::fs::read_to_string(&services)?;
-    std::fs::write(&services, code.replace("tonic_prost::ProstCodec", "crate::codec::Bounded"))?;
+    json_messages::derive_serialize(builder)
+        .build_client(false)
+        .build_server(false)
+        .compile_fds(protox::compile([files[0]], ["."])?)?;
+
     // gRPC reflection serves only the public API, with its comments.
     let descriptors = protox::Compiler::new(["."])?
         .include_source_info(true)
         .include_imports(true)
         .open_file(files[0])?
         .encode_file_descriptor_set();
-    std::fs::write(services.with_extension("bin"), descriptors)?;
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("docent.v1.bin"), descriptors)?;
     Ok(())
 }
 
@@ -105,6 +106,38 @@ fn client_methods(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
     }
     code.push_str("}\n");
     Ok(code)
+}
+
+/// Generates the trait of `src/server.rs`, and the function that finds one of its methods by path.
+fn server_methods(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
+    let mut declarations = String::new();
+    let mut match_arms = String::new();
+    for service in pool.services().filter(|service| service.package_name() == "docent.v1") {
+        for method in service.methods() {
+            let name = snake_case(method.name());
+            let input = format!("crate::v1::{}", method.input().name());
+            let mut output = format!("crate::v1::{}", method.output().name());
+            let mut kind = "Unary";
+            let mut encode = "encode_response";
+            if method.is_server_streaming() {
+                output = format!("GrpcStream<{output}>");
+                kind = "Streaming";
+                encode = "encode_stream";
+            }
+            writeln!(declarations, "async fn {name}(&self, request: {input}) -> GrpcResult<{output}>;")?;
+
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            let call = format!("{encode}(service.{name}(decode_request(bytes)?))");
+            writeln!(match_arms, "{path:?} => GrpcMethod::{kind}(|service, bytes| Ok({call})),")?;
+        }
+    }
+    Ok(format!(
+        "/// The methods of `docent.v1.Docent`.\n\
+         #[tonic::async_trait]\n\
+         pub trait Docent: Send + Sync {{\n{declarations}}}\n\
+         fn find_method(path: &str) -> Option<GrpcMethod> {{\n\
+         Some(match path {{\n{match_arms}_ => return None,\n}})\n}}\n"
+    ))
 }
 
 /// Turns `ListApiKeys` into `list_api_keys`.

@@ -1,68 +1,22 @@
-//! Tonic's prost codec with a limit on the number of fields in a message. Without it a small message could exhaust
+//! The gRPC codec, and a limit on the number of fields in a message. Without it a small message could exhaust
 //! memory, because an empty list entry takes two bytes on the wire and hundreds once decoded.
 
 use crate::convert::error::to_status;
 use crate::v1;
 use bytes::{Buf, BufMut, Bytes};
 use docent_types::Error;
-use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use std::any::TypeId;
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// The maximum number of fields in one message, counting each list entry. Requests have lists of at most 10,000
 /// entries, and responses slightly more.
 const MAX_FIELDS: usize = 100_000;
 
-/// Encodes like [`ProstCodec`], and rejects a message with too many fields before decoding it.
-#[derive(Debug)]
-pub struct Bounded<T, U>(ProstCodec<T, U>);
-
-impl<T, U> Default for Bounded<T, U> {
-    fn default() -> Self {
-        Bounded(ProstCodec::default())
-    }
-}
-
-impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec for Bounded<T, U> {
-    type Encode = T;
-    type Decode = U;
-    type Encoder = ProstEncoder<T>;
-    type Decoder = FieldCountingDecoder<U>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        self.0.encoder()
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        FieldCountingDecoder(self.0.decoder())
-    }
-}
-
-/// The decoder of [`Bounded`]: counts fields before decoding.
-#[derive(Debug)]
-pub struct FieldCountingDecoder<U>(ProstDecoder<U>);
-
-impl<U: Message + Default + 'static> Decoder for FieldCountingDecoder<U> {
-    type Item = U;
-    type Error = Status;
-
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // Tonic buffers a message contiguously, so the first chunk is all of it.
-        check_field_count(bytes.chunk(), nested_list_path::<U>())?;
-        self.0.decode(bytes)
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        self.0.buffer_settings()
-    }
-}
-
-/// Returns the path of protobuf field numbers from a request of type `U` to its nested `RankingOptions`. The limit on
+/// Returns the path of protobuf field numbers from a type of request to its nested `RankingOptions`. The limit on
 /// the length of lists applies to that message as well.
-fn nested_list_path<U: 'static>() -> &'static [u32] {
+pub(crate) fn nested_list_path(request_type: TypeId) -> &'static [u32] {
     let paths: [(TypeId, &[u32]); 9] = [
         (TypeId::of::<v1::RecommendRequest>(), &[14]),
         (TypeId::of::<v1::SimilarRequest>(), &[8]),
@@ -74,7 +28,7 @@ fn nested_list_path<U: 'static>() -> &'static [u32] {
         (TypeId::of::<v1::ExplainRequest>(), &[1, 14]),
         (TypeId::of::<v1::ChangeScenariosRequest>(), &[1, 2, 4]),
     ];
-    paths.into_iter().find(|(type_id, _)| *type_id == TypeId::of::<U>()).map_or(&[], |(_, path)| path)
+    paths.into_iter().find(|(type_id, _)| *type_id == request_type).map_or(&[], |(_, path)| path)
 }
 
 /// Rejects an encoded message that has too many fields, counting those of the messages along `path`.
@@ -151,11 +105,12 @@ impl Decoder for BytesCodec {
 mod tests {
     use super::*;
     use crate::v1;
+    use prost::Message;
 
     #[test]
     fn lists_inside_queries_and_scenarios_count_too() {
         fn count<U: Message + 'static>(message: &U) -> usize {
-            count_fields(&message.encode_to_vec(), nested_list_path::<U>())
+            count_fields(&message.encode_to_vec(), nested_list_path(TypeId::of::<U>()))
         }
         let options = || Some(v1::RankingOptions { pins: vec![v1::Pin::default(); 10], ..Default::default() });
         let query = v1::RecommendRequest { ranking_options: options(), ..Default::default() };

@@ -5,7 +5,7 @@
 //! | [`v1`] | the public API, generated from `docent/v1/docent.proto` |
 //! | [`transport`] | the envelope for messages between members, generated from `docent/internal/internal.proto` |
 //! | [`internal`] | the bodies inside those envelopes |
-//! | [`client`] | the client of [`v1`] |
+//! | [`client`], [`server`] | the client of [`v1`], and the dispatcher of its server |
 //! | [`convert`] | conversions between [`v1`] and the domain types |
 //! | [`codec`] | a gRPC codec that limits the number of fields in a message |
 //! | [`decoded_size`] | the memory that a request will take, estimated before it is decoded |
@@ -18,6 +18,7 @@ pub mod codec;
 pub mod convert;
 pub mod decoded_size;
 pub mod internal;
+pub mod server;
 
 /// The public gRPC API.
 #[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`service`] | accepts connections, and combines both protocols in one router |
 //! | `tls` | completes the TLS handshake, and tells a plaintext client to use TLS |
+//! | `connection` | runs HTTP/1 or HTTP/2 on a connection |
 //! | `request_count` | counts requests, including malformed ones |
 //! | `connection_handler`, `memory_budget` | charge request and response bytes to a shared memory budget |
 //! | `large_body_queue` | makes large uploads take turns |
@@ -22,6 +23,7 @@
 
 mod access;
 mod collector;
+mod connection;
 pub(crate) mod connection_handler;
 pub(crate) mod console;
 pub(crate) mod cors;

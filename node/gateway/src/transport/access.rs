@@ -22,7 +22,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use docent_api::operations::{AccessKind, AuditCategory, Operation, Route};
 use docent_proto::convert::error::to_status;
-use docent_proto::v1::docent_server::SERVICE_NAME;
+use docent_proto::server::SERVICE_NAME;
 use docent_security::api_key::KeyRejection;
 use docent_types::api_key::ApiKey;
 use docent_types::{Error, ErrorKind, Result};

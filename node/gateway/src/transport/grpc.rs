@@ -13,38 +13,44 @@ pub(crate) use error_kind_header::add_error_kind;
 
 use crate::data::export::PageStream;
 use crate::gateway::Gateway;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
 use convert::{decode_list, encode_list, parse_item_id, parse_user_id};
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::query::with_list;
 use docent_proto::convert::{absent_if_empty, metadata, parse_item_ids, parse_keyspace, study};
+use docent_proto::server::{self, Docent, GrpcResult, GrpcStream};
 use docent_proto::v1;
-use docent_proto::v1::docent_server::Docent;
 use docent_types::command::EventSelector;
 use docent_types::import::UpdateOptions;
 use docent_types::query::RecommendRequest;
 use docent_types::rules::BusinessRules;
 use docent_types::user::UserChange;
 use docent_types::{Error, EventId, NodeId};
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
-use tonic::{Request, Response, Status};
+use futures::StreamExt;
 
 /// Number of events in a page if the request's `n` is 0.
 const DEFAULT_EVENTS_PAGE_SIZE: u32 = 100;
 
-/// The service for one call.
-#[derive(Clone, Debug)]
-pub(crate) struct GrpcService {
-    /// The handle that acts for the caller.
-    pub(crate) gateway: Gateway,
+/// Serves one call for the principal of `gateway`.
+pub(crate) async fn serve(gateway: Gateway, request: Request) -> Response {
+    let response = server::serve(&GrpcService { gateway }, request.map(tonic::body::Body::new)).await;
+    response.map(Body::new)
 }
 
-type GrpcResult<T> = Result<Response<T>, Status>;
-type GrpcStream<T> = BoxStream<'static, Result<T, Status>>;
+/// The service for one call.
+struct GrpcService {
+    /// The handle that acts for the caller.
+    gateway: Gateway,
+}
 
 /// Converts the result of a gateway call, encoding a success with `encode`.
 fn to_grpc_response<T, U>(result: Result<T, Error>, encode: impl FnOnce(T) -> U) -> GrpcResult<U> {
-    result.map(|value| Response::new(encode(value))).map_err(to_status)
+    match result {
+        Ok(value) => Ok(encode(value)),
+        Err(error) => Err(to_status(error)),
+    }
 }
 
 /// Converts the result of opening an export, encoding each of its pages with `encode_page`.
@@ -52,7 +58,7 @@ fn to_grpc_stream<T: 'static, U: 'static>(
     result: Result<PageStream<T>, Error>,
     encode_page: impl Fn(T) -> U + Send + 'static,
 ) -> GrpcResult<GrpcStream<U>> {
-    to_grpc_response(result, |pages| pages.map_ok(encode_page).map_err(to_status).boxed())
+    to_grpc_response(result, |pages| pages.map(move |page| to_grpc_response(page, &encode_page)).boxed())
 }
 
 impl GrpcService {
@@ -73,28 +79,25 @@ fn join_token(status: docent_types::admission::JoinTokenStatus) -> v1::JoinToken
 
 #[tonic::async_trait]
 impl Docent for GrpcService {
-    async fn ingest_events(&self, request: Request<v1::IngestEventsRequest>) -> GrpcResult<v1::IngestEventsResponse> {
-        let request = request.into_inner();
+    async fn ingest_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
         let events = request.events.into_iter().map(Into::into).collect();
         let result = self.gateway.ingest_events(events, request.replace).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
-    async fn import_events(&self, request: Request<v1::IngestEventsRequest>) -> GrpcResult<v1::IngestEventsResponse> {
-        let events = request.into_inner().events.into_iter().map(Into::into).collect();
+    async fn import_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
+        let events = request.events.into_iter().map(Into::into).collect();
         let result = self.gateway.import_events(events).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
-    async fn import_users(&self, request: Request<v1::ImportUsersRequest>) -> GrpcResult<v1::ImportUsersResponse> {
-        let request = request.into_inner();
+    async fn import_users(&self, request: v1::ImportUsersRequest) -> GrpcResult<v1::ImportUsersResponse> {
         let users = decode_list("users", request.users)?;
         let result = self.gateway.import_users(users, request.restore_deleted).await;
         to_grpc_response(result, |skipped| v1::ImportUsersResponse { left_out: encode_list(skipped) })
     }
 
-    async fn import_items(&self, request: Request<v1::ImportItemsRequest>) -> GrpcResult<v1::ImportItemsResponse> {
-        let request = request.into_inner();
+    async fn import_items(&self, request: v1::ImportItemsRequest) -> GrpcResult<v1::ImportItemsResponse> {
         let items = decode_list("items", request.items)?;
         let result = self.gateway.import_items(items, request.restore_deleted).await;
         to_grpc_response(result, |skipped| v1::ImportItemsResponse { left_out: encode_list(skipped) })
@@ -102,9 +105,9 @@ impl Docent for GrpcService {
 
     async fn import_item_updates(
         &self,
-        request: Request<v1::ImportItemUpdatesRequest>,
+        request: v1::ImportItemUpdatesRequest,
     ) -> GrpcResult<v1::ImportUpdatesResponse> {
-        let v1::ImportItemUpdatesRequest { updates, replace, restore_deleted, import } = request.into_inner();
+        let v1::ImportItemUpdatesRequest { updates, replace, restore_deleted, import } = request;
         let updates = decode_list("updates", updates)?;
         let options = UpdateOptions { replace, restore_deleted };
         let import = (import != 0).then_some(import);
@@ -114,34 +117,31 @@ impl Docent for GrpcService {
 
     async fn import_user_updates(
         &self,
-        request: Request<v1::ImportUserUpdatesRequest>,
+        request: v1::ImportUserUpdatesRequest,
     ) -> GrpcResult<v1::ImportUpdatesResponse> {
-        let v1::ImportUserUpdatesRequest { updates, replace, restore_deleted } = request.into_inner();
+        let v1::ImportUserUpdatesRequest { updates, replace, restore_deleted } = request;
         let options = UpdateOptions { replace, restore_deleted };
         to_grpc_response(self.gateway.import_user_updates(decode_list("updates", updates)?, options).await, Into::into)
     }
 
-    async fn undo_item_import(
-        &self,
-        request: Request<v1::UndoItemImportRequest>,
-    ) -> GrpcResult<v1::UndoItemImportResponse> {
-        let v1::UndoItemImportRequest { import, first_slot, dry_run } = request.into_inner();
+    async fn undo_item_import(&self, request: v1::UndoItemImportRequest) -> GrpcResult<v1::UndoItemImportResponse> {
+        let v1::UndoItemImportRequest { import, first_slot, dry_run } = request;
         to_grpc_response(self.gateway.undo_item_import(import, first_slot, dry_run).await, Into::into)
     }
 
-    async fn put_users(&self, request: Request<v1::PutUsersRequest>) -> GrpcResult<v1::PutUsersResponse> {
-        let profiles = decode_list("users", request.into_inner().users)?;
+    async fn put_users(&self, request: v1::PutUsersRequest) -> GrpcResult<v1::PutUsersResponse> {
+        let profiles = decode_list("users", request.users)?;
         let result = self.gateway.put_users(profiles).await;
         to_grpc_response(result, |()| v1::PutUsersResponse {})
     }
 
-    async fn get_user(&self, request: Request<v1::GetUserRequest>) -> GrpcResult<v1::User> {
-        let user_id = parse_user_id(request.into_inner().user_id)?;
+    async fn get_user(&self, request: v1::GetUserRequest) -> GrpcResult<v1::User> {
+        let user_id = parse_user_id(request.user_id)?;
         to_grpc_response(self.gateway.get_user(user_id).await, Into::into)
     }
 
-    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> GrpcResult<v1::ListUsersResponse> {
-        let v1::ListUsersRequest { limit, cursor, pseudonymous } = request.into_inner();
+    async fn list_users(&self, request: v1::ListUsersRequest) -> GrpcResult<v1::ListUsersResponse> {
+        let v1::ListUsersRequest { limit, cursor, pseudonymous } = request;
         let result =
             self.gateway.with_pseudonyms(pseudonymous).list_users(convert::decode_page_request(limit, cursor)).await;
         to_grpc_response(result, |page| v1::ListUsersResponse {
@@ -150,59 +150,49 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> GrpcResult<v1::DeleteUserResponse> {
-        let user_id = parse_user_id(request.into_inner().user_id)?;
+    async fn delete_user(&self, request: v1::DeleteUserRequest) -> GrpcResult<v1::DeleteUserResponse> {
+        let user_id = parse_user_id(request.user_id)?;
         to_grpc_response(self.gateway.delete_user(user_id).await, |response| v1::DeleteUserResponse {
             receipt_id: response.receipt_id,
             was_stored: response.was_stored,
         })
     }
 
-    async fn get_erasure_receipt(
-        &self,
-        request: Request<v1::GetErasureReceiptRequest>,
-    ) -> GrpcResult<v1::ErasureReceipt> {
-        let receipt_id = request.into_inner().receipt_id;
+    async fn get_erasure_receipt(&self, request: v1::GetErasureReceiptRequest) -> GrpcResult<v1::ErasureReceipt> {
+        let receipt_id = request.receipt_id;
         to_grpc_response(self.gateway.get_erasure_receipt(&receipt_id).await, purges::encode_receipt)
     }
 
-    async fn get_purge(&self, _: Request<v1::GetPurgeRequest>) -> GrpcResult<v1::PurgeStatus> {
+    async fn get_purge(&self, _: v1::GetPurgeRequest) -> GrpcResult<v1::PurgeStatus> {
         to_grpc_response(self.gateway.get_purge().await, purges::encode_purge_status)
     }
 
-    async fn start_purge(&self, _: Request<v1::StartPurgeRequest>) -> GrpcResult<v1::PurgeStatus> {
+    async fn start_purge(&self, _: v1::StartPurgeRequest) -> GrpcResult<v1::PurgeStatus> {
         to_grpc_response(self.gateway.start_purge().await, purges::encode_purge_status)
     }
 
-    async fn set_consent(&self, request: Request<v1::SetConsentRequest>) -> GrpcResult<v1::SetConsentResponse> {
-        let request = request.into_inner();
+    async fn set_consent(&self, request: v1::SetConsentRequest) -> GrpcResult<v1::SetConsentResponse> {
         let consent = request.consent.ok_or_else(|| to_status(Error::invalid("consent", "consent is missing")))?;
         let user_id = parse_user_id(request.user_id)?;
         let result = self.gateway.set_consent(user_id, consent.into()).await;
         to_grpc_response(result, |()| v1::SetConsentResponse {})
     }
 
-    async fn set_blocks(&self, request: Request<v1::SetBlocksRequest>) -> GrpcResult<v1::SetBlocksResponse> {
-        let request = request.into_inner();
+    async fn set_blocks(&self, request: v1::SetBlocksRequest) -> GrpcResult<v1::SetBlocksResponse> {
         let blocks = parse_item_ids("item_ids", request.item_ids).map_err(to_status)?;
         let user_id = parse_user_id(request.user_id)?;
         let result = self.gateway.set_blocks(user_id, blocks).await;
         to_grpc_response(result, |()| v1::SetBlocksResponse {})
     }
 
-    async fn change_user(&self, request: Request<v1::ChangeUserRequest>) -> GrpcResult<v1::ChangeUserResponse> {
-        let request = request.into_inner();
+    async fn change_user(&self, request: v1::ChangeUserRequest) -> GrpcResult<v1::ChangeUserResponse> {
         let user_id = parse_user_id(request.user_id.clone())?;
         let change = UserChange::try_from(request).map_err(to_status)?;
         let result = self.gateway.change_user(user_id, change).await;
         to_grpc_response(result, |()| v1::ChangeUserResponse {})
     }
 
-    async fn list_user_events(
-        &self,
-        request: Request<v1::ListUserEventsRequest>,
-    ) -> GrpcResult<v1::ListUserEventsResponse> {
-        let request = request.into_inner();
+    async fn list_user_events(&self, request: v1::ListUserEventsRequest) -> GrpcResult<v1::ListUserEventsResponse> {
         let after = absent_if_empty(request.after).map(EventId::new).transpose().map_err(to_status)?;
         let user_id = parse_user_id(request.user_id)?;
         let page_size = if request.n == 0 { DEFAULT_EVENTS_PAGE_SIZE } else { request.n };
@@ -213,17 +203,15 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn export_user(&self, request: Request<v1::ExportUserRequest>) -> GrpcResult<v1::UserExport> {
-        let request = request.into_inner();
+    async fn export_user(&self, request: v1::ExportUserRequest) -> GrpcResult<v1::UserExport> {
         let result = self.gateway.export_user(parse_user_id(request.user_id)?, absent_if_empty(request.cursor)).await;
         to_grpc_response(result, Into::into)
     }
 
     async fn get_recommendation_history(
         &self,
-        request: Request<v1::GetRecommendationHistoryRequest>,
+        request: v1::GetRecommendationHistoryRequest,
     ) -> GrpcResult<v1::RecommendationHistory> {
-        let request = request.into_inner();
         let user_id = parse_user_id(request.user_id)?;
         let result = self.gateway.recommendation_history(user_id, request.n).await;
         to_grpc_response(result, |history| v1::RecommendationHistory { recommendations: encode_list(history) })
@@ -231,9 +219,9 @@ impl Docent for GrpcService {
 
     async fn delete_user_events(
         &self,
-        request: Request<v1::DeleteUserEventsRequest>,
+        request: v1::DeleteUserEventsRequest,
     ) -> GrpcResult<v1::DeleteUserEventsResponse> {
-        let v1::DeleteUserEventsRequest { user_id, event_ids, item_id } = request.into_inner();
+        let v1::DeleteUserEventsRequest { user_id, event_ids, item_id } = request;
         let selector = match (event_ids.is_empty(), item_id.is_empty()) {
             (false, true) => EventSelector::Ids(decode_list("event_ids", event_ids)?),
             (true, false) => EventSelector::Item(parse_item_id(item_id)?),
@@ -243,8 +231,7 @@ impl Docent for GrpcService {
         to_grpc_response(result, |events| v1::DeleteUserEventsResponse { events })
     }
 
-    async fn merge_user(&self, request: Request<v1::MergeUserRequest>) -> GrpcResult<v1::MergeUserResponse> {
-        let request = request.into_inner();
+    async fn merge_user(&self, request: v1::MergeUserRequest) -> GrpcResult<v1::MergeUserResponse> {
         let visitor = parse_user_id(request.from)?;
         let account = parse_user_id(request.user_id)?;
         let result = self.gateway.merge_user(visitor, account).await;
@@ -255,19 +242,19 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn put_items(&self, request: Request<v1::PutItemsRequest>) -> GrpcResult<v1::PutItemsResponse> {
-        let items = decode_list("items", request.into_inner().items)?;
+    async fn put_items(&self, request: v1::PutItemsRequest) -> GrpcResult<v1::PutItemsResponse> {
+        let items = decode_list("items", request.items)?;
         to_grpc_response(self.gateway.put_items(items).await, |()| v1::PutItemsResponse {})
     }
 
-    async fn get_item(&self, request: Request<v1::GetItemRequest>) -> GrpcResult<v1::Item> {
-        let item_id = parse_item_id(request.into_inner().item_id)?;
+    async fn get_item(&self, request: v1::GetItemRequest) -> GrpcResult<v1::Item> {
+        let item_id = parse_item_id(request.item_id)?;
         let result = self.gateway.get_item(item_id).await;
         to_grpc_response(result, |state| v1::Item { taken_down_ms: state.taken_down_ms, ..state.into() })
     }
 
-    async fn list_items(&self, request: Request<v1::ListItemsRequest>) -> GrpcResult<v1::ListItemsResponse> {
-        let v1::ListItemsRequest { limit, cursor, prefix } = request.into_inner();
+    async fn list_items(&self, request: v1::ListItemsRequest) -> GrpcResult<v1::ListItemsResponse> {
+        let v1::ListItemsRequest { limit, cursor, prefix } = request;
         let page_request = convert::decode_page_request(limit, cursor);
         let result = if prefix.is_empty() {
             self.gateway.list_items(page_request).await
@@ -280,164 +267,143 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn delete_item(&self, request: Request<v1::DeleteItemRequest>) -> GrpcResult<v1::DeleteItemResponse> {
-        let item_id = parse_item_id(request.into_inner().item_id)?;
+    async fn delete_item(&self, request: v1::DeleteItemRequest) -> GrpcResult<v1::DeleteItemResponse> {
+        let item_id = parse_item_id(request.item_id)?;
         to_grpc_response(self.gateway.delete_item(item_id).await, |()| v1::DeleteItemResponse {})
     }
 
-    async fn take_down_item(&self, request: Request<v1::TakeDownItemRequest>) -> GrpcResult<v1::TakeDownItemResponse> {
-        let request = request.into_inner();
+    async fn take_down_item(&self, request: v1::TakeDownItemRequest) -> GrpcResult<v1::TakeDownItemResponse> {
         let outcome = self.gateway.set_taken_down(parse_item_id(request.item_id)?, !request.restore).await;
         to_grpc_response(outcome, |()| v1::TakeDownItemResponse {})
     }
 
-    async fn recommend(&self, request: Request<v1::RecommendRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(request.into_inner()).await
+    async fn recommend(&self, request: v1::RecommendRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(request).await
     }
 
-    async fn bought_together(&self, request: Request<v1::RecommendRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(with_list(request.into_inner(), "bought_together").map_err(to_status)?).await
+    async fn bought_together(&self, request: v1::RecommendRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(with_list(request, "bought_together").map_err(to_status)?).await
     }
 
-    async fn buy_again(&self, request: Request<v1::RecommendRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(with_list(request.into_inner(), "buy_again").map_err(to_status)?).await
+    async fn buy_again(&self, request: v1::RecommendRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(with_list(request, "buy_again").map_err(to_status)?).await
     }
 
-    async fn recommend_rows(
-        &self,
-        request: Request<v1::RecommendRowsRequest>,
-    ) -> GrpcResult<v1::RecommendBatchResponse> {
-        let result = self.gateway.recommend_rows(request.into_inner().try_into().map_err(to_status)?).await;
+    async fn recommend_rows(&self, request: v1::RecommendRowsRequest) -> GrpcResult<v1::RecommendBatchResponse> {
+        let result = self.gateway.recommend_rows(request.try_into().map_err(to_status)?).await;
         to_grpc_response(result, |results| v1::RecommendBatchResponse { results: encode_list(results) })
     }
 
-    async fn similar(&self, request: Request<v1::SimilarRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(request.into_inner()).await
+    async fn similar(&self, request: v1::SimilarRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(request).await
     }
 
-    async fn popular(&self, request: Request<v1::PopularRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(request.into_inner()).await
+    async fn popular(&self, request: v1::PopularRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(request).await
     }
 
-    async fn trending(&self, request: Request<v1::TrendingRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(request.into_inner()).await
+    async fn trending(&self, request: v1::TrendingRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(request).await
     }
 
-    async fn onboarding(&self, request: Request<v1::OnboardingRequest>) -> GrpcResult<v1::RecommendResponse> {
-        self.recommend_items(request.into_inner()).await
+    async fn onboarding(&self, request: v1::OnboardingRequest) -> GrpcResult<v1::RecommendResponse> {
+        self.recommend_items(request).await
     }
 
-    async fn recommend_batch(
-        &self,
-        request: Request<v1::RecommendBatchRequest>,
-    ) -> GrpcResult<v1::RecommendBatchResponse> {
-        let requests = request.into_inner().queries.into_iter().map(RecommendRequest::try_from).collect();
+    async fn recommend_batch(&self, request: v1::RecommendBatchRequest) -> GrpcResult<v1::RecommendBatchResponse> {
+        let requests = request.queries.into_iter().map(RecommendRequest::try_from).collect();
         let result = self.gateway.recommend_batch(requests).await;
         to_grpc_response(result, |results| v1::RecommendBatchResponse { results: encode_list(results) })
     }
 
-    async fn explain(&self, request: Request<v1::ExplainRequest>) -> GrpcResult<v1::Explanation> {
-        let request = request.into_inner();
+    async fn explain(&self, request: v1::ExplainRequest) -> GrpcResult<v1::Explanation> {
         let query = request.query.unwrap_or_default().try_into().map_err(to_status)?;
         to_grpc_response(self.gateway.explain(query, parse_item_id(request.item_id)?).await, Into::into)
     }
 
-    async fn change_scenarios(&self, request: Request<v1::ChangeScenariosRequest>) -> GrpcResult<v1::Scenarios> {
-        let request = request.into_inner();
+    async fn change_scenarios(&self, request: v1::ChangeScenariosRequest) -> GrpcResult<v1::Scenarios> {
         let is_restore = request.is_restore;
         let changes = request.try_into().map_err(to_status)?;
         let result = self.gateway.change_scenarios(changes, is_restore).await;
         to_grpc_response(result, v1::Scenarios::from_iter)
     }
 
-    async fn list_scenarios(&self, _request: Request<v1::ListScenariosRequest>) -> GrpcResult<v1::Scenarios> {
+    async fn list_scenarios(&self, _request: v1::ListScenariosRequest) -> GrpcResult<v1::Scenarios> {
         to_grpc_response(self.gateway.list_scenarios().await, v1::Scenarios::from_iter)
     }
 
-    async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> GrpcResult<v1::CreateKeyResponse> {
-        keys::create(&self.gateway, request.into_inner()).await
+    async fn create_key(&self, request: v1::CreateKeyRequest) -> GrpcResult<v1::CreateKeyResponse> {
+        keys::create(&self.gateway, request).await
     }
 
-    async fn list_keys(&self, _request: Request<v1::ListKeysRequest>) -> GrpcResult<v1::ListKeysResponse> {
+    async fn list_keys(&self, _request: v1::ListKeysRequest) -> GrpcResult<v1::ListKeysResponse> {
         keys::list(&self.gateway).await
     }
 
-    async fn revoke_key(&self, request: Request<v1::RevokeKeyRequest>) -> GrpcResult<v1::RevokeKeyResponse> {
-        keys::revoke(&self.gateway, request.into_inner()).await
+    async fn revoke_key(&self, request: v1::RevokeKeyRequest) -> GrpcResult<v1::RevokeKeyResponse> {
+        keys::revoke(&self.gateway, request).await
     }
 
-    async fn get_cluster(&self, _request: Request<v1::GetClusterRequest>) -> GrpcResult<v1::Cluster> {
+    async fn get_cluster(&self, _request: v1::GetClusterRequest) -> GrpcResult<v1::Cluster> {
         let result = self.gateway.cluster_status().await;
         to_grpc_response(result, |status| convert::encode_cluster_status(&status))
     }
 
-    async fn finalize_upgrade(
-        &self,
-        _: Request<v1::FinalizeUpgradeRequest>,
-    ) -> GrpcResult<v1::FinalizeUpgradeResponse> {
+    async fn finalize_upgrade(&self, _: v1::FinalizeUpgradeRequest) -> GrpcResult<v1::FinalizeUpgradeResponse> {
         let result = self.gateway.finalize_upgrade().await;
         to_grpc_response(result, |format| v1::FinalizeUpgradeResponse { format: format.into() })
     }
 
-    async fn list_models(&self, _request: Request<v1::ListModelsRequest>) -> GrpcResult<v1::ListModelsResponse> {
+    async fn list_models(&self, _request: v1::ListModelsRequest) -> GrpcResult<v1::ListModelsResponse> {
         let result = self.gateway.list_models().await;
         to_grpc_response(result, |models| v1::ListModelsResponse {
             models: models.into_iter().map(convert::encode_model).collect(),
         })
     }
 
-    async fn activate_model(
-        &self,
-        request: Request<v1::ActivateModelRequest>,
-    ) -> GrpcResult<v1::ActivateModelResponse> {
-        let v1::ActivateModelRequest { version, force } = request.into_inner();
+    async fn activate_model(&self, request: v1::ActivateModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
+        let v1::ActivateModelRequest { version, force } = request;
         to_grpc_response(self.gateway.activate_model(version, force).await, Into::into)
     }
 
-    async fn rollback_model(
-        &self,
-        _request: Request<v1::RollbackModelRequest>,
-    ) -> GrpcResult<v1::ActivateModelResponse> {
+    async fn rollback_model(&self, _request: v1::RollbackModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
         to_grpc_response(self.gateway.rollback_model().await, Into::into)
     }
 
-    async fn start_experiment(&self, request: Request<v1::StartExperimentRequest>) -> GrpcResult<v1::Experiment> {
-        let request = experiments::decode_start_request(request.into_inner()).map_err(to_status)?;
+    async fn start_experiment(&self, request: v1::StartExperimentRequest) -> GrpcResult<v1::Experiment> {
+        let request = experiments::decode_start_request(request).map_err(to_status)?;
         to_grpc_response(self.gateway.start_experiment(request).await, experiments::encode_experiment)
     }
 
-    async fn list_experiments(
-        &self,
-        _: Request<v1::ListExperimentsRequest>,
-    ) -> GrpcResult<v1::ListExperimentsResponse> {
+    async fn list_experiments(&self, _: v1::ListExperimentsRequest) -> GrpcResult<v1::ListExperimentsResponse> {
         to_grpc_response(self.gateway.list_experiments().await, |listed| v1::ListExperimentsResponse {
             experiments: listed.into_iter().map(experiments::encode_experiment).collect(),
         })
     }
 
-    async fn get_experiment(&self, request: Request<v1::GetExperimentRequest>) -> GrpcResult<v1::Experiment> {
-        to_grpc_response(self.gateway.get_experiment(request.into_inner().name).await, experiments::encode_experiment)
+    async fn get_experiment(&self, request: v1::GetExperimentRequest) -> GrpcResult<v1::Experiment> {
+        to_grpc_response(self.gateway.get_experiment(request.name).await, experiments::encode_experiment)
     }
 
-    async fn end_experiment(&self, request: Request<v1::EndExperimentRequest>) -> GrpcResult<v1::Experiment> {
-        to_grpc_response(self.gateway.end_experiment(request.into_inner().name).await, experiments::encode_experiment)
+    async fn end_experiment(&self, request: v1::EndExperimentRequest) -> GrpcResult<v1::Experiment> {
+        to_grpc_response(self.gateway.end_experiment(request.name).await, experiments::encode_experiment)
     }
 
     async fn remove_experiment(
         &self,
-        request: Request<v1::RemoveExperimentRequest>,
+        request: v1::RemoveExperimentRequest,
     ) -> GrpcResult<v1::RemoveExperimentResponse> {
-        let result = self.gateway.remove_experiment(request.into_inner().name).await;
+        let result = self.gateway.remove_experiment(request.name).await;
         to_grpc_response(result, |()| v1::RemoveExperimentResponse {})
     }
 
-    async fn start_training(&self, request: Request<v1::StartTrainingRequest>) -> GrpcResult<v1::Job> {
-        let settings = metadata::settings_from_proto(request.get_ref().settings.as_ref());
+    async fn start_training(&self, request: v1::StartTrainingRequest) -> GrpcResult<v1::Job> {
+        let settings = metadata::settings_from_proto(request.settings.as_ref());
         to_grpc_response(self.gateway.start_training(settings).await, |job| (&job).into())
     }
 
-    async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> GrpcResult<v1::ListJobsResponse> {
-        let v1::ListJobsRequest { limit, cursor } = request.into_inner();
+    async fn list_jobs(&self, request: v1::ListJobsRequest) -> GrpcResult<v1::ListJobsResponse> {
+        let v1::ListJobsRequest { limit, cursor } = request;
         let result = self.gateway.list_jobs(convert::decode_page_request(limit, cursor)).await;
         to_grpc_response(result, |page| v1::ListJobsResponse {
             jobs: encode_list(page.entries),
@@ -445,69 +411,59 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> GrpcResult<v1::Job> {
-        to_grpc_response(self.gateway.get_job(request.into_inner().job).await, Into::into)
+    async fn get_job(&self, request: v1::GetJobRequest) -> GrpcResult<v1::Job> {
+        to_grpc_response(self.gateway.get_job(request.job).await, Into::into)
     }
 
-    async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> GrpcResult<v1::Job> {
-        to_grpc_response(self.gateway.cancel_job(request.into_inner().job).await, |job| (&job).into())
+    async fn cancel_job(&self, request: v1::CancelJobRequest) -> GrpcResult<v1::Job> {
+        to_grpc_response(self.gateway.cancel_job(request.job).await, |job| (&job).into())
     }
 
-    async fn set_schedule(&self, request: Request<v1::SetScheduleRequest>) -> GrpcResult<v1::Schedule> {
-        let schedule = request.into_inner().schedule.unwrap_or_default();
+    async fn set_schedule(&self, request: v1::SetScheduleRequest) -> GrpcResult<v1::Schedule> {
+        let schedule = request.schedule.unwrap_or_default();
         let schedule = metadata::schedule_from_proto(schedule, &self.gateway.inner.algorithms).map_err(to_status)?;
         to_grpc_response(self.gateway.set_schedule(schedule).await, |schedule| (&schedule).into())
     }
 
-    async fn list_schedules(&self, _: Request<v1::ListSchedulesRequest>) -> GrpcResult<v1::ListSchedulesResponse> {
+    async fn list_schedules(&self, _: v1::ListSchedulesRequest) -> GrpcResult<v1::ListSchedulesResponse> {
         let result = self.gateway.list_schedules().await;
         to_grpc_response(result, |schedules| v1::ListSchedulesResponse {
             schedules: schedules.iter().map(Into::into).collect(),
         })
     }
 
-    async fn remove_schedule(
-        &self,
-        request: Request<v1::RemoveScheduleRequest>,
-    ) -> GrpcResult<v1::RemoveScheduleResponse> {
-        to_grpc_response(self.gateway.remove_schedule(request.into_inner().name).await, |()| {
-            v1::RemoveScheduleResponse {}
-        })
+    async fn remove_schedule(&self, request: v1::RemoveScheduleRequest) -> GrpcResult<v1::RemoveScheduleResponse> {
+        to_grpc_response(self.gateway.remove_schedule(request.name).await, |()| v1::RemoveScheduleResponse {})
     }
 
-    async fn get_schema(&self, _request: Request<v1::GetSchemaRequest>) -> GrpcResult<v1::Schema> {
+    async fn get_schema(&self, _request: v1::GetSchemaRequest) -> GrpcResult<v1::Schema> {
         to_grpc_response(self.gateway.get_schema().await, |schema| (&*schema).into())
     }
 
-    async fn apply_schema(&self, request: Request<v1::ApplySchemaRequest>) -> GrpcResult<v1::SchemaChange> {
-        let request = request.into_inner();
+    async fn apply_schema(&self, request: v1::ApplySchemaRequest) -> GrpcResult<v1::SchemaChange> {
         let spec = request.schema.unwrap_or_default().try_into().map_err(to_status)?;
         let result = self.gateway.apply_schema(spec, request.dry_run).await;
         to_grpc_response(result, convert::encode_schema_change)
     }
 
-    async fn start_study(&self, request: Request<v1::StartStudyRequest>) -> GrpcResult<v1::Study> {
-        let study = request.into_inner().study.unwrap_or_default();
+    async fn start_study(&self, request: v1::StartStudyRequest) -> GrpcResult<v1::Study> {
+        let study = request.study.unwrap_or_default();
         let study = study::study_from_proto(study, &self.gateway.inner.algorithms).map_err(to_status)?;
         to_grpc_response(self.gateway.start_study(study).await, |study| (&study).into())
     }
 
-    async fn list_studies(&self, _: Request<v1::ListStudiesRequest>) -> GrpcResult<v1::ListStudiesResponse> {
+    async fn list_studies(&self, _: v1::ListStudiesRequest) -> GrpcResult<v1::ListStudiesResponse> {
         let result = self.gateway.list_studies().await;
         to_grpc_response(result, |studies| v1::ListStudiesResponse {
             studies: studies.iter().map(Into::into).collect(),
         })
     }
 
-    async fn remove_study(&self, request: Request<v1::RemoveStudyRequest>) -> GrpcResult<v1::RemoveStudyResponse> {
-        to_grpc_response(self.gateway.remove_study(request.into_inner().name).await, |()| v1::RemoveStudyResponse {})
+    async fn remove_study(&self, request: v1::RemoveStudyRequest) -> GrpcResult<v1::RemoveStudyResponse> {
+        to_grpc_response(self.gateway.remove_study(request.name).await, |()| v1::RemoveStudyResponse {})
     }
 
-    async fn change_placement(
-        &self,
-        request: Request<v1::ChangePlacementRequest>,
-    ) -> GrpcResult<v1::ChangePlacementResponse> {
-        let request = request.into_inner();
+    async fn change_placement(&self, request: v1::ChangePlacementRequest) -> GrpcResult<v1::ChangePlacementResponse> {
         let is_dry_run = request.dry_run;
         let change = metadata::placement_change(request).map_err(to_status)?;
         let result = self.gateway.change_placement(change, is_dry_run).await;
@@ -519,74 +475,61 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn list_join_tokens(&self, _: Request<v1::ListJoinTokensRequest>) -> GrpcResult<v1::ListJoinTokensResponse> {
+    async fn list_join_tokens(&self, _: v1::ListJoinTokensRequest) -> GrpcResult<v1::ListJoinTokensResponse> {
         let result = self.gateway.list_join_tokens().await;
         to_grpc_response(result, |tokens| v1::ListJoinTokensResponse {
             tokens: tokens.into_iter().map(join_token).collect(),
         })
     }
 
-    async fn revoke_join_token(
-        &self,
-        request: Request<v1::RevokeJoinTokenRequest>,
-    ) -> GrpcResult<v1::RevokeJoinTokenResponse> {
-        let result = self.gateway.revoke_join_token(request.into_inner().id).await;
+    async fn revoke_join_token(&self, request: v1::RevokeJoinTokenRequest) -> GrpcResult<v1::RevokeJoinTokenResponse> {
+        let result = self.gateway.revoke_join_token(request.id).await;
         to_grpc_response(result, |()| v1::RevokeJoinTokenResponse {})
     }
 
-    async fn inspect_replicas(
-        &self,
-        _request: Request<v1::InspectReplicasRequest>,
-    ) -> GrpcResult<v1::InspectReplicasResponse> {
+    async fn inspect_replicas(&self, _request: v1::InspectReplicasRequest) -> GrpcResult<v1::InspectReplicasResponse> {
         let result = self.gateway.inspect_replicas().await;
         to_grpc_response(result, |replicas| v1::InspectReplicasResponse {
             replicas: replicas.into_iter().map(convert::encode_replica_log_status).collect(),
         })
     }
 
-    async fn recover_shard(&self, request: Request<v1::RecoverShardRequest>) -> GrpcResult<v1::RecoverShardResponse> {
-        let request = request.into_inner();
+    async fn recover_shard(&self, request: v1::RecoverShardRequest) -> GrpcResult<v1::RecoverShardResponse> {
         let shard = request.shard.parse().map_err(to_status)?;
         let result = self.gateway.recover_shard(shard, NodeId(request.node), request.last_index).await;
         to_grpc_response(result, |index| v1::RecoverShardResponse { index })
     }
 
-    async fn record_import(&self, request: Request<v1::Import>) -> GrpcResult<v1::Import> {
-        to_grpc_response(self.gateway.record_import(request.into_inner().into()).await, Into::into)
+    async fn record_import(&self, request: v1::Import) -> GrpcResult<v1::Import> {
+        to_grpc_response(self.gateway.record_import(request.into()).await, Into::into)
     }
 
-    async fn list_imports(&self, _: Request<v1::ListImportsRequest>) -> GrpcResult<v1::ListImportsResponse> {
+    async fn list_imports(&self, _: v1::ListImportsRequest) -> GrpcResult<v1::ListImportsResponse> {
         let result = self.gateway.list_imports().await;
         to_grpc_response(result, |imports| v1::ListImportsResponse { imports: encode_list(imports) })
     }
 
-    async fn get_data_quality(&self, _: Request<v1::GetDataQualityRequest>) -> GrpcResult<v1::DataQualityReport> {
+    async fn get_data_quality(&self, _: v1::GetDataQualityRequest) -> GrpcResult<v1::DataQualityReport> {
         to_grpc_response(self.gateway.data_quality().await, convert::encode_data_quality_report)
     }
 
-    type ExportEventsStream = GrpcStream<v1::EventPage>;
-    async fn export_events(&self, request: Request<v1::ExportEventsRequest>) -> GrpcResult<Self::ExportEventsStream> {
-        let request = request.into_inner();
+    async fn export_events(&self, request: v1::ExportEventsRequest) -> GrpcResult<GrpcStream<v1::EventPage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
         let import = (request.import != 0).then_some(request.import);
         let result = self.gateway.with_pseudonyms(request.pseudonymous).export_events(import, read_point).await;
         to_grpc_stream(result, |events| v1::EventPage { events: encode_list(events) })
     }
 
-    type ExportUsersStream = GrpcStream<v1::UserPage>;
-    async fn export_users(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportUsersStream> {
-        let request = request.into_inner();
+    async fn export_users(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::UserPage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
         let result = self.gateway.with_pseudonyms(request.pseudonymous).export_users(read_point).await;
         to_grpc_stream(result, |users| v1::UserPage { users: encode_list(users) })
     }
 
-    type ExportStoredRecommendationsStream = GrpcStream<v1::StoredRecommendationPage>;
     async fn export_stored_recommendations(
         &self,
-        request: Request<v1::ExportRequest>,
-    ) -> GrpcResult<Self::ExportStoredRecommendationsStream> {
-        let request = request.into_inner();
+        request: v1::ExportRequest,
+    ) -> GrpcResult<GrpcStream<v1::StoredRecommendationPage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
         let result = self.gateway.with_pseudonyms(request.pseudonymous).export_stored_recommendations(read_point).await;
         to_grpc_stream(result, |page| v1::StoredRecommendationPage {
@@ -595,9 +538,8 @@ impl Docent for GrpcService {
         })
     }
 
-    type ExportErasuresStream = GrpcStream<v1::ErasurePage>;
-    async fn export_erasures(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportErasuresStream> {
-        let read_point = backup::decode_read_point(request.into_inner().snapshot)?;
+    async fn export_erasures(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ErasurePage>> {
+        let read_point = backup::decode_read_point(request.snapshot)?;
         let result = self.gateway.export_erasures(read_point).await;
         let fingerprint = self.gateway.data_key().fingerprint();
         to_grpc_stream(result, move |marks| v1::ErasurePage {
@@ -606,47 +548,36 @@ impl Docent for GrpcService {
         })
     }
 
-    async fn import_erasures(&self, request: Request<v1::ErasurePage>) -> GrpcResult<v1::ImportErasuresResponse> {
-        let request = request.into_inner();
+    async fn import_erasures(&self, request: v1::ErasurePage) -> GrpcResult<v1::ImportErasuresResponse> {
         let marks = decode_list("erasures", request.erasures)?;
         let source_key = request.data_key_fingerprint.parse().map_err(to_status)?;
         let result = self.gateway.import_erasures(marks, source_key).await;
         to_grpc_response(result, |()| v1::ImportErasuresResponse {})
     }
 
-    async fn create_snapshot(&self, _request: Request<v1::CreateSnapshotRequest>) -> GrpcResult<v1::Snapshot> {
+    async fn create_snapshot(&self, _request: v1::CreateSnapshotRequest) -> GrpcResult<v1::Snapshot> {
         backup::create_snapshot(&self.gateway).await
     }
 
-    async fn release_snapshot(&self, request: Request<v1::Snapshot>) -> GrpcResult<v1::ReleaseSnapshotResponse> {
-        to_grpc_response(self.gateway.release_snapshot(request.into_inner().id).await, |()| {
-            v1::ReleaseSnapshotResponse {}
-        })
+    async fn release_snapshot(&self, request: v1::Snapshot) -> GrpcResult<v1::ReleaseSnapshotResponse> {
+        to_grpc_response(self.gateway.release_snapshot(request.id).await, |()| v1::ReleaseSnapshotResponse {})
     }
 
-    type ExportItemsStream = GrpcStream<v1::ItemPage>;
-    async fn export_items(&self, request: Request<v1::ExportRequest>) -> GrpcResult<Self::ExportItemsStream> {
-        let result = self.gateway.with_pseudonyms(request.into_inner().pseudonymous).export_items().await;
+    async fn export_items(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ItemPage>> {
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_items().await;
         to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items) })
     }
 
-    type ExportVectorsStream = GrpcStream<v1::VectorPage>;
-    async fn export_vectors(
-        &self,
-        request: Request<v1::ExportVectorsRequest>,
-    ) -> GrpcResult<Self::ExportVectorsStream> {
-        let request = request.into_inner();
+    async fn export_vectors(&self, request: v1::ExportVectorsRequest) -> GrpcResult<GrpcStream<v1::VectorPage>> {
         let keyspace = parse_keyspace(&request.keyspace).map_err(to_status)?;
         let result = self.gateway.with_pseudonyms(request.pseudonymous).export_vectors(keyspace, request.version).await;
         to_grpc_stream(result, convert::encode_vector_page)
     }
 
-    type ExportRecommendationsStream = GrpcStream<v1::RecommendationPage>;
     async fn export_recommendations(
         &self,
-        request: Request<v1::ExportRecommendationsRequest>,
-    ) -> GrpcResult<Self::ExportRecommendationsStream> {
-        let request = request.into_inner();
+        request: v1::ExportRecommendationsRequest,
+    ) -> GrpcResult<GrpcStream<v1::RecommendationPage>> {
         let rules = BusinessRules {
             n: (request.n > 0).then_some(request.n),
             filter: (!request.filter.is_empty()).then_some(request.filter),
@@ -657,107 +588,90 @@ impl Docent for GrpcService {
         to_grpc_stream(result, convert::encode_recommendation_page)
     }
 
-    async fn get_audience(&self, request: Request<v1::GetAudienceRequest>) -> GrpcResult<v1::AudienceResponse> {
-        audience::get(&self.gateway, request.into_inner()).await
+    async fn get_audience(&self, request: v1::GetAudienceRequest) -> GrpcResult<v1::AudienceResponse> {
+        audience::get(&self.gateway, request).await
     }
 
-    async fn check_audience(
-        &self,
-        request: Request<v1::CheckAudienceRequest>,
-    ) -> GrpcResult<v1::CheckAudienceResponse> {
-        audience::check(&self.gateway, request.into_inner()).await
+    async fn check_audience(&self, request: v1::CheckAudienceRequest) -> GrpcResult<v1::CheckAudienceResponse> {
+        audience::check(&self.gateway, request).await
     }
 
-    type VerifyShardsStream = GrpcStream<v1::ShardVerification>;
-    async fn verify_shards(&self, request: Request<v1::VerifyShardsRequest>) -> GrpcResult<Self::VerifyShardsStream> {
-        backup::verify_shards(&self.gateway, request.into_inner()).await
+    async fn verify_shards(&self, request: v1::VerifyShardsRequest) -> GrpcResult<GrpcStream<v1::ShardVerification>> {
+        backup::verify_shards(&self.gateway, request).await
     }
 
-    async fn describe_placement(&self, request: Request<v1::DescribePlacementRequest>) -> GrpcResult<v1::Placement> {
-        backup::describe_placement(&self.gateway, request.into_inner()).await
+    async fn describe_placement(&self, request: v1::DescribePlacementRequest) -> GrpcResult<v1::Placement> {
+        backup::describe_placement(&self.gateway, request).await
     }
 
-    type BackupShardStream = GrpcStream<v1::BackupPage>;
-    async fn backup_shard(&self, request: Request<v1::BackupShardRequest>) -> GrpcResult<Self::BackupShardStream> {
-        backup::backup_shard(&self.gateway, request.into_inner()).await
+    async fn backup_shard(&self, request: v1::BackupShardRequest) -> GrpcResult<GrpcStream<v1::BackupPage>> {
+        backup::backup_shard(&self.gateway, request).await
     }
 
-    async fn get_restore_status(&self, request: Request<v1::GetRestoreStatusRequest>) -> GrpcResult<v1::RestoreStatus> {
-        backup::get_restore_status(&self.gateway, request.into_inner()).await
+    async fn get_restore_status(&self, request: v1::GetRestoreStatusRequest) -> GrpcResult<v1::RestoreStatus> {
+        backup::get_restore_status(&self.gateway, request).await
     }
 
-    async fn restore_shard(&self, request: Request<v1::RestoreShardRequest>) -> GrpcResult<v1::RestoreStatus> {
-        backup::restore_shard(&self.gateway, request.into_inner()).await
+    async fn restore_shard(&self, request: v1::RestoreShardRequest) -> GrpcResult<v1::RestoreStatus> {
+        backup::restore_shard(&self.gateway, request).await
     }
 
-    async fn seal_backup_settings(
-        &self,
-        request: Request<v1::BackupSettingsPage>,
-    ) -> GrpcResult<v1::BackupSettingsPage> {
-        backup::seal_backup_settings(&self.gateway, request.into_inner()).await
+    async fn seal_backup_settings(&self, request: v1::BackupSettingsPage) -> GrpcResult<v1::BackupSettingsPage> {
+        backup::seal_backup_settings(&self.gateway, request).await
     }
 
-    async fn open_backup_settings(
-        &self,
-        request: Request<v1::BackupSettingsPage>,
-    ) -> GrpcResult<v1::BackupSettingsPage> {
-        backup::open_backup_settings(&self.gateway, request.into_inner()).await
+    async fn open_backup_settings(&self, request: v1::BackupSettingsPage) -> GrpcResult<v1::BackupSettingsPage> {
+        backup::open_backup_settings(&self.gateway, request).await
     }
 
-    type BackupServingStateStream = GrpcStream<v1::ServingStatePage>;
     async fn backup_serving_state(
         &self,
-        request: Request<v1::BackupServingStateRequest>,
-    ) -> GrpcResult<Self::BackupServingStateStream> {
-        serving_state::backup_serving_state(&self.gateway, request.into_inner()).await
+        request: v1::BackupServingStateRequest,
+    ) -> GrpcResult<GrpcStream<v1::ServingStatePage>> {
+        serving_state::backup_serving_state(&self.gateway, request).await
     }
 
-    type BackupModelPartStream = GrpcStream<v1::BackupPage>;
-    async fn backup_model_part(
-        &self,
-        request: Request<v1::BackupModelPartRequest>,
-    ) -> GrpcResult<Self::BackupModelPartStream> {
-        serving_state::backup_model_part(&self.gateway, request.into_inner()).await
+    async fn backup_model_part(&self, request: v1::BackupModelPartRequest) -> GrpcResult<GrpcStream<v1::BackupPage>> {
+        serving_state::backup_model_part(&self.gateway, request).await
     }
 
     async fn restore_model_part(
         &self,
-        request: Request<v1::RestoreModelPartRequest>,
+        request: v1::RestoreModelPartRequest,
     ) -> GrpcResult<v1::RestoreModelPartResponse> {
-        serving_state::restore_model_part(&self.gateway, request.into_inner()).await
+        serving_state::restore_model_part(&self.gateway, request).await
     }
 
     async fn restore_serving_state(
         &self,
-        request: Request<v1::RestoreServingStateRequest>,
+        request: v1::RestoreServingStateRequest,
     ) -> GrpcResult<v1::RestoreServingStateResponse> {
-        serving_state::restore_serving_state(&self.gateway, request.into_inner()).await
+        serving_state::restore_serving_state(&self.gateway, request).await
     }
 
-    async fn record_backup(&self, request: Request<v1::RecordBackupRequest>) -> GrpcResult<v1::RecordBackupResponse> {
-        let v1::RecordBackupRequest { location, bytes } = request.into_inner();
+    async fn record_backup(&self, request: v1::RecordBackupRequest) -> GrpcResult<v1::RecordBackupResponse> {
+        let v1::RecordBackupRequest { location, bytes } = request;
         to_grpc_response(self.gateway.record_backup(location, bytes).await, |()| v1::RecordBackupResponse {})
     }
 
-    type ExportErasureListStream = GrpcStream<v1::ErasureListPart>;
     async fn export_erasure_list(
         &self,
-        _: Request<v1::ExportErasureListRequest>,
-    ) -> GrpcResult<Self::ExportErasureListStream> {
+        _: v1::ExportErasureListRequest,
+    ) -> GrpcResult<GrpcStream<v1::ErasureListPart>> {
         backup::export_erasure_list(&self.gateway).await
     }
 
     async fn verify_erasure_list(
         &self,
-        request: Request<v1::VerifyErasureListRequest>,
+        request: v1::VerifyErasureListRequest,
     ) -> GrpcResult<v1::VerifyErasureListResponse> {
-        backup::verify_erasure_list(&self.gateway, request.into_inner()).await
+        backup::verify_erasure_list(&self.gateway, request).await
     }
 
     async fn restore_erasure_list(
         &self,
-        request: Request<v1::RestoreErasureListRequest>,
+        request: v1::RestoreErasureListRequest,
     ) -> GrpcResult<v1::RestoreErasureListResponse> {
-        backup::restore_erasure_list(&self.gateway, request.into_inner()).await
+        backup::restore_erasure_list(&self.gateway, request).await
     }
 }

@@ -6,7 +6,7 @@
 use crate::gateway::Gateway;
 use crate::transport::connection_handler::SubscriptionMarker;
 use docent_proto::convert::error::to_status;
-use docent_proto::v1::docent_server::SERVICE_NAME;
+use docent_proto::server::SERVICE_NAME;
 use docent_types::Error;
 use docent_types::placement::NodeState;
 use futures::StreamExt;

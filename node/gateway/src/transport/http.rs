@@ -60,6 +60,7 @@ use body::discard_body;
 use docent_api::operations::{HttpMethod, Route, RouteSpec};
 use docent_types::{Error, ErrorKind};
 use error::HttpError;
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -92,7 +93,7 @@ pub(crate) fn router(render_metrics: RenderMetrics) -> Router {
             continue;
         }
 
-        let mut service = handler(*route, method_filter(spec.method));
+        let mut service = on(method_filter(spec.method), handler(*route));
         if !spec.accepts_query_string() {
             service = service.route_layer(middleware::from_fn(reject_query_string));
         }
@@ -116,139 +117,147 @@ pub(crate) fn router(render_metrics: RenderMetrics) -> Router {
     router.fallback(not_found).with_state(render_metrics)
 }
 
+/// The handler of any route. With one type for all of them, axum's routing code is compiled once.
+type RouteHandler = Box<dyn Fn(Request, HttpState) -> BoxFuture<'static, Response> + Send + Sync>;
+
+fn boxed<T: 'static>(handler: impl Handler<T, HttpState, Future = BoxFuture<'static, Response>>) -> RouteHandler {
+    Box::new(move |request, state| handler.clone().call(request, state))
+}
+
 /// Routes `method` to `handler`, whose state acts for the caller of each request.
-fn on<T: 'static>(method: MethodFilter, handler: impl Handler<T, HttpState>) -> MethodRouter<RenderMetrics> {
+fn on(method: MethodFilter, handler: RouteHandler) -> MethodRouter<RenderMetrics> {
+    let handler = Arc::new(handler);
     axum::routing::on(method, move |State(render_metrics): State<RenderMetrics>, mut request: Request| async move {
         match take_caller_gateway(&mut request) {
-            Ok(gateway) => handler.call(request, HttpState { gateway, render_metrics }).await,
+            Ok(gateway) => handler(request, HttpState { gateway, render_metrics }).await,
             Err(error) => HttpError::from(error).into_response(),
         }
     })
 }
 
-/// Like [`on`], for a handler that reads this node's copy of the cluster metadata. Its responses state the copy's age.
-fn on_metadata_read<T: 'static>(
-    method: MethodFilter,
-    handler: impl Handler<T, HttpState>,
-) -> MethodRouter<RenderMetrics> {
-    on(method, move |State(app): State<HttpState>, request: Request| async move {
+/// Wraps a handler that reads this node's copy of the cluster metadata, so that its responses state the copy's age.
+fn with_metadata_age(handler: RouteHandler) -> RouteHandler {
+    Box::new(move |request, app| {
         let age_ms = app.gateway.metadata_age_ms();
-        let mut response = handler.call(request, app).await;
-        if let Some(age_ms) = age_ms {
-            response.headers_mut().insert(METADATA_AGE_HEADER, age_ms.into());
-        }
-        response
+        let response = handler(request, app);
+        Box::pin(async move {
+            let mut response = response.await;
+            if let Some(age_ms) = age_ms {
+                response.headers_mut().insert(METADATA_AGE_HEADER, age_ms.into());
+            }
+            response
+        })
     })
 }
 
 /// Returns the handler of a route.
-fn handler(route: Route, method: MethodFilter) -> MethodRouter<RenderMetrics> {
+fn handler(route: Route) -> RouteHandler {
     match route {
-        Route::PostEvents => on(method, data::post_events),
-        Route::GetUserExport => on(method, user_export::get),
-        Route::GetUserEvents => on(method, data::get_events),
-        Route::DeleteItemEvents => on(method, data::delete_events_of_item),
-        Route::DeleteEvent => on(method, data::delete_event),
+        Route::PostEvents => boxed(data::post_events),
+        Route::GetUserExport => boxed(user_export::get),
+        Route::GetUserEvents => boxed(data::get_events),
+        Route::DeleteItemEvents => boxed(data::delete_events_of_item),
+        Route::DeleteEvent => boxed(data::delete_event),
 
-        Route::CollectBatch | Route::CollectBatchShort => collector::route(method, BodyKind::Batch),
-        Route::CollectTrack | Route::CollectTrackShort => collector::route(method, BodyKind::Call("track")),
-        Route::CollectIdentify | Route::CollectIdentifyShort => collector::route(method, BodyKind::Call("identify")),
-        Route::CollectAlias | Route::CollectAliasShort => collector::route(method, BodyKind::Call("alias")),
-        Route::CollectPage | Route::CollectPageShort => collector::route(method, BodyKind::Call("page")),
-        Route::CollectScreen | Route::CollectScreenShort => collector::route(method, BodyKind::Call("screen")),
-        Route::CollectGroup | Route::CollectGroupShort => collector::route(method, BodyKind::Call("group")),
-        Route::GetBrowserSdkSettings => on(method, collector::browser_sdk_settings),
+        Route::CollectBatch | Route::CollectBatchShort => collector::handler(BodyKind::Batch),
+        Route::CollectTrack | Route::CollectTrackShort => collector::handler(BodyKind::Call("track")),
+        Route::CollectIdentify | Route::CollectIdentifyShort => collector::handler(BodyKind::Call("identify")),
+        Route::CollectAlias | Route::CollectAliasShort => collector::handler(BodyKind::Call("alias")),
+        Route::CollectPage | Route::CollectPageShort => collector::handler(BodyKind::Call("page")),
+        Route::CollectScreen | Route::CollectScreenShort => collector::handler(BodyKind::Call("screen")),
+        Route::CollectGroup | Route::CollectGroupShort => collector::handler(BodyKind::Call("group")),
+        Route::GetBrowserSdkSettings => boxed(collector::browser_sdk_settings),
 
-        Route::PutUsers | Route::PostUsers => on(method, data::put_users),
-        Route::PutUser => on(method, data::put_user),
-        Route::GetUser => on(method, data::get_user),
-        Route::ListUsers => on(method, listing::users),
-        Route::PatchUser => on(method, data::patch_user),
-        Route::DeleteUser => on(method, data::delete_user),
-        Route::GetErasureReceipt => on(method, data::get_erasure_receipt),
-        Route::GetPurge => on(method, data::get_purge),
-        Route::StartPurge => on(method, data::start_purge),
-        Route::MergeUser => on(method, data::merge_user),
-        Route::GetConsent => on(method, data::get_consent),
-        Route::PutConsent => on(method, data::put_consent),
-        Route::GetBlocks => on(method, data::get_blocks),
-        Route::PutBlocks => on(method, data::put_blocks),
+        Route::PutUsers | Route::PostUsers => boxed(data::put_users),
+        Route::PutUser => boxed(data::put_user),
+        Route::GetUser => boxed(data::get_user),
+        Route::ListUsers => boxed(listing::users),
+        Route::PatchUser => boxed(data::patch_user),
+        Route::DeleteUser => boxed(data::delete_user),
+        Route::GetErasureReceipt => boxed(data::get_erasure_receipt),
+        Route::GetPurge => boxed(data::get_purge),
+        Route::StartPurge => boxed(data::start_purge),
+        Route::MergeUser => boxed(data::merge_user),
+        Route::GetConsent => boxed(data::get_consent),
+        Route::PutConsent => boxed(data::put_consent),
+        Route::GetBlocks => boxed(data::get_blocks),
+        Route::PutBlocks => boxed(data::put_blocks),
 
-        Route::PutItems | Route::PostItems => on(method, data::put_items),
-        Route::PutItem => on(method, data::put_item),
-        Route::PatchItems => on(method, data::patch_items),
-        Route::PatchItem => on(method, data::patch_item),
-        Route::GetItem => on(method, data::get_item),
-        Route::ListItems => on(method, listing::items),
-        Route::DeleteItem => on(method, data::delete_item),
-        Route::TakeDownItem | Route::RestoreItem => on(method, data::item_action),
+        Route::PutItems | Route::PostItems => boxed(data::put_items),
+        Route::PutItem => boxed(data::put_item),
+        Route::PatchItems => boxed(data::patch_items),
+        Route::PatchItem => boxed(data::patch_item),
+        Route::GetItem => boxed(data::get_item),
+        Route::ListItems => boxed(listing::items),
+        Route::DeleteItem => boxed(data::delete_item),
+        Route::TakeDownItem | Route::RestoreItem => boxed(data::item_action),
 
-        Route::Recommend => on(method, recommend::recommend),
-        Route::RecommendBatch => on(method, recommend::recommend_batch),
-        Route::RecommendRows => on(method, recommend::recommend_rows),
-        Route::GetBoughtTogetherItems => on(method, recommend::bought_together),
-        Route::GetBuyAgainItems => on(method, recommend::buy_again),
-        Route::GetRecommendations => on(method, recommend::recommendations),
-        Route::Explain => on(method, recommend::explain),
-        Route::ExplainPreview => on(method, recommend::explain_preview),
-        Route::PreviewRecommendations => on(method, recommend::preview),
-        Route::GetSimilarItems => on(method, recommend::similar),
-        Route::GetOnboardingItems => on(method, recommend::onboarding),
-        Route::GetPopularItems => on(method, recommend::popular),
-        Route::GetTrendingItems => on(method, recommend::trending),
+        Route::Recommend => boxed(recommend::recommend),
+        Route::RecommendBatch => boxed(recommend::recommend_batch),
+        Route::RecommendRows => boxed(recommend::recommend_rows),
+        Route::GetBoughtTogetherItems => boxed(recommend::bought_together),
+        Route::GetBuyAgainItems => boxed(recommend::buy_again),
+        Route::GetRecommendations => boxed(recommend::recommendations),
+        Route::Explain => boxed(recommend::explain),
+        Route::ExplainPreview => boxed(recommend::explain_preview),
+        Route::PreviewRecommendations => boxed(recommend::preview),
+        Route::GetSimilarItems => boxed(recommend::similar),
+        Route::GetOnboardingItems => boxed(recommend::onboarding),
+        Route::GetPopularItems => boxed(recommend::popular),
+        Route::GetTrendingItems => boxed(recommend::trending),
 
-        Route::GetAudience => on(method, audience::get),
-        Route::CheckAudience => on(method, audience::check),
+        Route::GetAudience => boxed(audience::get),
+        Route::CheckAudience => boxed(audience::check),
 
-        Route::ListScenarios => on(method, scenario::list),
-        Route::GetScenario => on(method, scenario::get),
-        Route::PutScenario => on(method, scenario::set),
-        Route::DeleteScenario => on(method, scenario::remove),
-        Route::GetSchema => on(method, schema::get),
-        Route::PutSchema => on(method, schema::put),
+        Route::ListScenarios => boxed(scenario::list),
+        Route::GetScenario => boxed(scenario::get),
+        Route::PutScenario => boxed(scenario::set),
+        Route::DeleteScenario => boxed(scenario::remove),
+        Route::GetSchema => boxed(schema::get),
+        Route::PutSchema => boxed(schema::put),
 
-        Route::GetCaller => on(method, keys::caller),
-        Route::CreateKey => on(method, keys::create),
-        Route::ListKeys => on(method, keys::list),
-        Route::RevokeKey => on(method, keys::revoke),
+        Route::GetCaller => boxed(keys::caller),
+        Route::CreateKey => boxed(keys::create),
+        Route::ListKeys => boxed(keys::list),
+        Route::RevokeKey => boxed(keys::revoke),
 
-        Route::GetJobs => on_metadata_read(method, listing::jobs),
-        Route::GetJob => on_metadata_read(method, admin::job),
-        Route::StartTraining => on(method, admin::start_training),
-        Route::CancelJob => on(method, admin::cancel_job),
-        Route::GetJoinTokens => on(method, join_tokens::list),
-        Route::DeleteJoinToken => on(method, join_tokens::revoke),
-        Route::GetSchedules => on(method, schedule::list),
-        Route::PutSchedule => on(method, schedule::set),
-        Route::DeleteSchedule => on(method, schedule::remove),
-        Route::GetStudies => on(method, study::list),
-        Route::StartStudy => on(method, study::start),
-        Route::DeleteStudy => on(method, study::remove),
+        Route::GetJobs => with_metadata_age(boxed(listing::jobs)),
+        Route::GetJob => with_metadata_age(boxed(admin::job)),
+        Route::StartTraining => boxed(admin::start_training),
+        Route::CancelJob => boxed(admin::cancel_job),
+        Route::GetJoinTokens => boxed(join_tokens::list),
+        Route::DeleteJoinToken => boxed(join_tokens::revoke),
+        Route::GetSchedules => boxed(schedule::list),
+        Route::PutSchedule => boxed(schedule::set),
+        Route::DeleteSchedule => boxed(schedule::remove),
+        Route::GetStudies => boxed(study::list),
+        Route::StartStudy => boxed(study::start),
+        Route::DeleteStudy => boxed(study::remove),
 
-        Route::GetModels => on_metadata_read(method, admin::models),
-        Route::ActivateModel => on(method, admin::activate_model),
-        Route::RollbackModel => on(method, admin::rollback),
-        Route::PostExperiments => on(method, experiments::start),
-        Route::GetExperiments => on(method, experiments::list),
-        Route::GetExperiment => on(method, experiments::get),
-        Route::EndExperiment => on(method, experiments::end),
-        Route::DeleteExperiment => on(method, experiments::remove),
-        Route::GetRecommendationHistory => on(method, experiments::history),
+        Route::GetModels => with_metadata_age(boxed(admin::models)),
+        Route::ActivateModel => boxed(admin::activate_model),
+        Route::RollbackModel => boxed(admin::rollback),
+        Route::PostExperiments => boxed(experiments::start),
+        Route::GetExperiments => boxed(experiments::list),
+        Route::GetExperiment => boxed(experiments::get),
+        Route::EndExperiment => boxed(experiments::end),
+        Route::DeleteExperiment => boxed(experiments::remove),
+        Route::GetRecommendationHistory => boxed(experiments::history),
 
-        Route::GetImports => on(method, imports::list),
-        Route::PreviewImport => on(method, imports::preview),
-        Route::StartUpload => on(method, imports::start_upload),
-        Route::UploadChunk => on(method, imports::upload_chunk),
-        Route::GetDataQuality => on(method, imports::data_quality),
+        Route::GetImports => boxed(imports::list),
+        Route::PreviewImport => boxed(imports::preview),
+        Route::StartUpload => boxed(imports::start_upload),
+        Route::UploadChunk => boxed(imports::upload_chunk),
+        Route::GetDataQuality => boxed(imports::data_quality),
 
-        Route::FinalizeUpgrade => on(method, admin::finalize_upgrade),
-        Route::GetCluster => on_metadata_read(method, admin::cluster),
-        Route::GetOverview => on(method, admin::overview),
-        Route::ChangePlacement => on(method, admin::change_placement),
-        Route::GetOpenApi => on(method, admin::openapi),
-        Route::GetHealth => on(method, admin::healthz),
-        Route::GetReadiness => on(method, admin::readyz),
-        Route::GetMetrics => on(method, admin::metrics),
+        Route::FinalizeUpgrade => boxed(admin::finalize_upgrade),
+        Route::GetCluster => with_metadata_age(boxed(admin::cluster)),
+        Route::GetOverview => boxed(admin::overview),
+        Route::ChangePlacement => boxed(admin::change_placement),
+        Route::GetOpenApi => boxed(admin::openapi),
+        Route::GetHealth => boxed(admin::healthz),
+        Route::GetReadiness => boxed(admin::readyz),
+        Route::GetMetrics => boxed(admin::metrics),
     }
 }
 

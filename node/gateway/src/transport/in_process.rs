@@ -1,13 +1,14 @@
 //! Serves the gRPC API to a client in the node's own process, which needs neither a port, nor TLS, nor a key.
 
 use crate::gateway::Gateway;
-use crate::transport::service::grpc_server;
+use crate::transport::connection::{self, RequestService};
+use crate::transport::grpc;
+use axum::body::Body;
 use docent_runtime::{OnExit, Supervisor};
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
+use hyper_util::server::conn::auto::Builder;
+use std::future::pending;
 use tokio::io::DuplexStream;
-use tower::ServiceExt;
 
 /// The bytes that may be in transit in each direction.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -18,12 +19,10 @@ impl Gateway {
     pub fn connect_in_process(&self, supervisor: &Supervisor) -> DuplexStream {
         let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
         let gateway = self.clone();
-        let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-            grpc_server(gateway.clone()).oneshot(request)
-        });
-        let connection = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(server_end), service);
+        let service = RequestService::new(move |request| grpc::serve(gateway.clone(), request.map(Body::new)));
         supervisor.spawn_cancellable("in-process client", OnExit::Log, async move {
-            if let Err(error) = connection.await {
+            let http = Builder::new(TokioExecutor::new()).http2_only();
+            if let Err(error) = connection::serve(&http, Box::new(server_end), service, Box::pin(pending())).await {
                 tracing::debug!(%error, "the connection of an in-process client broke");
             }
             Ok(())

@@ -4,11 +4,12 @@ use crate::gateway::Gateway;
 use crate::settings::GatewaySettings;
 use crate::transport::access::{self, AccessPolicy};
 use crate::transport::collector::{self, CollectorPort};
+use crate::transport::connection::{self, ClientStream, RequestService};
 use crate::transport::connection_handler::ConnectionHandler;
 use crate::transport::console;
 use crate::transport::cors::{self, CorsPolicy};
 use crate::transport::decoded_size;
-use crate::transport::grpc::{GrpcService, add_error_kind};
+use crate::transport::grpc::{self, add_error_kind};
 use crate::transport::health::{self, GatewayServingState};
 use crate::transport::http::{self, RenderMetrics};
 use crate::transport::large_body_queue::LargeBodyQueue;
@@ -16,29 +17,21 @@ use crate::transport::origin::{self, AllowedHosts, OriginPolicy};
 use crate::transport::reflection;
 use crate::transport::request_count;
 use crate::transport::tls;
-use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware;
 use axum::response::Response;
 use axum::routing::any;
 use docent_proto::convert::error::to_status;
-use docent_proto::v1::docent_server::{DocentServer, SERVICE_NAME};
+use docent_proto::server::SERVICE_NAME;
 use docent_runtime::listener::{ConnectionLimits, EvictableSocket};
 use docent_runtime::{LimitedListener, OnExit, Supervisor};
-use docent_types::limits::MAX_REQUEST_BYTES;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
-use tower::ServiceExt;
 
-/// The maximum size of a response. Responses may be larger than requests, because a page of an export holds whatever a
-/// shard sent.
-const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// Maximum size of a request's head: 64 KiB for the path and query string, and as much for the headers.
 const MAX_HEADER_BYTES: usize = 128 << 10;
 /// HTTP/2 flow-control window of a connection, in bytes.
@@ -95,19 +88,10 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
 
 /// Serves a call of `docent.v1.Docent` with a service that acts for its caller.
 async fn serve_grpc(mut request: Request) -> Response {
-    let gateway = match access::take_caller_gateway(&mut request) {
-        Ok(gateway) => gateway,
-        Err(error) => return to_status(error).into_http(),
-    };
-    let Ok(response) = grpc_server(gateway).oneshot(request).await;
-    response.map(Body::new)
-}
-
-/// Returns the service `docent.v1.Docent`, which acts for the principal of `gateway`.
-pub(super) fn grpc_server(gateway: Gateway) -> DocentServer<GrpcService> {
-    DocentServer::new(GrpcService { gateway })
-        .max_decoding_message_size(MAX_REQUEST_BYTES)
-        .max_encoding_message_size(MAX_RESPONSE_BYTES)
+    match access::take_caller_gateway(&mut request) {
+        Ok(gateway) => grpc::serve(gateway, request).await,
+        Err(error) => to_status(error).into_http(),
+    }
 }
 
 /// Returns the limits of a query port that can afford at most `connections_max` connections.
@@ -195,13 +179,13 @@ async fn serve_client(
     handler: ConnectionHandler,
     supervisor: Supervisor,
 ) -> docent_types::Result<()> {
-    let Some(acceptor) = acceptor else { return serve_connection(http, socket, handler, supervisor).await };
+    let Some(acceptor) = acceptor else { return serve_connection(http, Box::new(socket), handler, supervisor).await };
     let stream = tokio::select! {
         stream = tls::accept(&acceptor, socket, &http) => stream,
         () = supervisor.cancelled() => None,
     };
     match stream {
-        Some(stream) => serve_connection(http, stream, handler, supervisor).await,
+        Some(stream) => serve_connection(http, Box::new(stream), handler, supervisor).await,
         None => Ok(()),
     }
 }
@@ -209,23 +193,13 @@ async fn serve_client(
 /// Serves one connection until the client closes it or the process shuts down.
 async fn serve_connection(
     http: Builder<TokioExecutor>,
-    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    stream: Box<dyn ClientStream>,
     handler: ConnectionHandler,
     supervisor: Supervisor,
 ) -> docent_types::Result<()> {
-    let service = hyper::service::service_fn(move |request| {
-        let handler = handler.clone();
-        async { Ok::<_, Infallible>(request_count::serve_and_count_rejections(handler.serve(request)).await) }
-    });
-    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
-    let result = tokio::select! {
-        result = connection.as_mut() => result,
-        () = supervisor.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    if let Err(error) = result {
+    let service =
+        RequestService::new(move |request| request_count::serve_and_count_rejections(handler.clone().serve(request)));
+    if let Err(error) = connection::serve(&http, stream, service, Box::pin(supervisor.cancelled())).await {
         // hyper responds to a request with a malformed head by itself, so no handler has counted it.
         if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
             request_count::count_unparsed(docent_types::ErrorKind::Invalid);

@@ -3,6 +3,7 @@
 //! Both run on the connection's own task, so they never delay the listener. Neither counts as a request. The listener
 //! therefore closes such a connection after `gateway.first_request_timeout_ms`, and prefers it when it needs a slot.
 
+use crate::transport::connection::{self, RequestService};
 use crate::transport::http::error::HttpError;
 use crate::transport::origin::is_grpc;
 use axum::http::{HeaderValue, Request, Version, header};
@@ -11,9 +12,9 @@ use docent_proto::convert::error::to_status;
 use docent_runtime::listener::EvictableSocket;
 use docent_types::Error;
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto::Builder;
-use std::convert::Infallible;
+use std::future::{pending, ready};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -62,10 +63,8 @@ fn count_failure(reason: &'static str) {
 
 /// Responds to every request with an error that says how to connect. No request reaches the gateway.
 async fn reject_plaintext_requests(socket: PeekedSocket, http: &Builder<TokioExecutor>) {
-    let service = hyper::service::service_fn(|request: Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(plaintext_rejection(&request)))
-    });
-    if let Err(error) = http.serve_connection(TokioIo::new(socket), service).await {
+    let service = RequestService::new(|request| ready(plaintext_rejection(&request)));
+    if let Err(error) = connection::serve(http, Box::new(socket), service, Box::pin(pending())).await {
         tracing::trace!(%error, "plaintext connection to the TLS port failed");
     }
 }

@@ -95,7 +95,7 @@ pub(super) async fn describe_placement(
         let sealed = gateway.backup_key().seal(PageContext::PlacementKey, &cluster.placement_key);
         placement.sealed_placement_key = sealed.map_err(to_status)?.into();
     }
-    Ok(tonic::Response::new(placement))
+    Ok(placement)
 }
 
 fn encode_placement(cluster_metadata: &ClusterMetadata) -> v1::Placement {

@@ -13,6 +13,7 @@ use docent_runtime::threads::block_in_place_if;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
@@ -22,16 +23,24 @@ pub(crate) struct StrictJson<T>(pub(crate) T);
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for StrictJson<T> {
     type Rejection = HttpError;
 
-    async fn from_request(mut request: Request, _state: &S) -> Result<StrictJson<T>, HttpError> {
+    async fn from_request(request: Request, _state: &S) -> Result<StrictJson<T>, HttpError> {
+        let body = read_json_text(request).await?;
+        Ok(StrictJson(block_in_place_if(body.len() > MAX_INLINE_DECODE_BYTES, || parse(&body))?))
+    }
+}
+
+/// Reads a JSON body, and reserves the memory for its decoded form.
+fn read_json_text(mut request: Request) -> BoxFuture<'static, Result<Vec<u8>, HttpError>> {
+    Box::pin(async move {
         let resources = request.extensions().get::<Arc<RequestResources>>().cloned();
         let body = read_plain_body(&mut request, MAX_REQUEST_BYTES).await?;
-        let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
         if let Some(resources) = resources {
+            let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
             let decoded_bytes = block_in_place_if(is_long, || decoded_size::estimate_json(&body));
             resources.reserve_for_decoding(decoded_bytes).await?;
         }
-        Ok(StrictJson(block_in_place_if(is_long, || parse(&body))?))
-    }
+        Ok(body)
+    })
 }
 
 /// Extracts the body of a request that takes none. It accepts no body or `{}`, and rejects any field, because the
@@ -127,18 +136,18 @@ async fn read_body(body: Body, max_bytes: usize) -> Result<Vec<u8>, HttpError> {
 /// # Errors
 /// `Invalid`, naming the field, line and column.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    if let Err(error) = std::str::from_utf8(bytes) {
-        let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
-        return Err(Error::invalid(
-            "body",
-            format!("the body is not UTF-8: line {line}, byte {}", error.valid_up_to()),
-        ));
-    }
+    check_utf8(bytes)?;
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let value = serde_path_to_error::deserialize(JsonSchemaAdapter(&mut deserializer))
         .map_err(|error| to_field_error(truncate_middle(error.to_string())))?;
     deserializer.end().map_err(|error| Error::invalid("body", error.to_string()))?;
     Ok(value)
+}
+
+fn check_utf8(bytes: &[u8]) -> Result<()> {
+    let Err(error) = std::str::from_utf8(bytes) else { return Ok(()) };
+    let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
+    Err(Error::invalid("body", format!("the body is not UTF-8: line {line}, byte {}", error.valid_up_to())))
 }
 
 /// Converts the decoder's message into an error that names the field.

@@ -2,7 +2,7 @@
 
 use super::body::{MAX_INLINE_DECODE_BYTES, read_plain_body};
 use super::error::HttpError;
-use super::{HttpState, JsonResult, PathSegment, RenderMetrics, decode_segment, on};
+use super::{HttpState, JsonResult, PathSegment, RouteHandler, boxed, decode_segment};
 use crate::collector::{BodyKind, estimate_decoded_bytes};
 use crate::transport::collector::CollectorPort;
 use crate::transport::connection_handler::RequestResources;
@@ -10,7 +10,6 @@ use crate::transport::request_count::count_request;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, MethodRouter};
 use axum::{Extension, Json};
 use docent_api::collector::{
     BrowserSdkDestination, BrowserSdkIntegrations, BrowserSdkMetrics, BrowserSdkSettings, CollectorResponse,
@@ -21,8 +20,8 @@ use docent_types::limits::MAX_REQUEST_BYTES;
 use std::sync::Arc;
 
 /// Returns the handler of a route whose body is of this kind.
-pub(super) fn route(method: MethodFilter, kind: BodyKind) -> MethodRouter<RenderMetrics> {
-    on(method, move |State(app): State<HttpState>, request: Request| collect(app, request, kind))
+pub(super) fn handler(kind: BodyKind) -> RouteHandler {
+    boxed(move |State(app): State<HttpState>, request: Request| collect(app, request, kind))
 }
 
 async fn collect(app: HttpState, mut request: Request, kind: BodyKind) -> JsonResult<CollectorResponse> {

@@ -56,7 +56,7 @@ impl Gateway {
     /// `Invalid` if the body is not a message or a batch of them; nothing was stored then. After an overload or an
     /// outage, a part may have been stored, and it is safe to send the request again.
     pub async fn collect(&self, body: &[u8], kind: BodyKind) -> Result<CollectorResponse> {
-        let result = self.admit(Operation::Collect, Box::pin(self.collect_admitted(body, kind))).await;
+        let result = self.admit(Operation::Collect, self.collect_admitted(body, kind)).await;
         if self.principal.is_browser() { result.map_err(redact_error) } else { result }
     }
 

@@ -272,7 +272,30 @@ impl Gateway {
     /// # Errors
     /// `PermissionDenied` without the permission, `Unauthenticated` if the caller's key is no longer active,
     /// `Overloaded` at the concurrency limit, or the error of `work`.
-    pub(crate) async fn admit<T>(&self, operation: Operation, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) fn admit<'a, T: 'a>(
+        &'a self,
+        operation: Operation,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T>> {
+        self.admit_boxed(operation, Box::pin(work))
+    }
+
+    fn admit_boxed<'a, T: 'a>(
+        &'a self,
+        operation: Operation,
+        work: BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            let admitted = self.start_operation(operation)?;
+            let result = work.await;
+            drop(admitted.permit);
+            self.record_request_metrics(operation, admitted.started_at, result.as_ref().err());
+            result
+        })
+    }
+
+    /// Checks the caller's permission, and takes one of the permits for this kind of operation.
+    fn start_operation(&self, operation: Operation) -> Result<AdmittedOperation<'_>> {
         self.principal.authorize(operation)?;
         let (permits, limit_setting) = match operation.permission().kind {
             AccessKind::Write => (&self.inner.write_permits, "gateway.writes_in_flight_max"),
@@ -280,12 +303,12 @@ impl Gateway {
         };
 
         let started_at = self.inner.clock.monotonic();
-        let result = match permits.try_acquire() {
-            Ok(_permit) => work.await,
-            Err(_) => Err(self.overloaded_error(limit_setting)),
+        let Ok(permit) = permits.try_acquire() else {
+            let error = self.overloaded_error(limit_setting);
+            self.record_request_metrics(operation, started_at, Some(&error));
+            return Err(error);
         };
-        self.record_request_metrics(operation, started_at, result.as_ref().err());
-        result
+        Ok(AdmittedOperation { permit, started_at })
     }
 
     /// Waits for a permit to compute a list of `n` items. Short lists need none.
@@ -352,6 +375,12 @@ impl Gateway {
             tracing::warn!(method, %error, "request failed with an internal error");
         }
     }
+}
+
+/// An operation that is running.
+struct AdmittedOperation<'a> {
+    permit: SemaphorePermit<'a>,
+    started_at: Duration,
 }
 
 fn new_semaphore(max: usize) -> Semaphore {

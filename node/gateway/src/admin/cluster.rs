@@ -1,6 +1,7 @@
 //! The status and readiness of the cluster, changes of the placement, and the activation of model versions.
 
 use crate::gateway::Gateway;
+use crate::routing::concurrent::join_all;
 use crate::routing::router::RetryPolicy;
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
@@ -13,7 +14,7 @@ use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel};
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::split::SplitStatus;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, UserId};
-use futures::future::join_all;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -272,14 +273,24 @@ impl Gateway {
     }
 
     /// Waits until this node's copy of the cluster metadata satisfies `condition`. Returns false after `timeout`.
-    pub(crate) async fn wait_for_metadata(
+    pub(crate) fn wait_for_metadata<'a>(
         &self,
         timeout: Duration,
-        condition: impl Fn(&ClusterMetadata) -> bool,
-    ) -> bool {
+        condition: impl Fn(&ClusterMetadata) -> bool + Send + 'a,
+    ) -> BoxFuture<'a, bool> {
+        self.wait_for_boxed_condition(timeout, Box::new(condition))
+    }
+
+    fn wait_for_boxed_condition<'a>(
+        &self,
+        timeout: Duration,
+        condition: Box<dyn Fn(&ClusterMetadata) -> bool + Send + 'a>,
+    ) -> BoxFuture<'a, bool> {
         let mut updates = self.inner.router.cluster_metadata.clone();
-        let result = tokio::time::timeout(timeout, updates.wait_for(|metadata| condition(metadata))).await;
-        matches!(result, Ok(Ok(_)))
+        Box::pin(async move {
+            let result = tokio::time::timeout(timeout, updates.wait_for(move |metadata| condition(metadata))).await;
+            matches!(result, Ok(Ok(_)))
+        })
     }
 }
 

@@ -3,7 +3,9 @@
 use super::backup::{placement_key_fingerprint, to_restore_status};
 use crate::data::export::ExportReadPoint;
 use crate::gateway::Gateway;
+use crate::routing::concurrent::try_join_all;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::shard_map::ShardMap;
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ExportKind, ExportPage, ShardRequest, ShardResponse};
 use docent_runtime::entropy;
@@ -12,7 +14,6 @@ use docent_security::erasure_list::{ErasureListHeader, ErasureListPart, ErasureL
 use docent_types::backup::{ErasureListEntry, RestoreId};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, codec};
-use futures::future::try_join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
@@ -164,13 +165,10 @@ impl Gateway {
         self.admit(Operation::RestoreErasureList, work).await
     }
 
-    fn group_entries_by_shard(
-        &self,
-        entries: Vec<ErasureListEntry>,
-    ) -> Result<BTreeMap<ShardId, Vec<ErasureListEntry>>> {
+    fn group_entries_by_shard(&self, entries: Vec<ErasureListEntry>) -> Result<ShardMap<Vec<ErasureListEntry>>> {
         let view = self.metadata_view()?;
         let tenant = self.tenant();
-        let mut groups: BTreeMap<ShardId, Vec<ErasureListEntry>> = BTreeMap::new();
+        let mut groups: ShardMap<Vec<ErasureListEntry>> = ShardMap::default();
         for entry in entries {
             let shards = match &entry {
                 ErasureListEntry::Erasure { slot, .. } => vec![view.shard_for_slot(Keyspace::Users, *slot)?],
@@ -178,7 +176,7 @@ impl Gateway {
                 ErasureListEntry::OptOut { user_id, .. } => vec![view.user_shard(&tenant, user_id)?],
             };
             for shard in shards {
-                groups.entry(shard).or_default().push(entry.clone());
+                groups.push(shard, entry.clone());
             }
         }
         Ok(groups)

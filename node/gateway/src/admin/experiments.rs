@@ -4,6 +4,7 @@
 //! that were recorded last and says so, because a partial sum would be misleading.
 
 use crate::gateway::Gateway;
+use crate::routing::concurrent::{join_all, try_join_all};
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::retry_after_splits;
 use docent_api::experiments::{Experiment, ExperimentPhase, StartExperimentRequest};
@@ -16,7 +17,6 @@ use docent_types::experiment::{ExperimentChange, ExperimentMetric, ExperimentSta
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schedule::check_name;
 use docent_types::{Error, ErrorKind, Keyspace, Result};
-use futures::future::{join_all, try_join_all};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;

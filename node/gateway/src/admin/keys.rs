@@ -83,7 +83,11 @@ impl Gateway {
         self.inner.authenticator.unrecorded_uses()
     }
 
-    async fn wait_for_key_change(&self, id: ApiKeyId, has_arrived: impl Fn(&ClusterMetadata) -> bool) -> Result<()> {
+    async fn wait_for_key_change(
+        &self,
+        id: ApiKeyId,
+        has_arrived: impl Fn(&ClusterMetadata) -> bool + Send,
+    ) -> Result<()> {
         if self.wait_for_metadata(KEY_PROPAGATION_TIMEOUT, has_arrived).await {
             return Ok(());
         }

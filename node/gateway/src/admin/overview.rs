@@ -5,6 +5,7 @@
 
 use crate::admin::cluster::{ClusterStatus, ModelListing};
 use crate::gateway::Gateway;
+use crate::routing::concurrent::join_all;
 use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_api::overview::{DataCounts, Overview, Traffic};
@@ -16,7 +17,6 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::NodeState;
 use docent_types::traffic::TrafficHistory;
 use docent_types::{NodeId, Result, ShardId, codec};
-use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,6 +2,7 @@
 
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::gateway::Gateway;
+use crate::routing::concurrent::{join_all, try_join_all};
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::retry_after_splits;
 use docent_api::operations::Operation;
@@ -12,7 +13,6 @@ use docent_runtime::{Deadline, entropy};
 use docent_types::command::UserCommand;
 use docent_types::purge::{ReceiptId, ReceiptRecord, no_such_receipt};
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, UserId};
-use futures::future::{join_all, try_join_all};
 
 impl Gateway {
     /// Starts a purge that covers everything erased or deleted so far, and returns its status.

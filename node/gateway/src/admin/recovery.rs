@@ -1,12 +1,12 @@
 //! Inspects and recovers shards that have lost their quorum.
 
 use crate::gateway::Gateway;
+use crate::routing::concurrent::join_all;
 use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId, codec};
-use futures::future::join_all;
 use std::time::Duration;
 
 /// Timeout for one replica to report the end of its log.

@@ -4,6 +4,7 @@
 //! gateway then fetches and compares those digests.
 
 use crate::gateway::Gateway;
+use crate::routing::concurrent::join_all;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
@@ -13,7 +14,6 @@ use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::{Error, Keyspace, Result, ShardId, codec};
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::BoxStream;
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ use super::translate::{TraitUpdate, VisitorMerge, visitor_user_id};
 use super::unused::UnusedCounts;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::gateway::Gateway;
+use crate::routing::concurrent::try_join_all;
 use docent_api::collector::UnusedReason;
 use docent_api::operations::Operation;
 use docent_runtime::Deadline;
@@ -16,7 +17,6 @@ use docent_types::import::{UpdateOptions, UserUpdate};
 use docent_types::limits::MAX_ATTRIBUTES;
 use docent_types::user::{Consent, User};
 use docent_types::{ErrorKind, Result, UserId};
-use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
 /// What is stored under an id that is not an alias.
@@ -219,7 +219,7 @@ impl Gateway {
             let options = UpdateOptions::default();
             Ok(UserCommand::ImportUpdates { tenant: self.tenant(), updates: vec![update], options })
         };
-        let write = protocol::write_to_person(&self.user_shards(deadline), &update.user.user_id, command_for).await?;
+        let write = protocol::write_to_person(&self.user_shards(deadline), &update.user.user_id, &command_for).await?;
         Ok(match write.outcome {
             UserOutcome::Updated(outcome) if !outcome.skipped.is_empty() => Some(UnusedReason::Erased),
             UserOutcome::Updated(outcome) if !outcome.rejected.is_empty() => Some(UnusedReason::TooManyAttributes),

@@ -5,6 +5,7 @@
 use super::mappings::EventMappings;
 use super::unused::UnusedCounts;
 use crate::gateway::Gateway;
+use crate::routing::concurrent::join_all;
 use bytes::Bytes;
 use docent_api::collector::UnusedReason;
 use docent_api::data_quality::DataQualityWarning;
@@ -15,7 +16,6 @@ use docent_runtime::Deadline;
 use docent_types::placement::NodeState;
 use docent_types::schema::Schema;
 use docent_types::{NodeId, Result, codec};
-use futures::future::join_all;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -129,7 +129,7 @@ impl Gateway {
                 command: Box::new(change),
             })
         };
-        self.admit(Operation::ChangeUserIfRevision, self.write_person(&user_id, command_for)).await
+        self.admit(Operation::ChangeUserIfRevision, self.write_person(&user_id, &command_for)).await
     }
 
     /// Replaces a user who still has `revision` with the desired state.

@@ -13,7 +13,9 @@ use crate::gateway::Gateway;
 use crate::id_generator::IdGenerator;
 use crate::pseudonyms::IdTranslator;
 use crate::routing::batch;
+use crate::routing::shard_map::ShardMap;
 
+use crate::routing::concurrent::join_all;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
 use docent_api::operations::Operation;
@@ -27,7 +29,6 @@ use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
-use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -327,7 +328,7 @@ impl Gateway {
     pub async fn ingest_events(&self, inputs: Vec<EventInput>, should_replace: bool) -> Result<IngestResponse> {
         let mode = if should_replace { IngestMode::Replace } else { IngestMode::Append };
         if self.principal.is_browser() {
-            return self.admit(Operation::IngestEvents, Box::pin(self.ingest_from_browser(inputs, mode))).await;
+            return self.admit(Operation::IngestEvents, self.ingest_from_browser(inputs, mode)).await;
         }
         self.admit(Operation::IngestEvents, self.ingest_admitted(inputs, mode)).await
     }
@@ -533,21 +534,16 @@ impl Gateway {
     ) -> Result<AppendRoundResult> {
         let tenant = self.tenant();
         let view = self.metadata_view()?;
-        let mut direct_by_shard: BTreeMap<ShardId, IndexedEvents> = BTreeMap::new();
+        let mut direct_by_shard: ShardMap<IndexedEvents> = ShardMap::default();
         for (batch_index, event) in direct {
-            direct_by_shard.entry(view.user_shard(&tenant, &event.user_id)?).or_default().push((batch_index, event));
+            direct_by_shard.push(view.user_shard(&tenant, &event.user_id)?, (batch_index, event));
         }
-        let mut forwarded_by_shard: BTreeMap<ShardId, Vec<ForwardedEvent>> = BTreeMap::new();
+        let mut forwarded_by_shard: ShardMap<Vec<ForwardedEvent>> = ShardMap::default();
         for PendingEvent { batch_index, event, route } in forwarded {
             let EventRoute::Forwarded(link) = route else { continue };
             let moved = protocol::moved_event(&self.user_shards(deadline), event.clone(), &link.account)?;
             let shard = view.user_shard(&tenant, &link.account)?;
-            forwarded_by_shard.entry(shard).or_default().push(ForwardedEvent {
-                batch_index,
-                original: event,
-                moved,
-                link,
-            });
+            forwarded_by_shard.push(shard, ForwardedEvent { batch_index, original: event, moved, link });
         }
 
         let direct_writes = direct_by_shard

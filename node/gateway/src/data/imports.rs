@@ -6,6 +6,7 @@ use crate::data::items::WrittenItems;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::gateway::Gateway;
 use crate::routing::batch;
+use crate::routing::concurrent::try_join_all;
 use crate::routing::router::unexpected_shard_response;
 use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
@@ -15,7 +16,6 @@ use docent_types::import::{
     ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
 };
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, Slot, SlotRange, UserId};
-use futures::future::try_join_all;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -179,7 +179,7 @@ impl Gateway {
             Ok(UserCommand::ImportUpdates { tenant: self.tenant(), updates: vec![update], options })
         };
         let shards = self.user_shards(self.write_deadline());
-        Ok(protocol::write_to_person(&shards, &update.user.user_id, import).await?.outcome)
+        Ok(protocol::write_to_person(&shards, &update.user.user_id, &import).await?.outcome)
     }
     /// Merges the imported users that name an account. Those whose merge is rejected are added to `outcome.skipped`.
     async fn link_imported_aliases(&self, updates: &[UserUpdate], outcome: &mut UpdateOutcome) -> Result<()> {
@@ -228,12 +228,12 @@ impl Gateway {
 
     /// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to
     /// `updates`.
-    async fn write_updates<T: Clone + Serialize, F: Future<Output = Result<UpdateOutcome>>>(
+    async fn write_updates<T: Clone + Serialize + Send, F: Future<Output = Result<UpdateOutcome>> + Send>(
         &self,
         keyspace: Keyspace,
         updates: Vec<T>,
         id: fn(&(u32, T)) -> &str,
-        write: impl Fn(ShardId, Vec<T>) -> F,
+        write: impl Fn(ShardId, Vec<T>) -> F + Sync,
     ) -> Result<UpdateOutcome> {
         let indexed_updates = (0..).zip(updates).collect();
         let write_indexed = |shard, updates| write_proposal(shard, updates, &write);

@@ -9,6 +9,7 @@ use crate::gateway::Gateway;
 use crate::pseudonyms::IdTranslator;
 use crate::recommend::hydrate;
 use crate::routing::batch;
+use crate::routing::concurrent::join_all;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::scatter::ScatterRequest;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
@@ -22,7 +23,6 @@ use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::{Item, ItemChange, ItemState};
 use docent_types::schema::check_attributes;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, NodeId, Result, ShardId, TenantId, codec};
-use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

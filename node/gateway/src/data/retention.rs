@@ -3,13 +3,13 @@
 
 use crate::admin::cluster::unexpected_coordinator_response;
 use crate::gateway::Gateway;
+use crate::routing::concurrent::join_all;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, Result, ShardId};
-use futures::future::join_all;
 use std::time::Duration;
 
 /// The time that the coordinators and the replicas get to respond.

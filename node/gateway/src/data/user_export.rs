@@ -9,6 +9,7 @@ use crate::data::users::no_such_user;
 use crate::gateway::Gateway;
 use crate::list_cursor::ListCursorCodec;
 use crate::pseudonyms::{IdTranslator, for_field};
+use crate::routing::concurrent::try_join_all;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -18,7 +19,6 @@ use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::user_export::{StoredUserPage, UserExportPage, UserRecords};
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
-use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 /// The contents of an export's cursor.

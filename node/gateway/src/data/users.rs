@@ -10,6 +10,7 @@ use crate::data::repeated_ids;
 use crate::gateway::Gateway;
 use crate::pseudonyms::{IdTranslator, for_field};
 use crate::routing::batch;
+use crate::routing::concurrent::try_join_all;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
 use crate::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_api::operations::Operation;
@@ -25,7 +26,6 @@ use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::schema::check_attributes;
 use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
 use docent_types::{Error, ErrorKind, EventId, ItemId, Keyspace, Result, ShardId, UserId};
-use futures::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A page of events, and the id after which the next page starts, if there is one.
@@ -92,7 +92,7 @@ impl Gateway {
             let profile = UserProfile { user_id: target.clone(), attributes: profile.attributes.clone() };
             Ok(UserCommand::PutProfiles { tenant: self.tenant(), profiles: vec![profile] })
         };
-        self.write_person(&profile.user_id, put).await
+        self.write_person(&profile.user_id, &put).await
     }
 
     /// Imports users. Opt-outs and blocks from both clusters apply afterwards. A user with `merged_into` is merged into
@@ -182,7 +182,7 @@ impl Gateway {
             let users = vec![User { user_id: target.clone(), ..user.clone() }];
             Ok(UserCommand::ImportUsers { tenant: self.tenant(), users, restore_deleted })
         };
-        let write = protocol::write_to_person(&self.user_shards(self.write_deadline()), &user.user_id, import).await?;
+        let write = protocol::write_to_person(&self.user_shards(self.write_deadline()), &user.user_id, &import).await?;
         Ok((write.outcome != UserOutcome::Done).then(|| user.user_id.clone()))
     }
 
@@ -370,7 +370,7 @@ impl Gateway {
                 };
                 Ok(UserCommand::DeleteEvents { tenant: self.tenant(), user_id: target.clone(), events })
             };
-            match protocol::write_to_person(&shards, &user_id, command_for).await?.outcome {
+            match protocol::write_to_person(&shards, &user_id, &command_for).await?.outcome {
                 UserOutcome::Deleted(0) => Err(Error::new(ErrorKind::NotFound, "the user has no such event")),
                 UserOutcome::Deleted(count) => Ok(count),
                 _ => Err(Error::new(ErrorKind::Internal, "a shard did not report how many events it deleted")),
@@ -401,7 +401,7 @@ impl Gateway {
     pub async fn set_consent(&self, user_id: UserId, consent: Consent) -> Result<()> {
         let set =
             |target: &UserId| Ok(UserCommand::SetConsent { tenant: self.tenant(), user_id: target.clone(), consent });
-        let work = async { self.write_person(&self.identify_user(&user_id)?, set).await };
+        let work = async { self.write_person(&self.identify_user(&user_id)?, &set).await };
         self.admit(Operation::SetConsent, work).await
     }
 
@@ -417,7 +417,7 @@ impl Gateway {
             let set = |target: &UserId| {
                 Ok(UserCommand::SetBlocks { tenant: self.tenant(), user_id: target.clone(), blocks: blocks.clone() })
             };
-            self.write_person(&self.identify_user(&user_id)?, set).await
+            self.write_person(&self.identify_user(&user_id)?, &set).await
         };
         self.admit(Operation::SetBlocks, work).await
     }
@@ -435,7 +435,7 @@ impl Gateway {
             let apply = |target: &UserId| {
                 Ok(UserCommand::Change { tenant: self.tenant(), user_id: target.clone(), change: change.clone() })
             };
-            self.write_person(&self.identify_user(&user_id)?, apply).await
+            self.write_person(&self.identify_user(&user_id)?, &apply).await
         };
         self.admit(Operation::ChangeUser, work).await
     }
@@ -452,7 +452,7 @@ impl Gateway {
     pub(crate) async fn write_person(
         &self,
         user_id: &UserId,
-        command_for: impl Fn(&UserId) -> Result<UserCommand>,
+        command_for: &(dyn Fn(&UserId) -> Result<UserCommand> + Sync),
     ) -> Result<()> {
         let shards = self.user_shards(self.write_deadline());
         match protocol::write_to_person(&shards, user_id, command_for).await?.outcome {

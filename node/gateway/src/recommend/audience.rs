@@ -9,6 +9,7 @@ use crate::gateway::Gateway;
 use crate::list_cursor::ListCursorCodec;
 use crate::pseudonyms::for_field;
 use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use crate::routing::shard_map::ShardMap;
 use crate::routing::splits::retry_after_splits;
 use docent_api::audience::{AudienceMember, AudienceParams, AudienceResponse};
 use docent_api::operations::Operation;
@@ -246,9 +247,9 @@ impl Gateway {
     async fn eligible_users(&self, item_id: &ItemId, user_ids: &[UserId]) -> Result<BTreeSet<UserId>> {
         let view = self.metadata_view()?;
         let tenant = self.tenant();
-        let mut ids_by_shard: BTreeMap<ShardId, Vec<UserId>> = BTreeMap::new();
+        let mut ids_by_shard: ShardMap<Vec<UserId>> = ShardMap::default();
         for user_id in user_ids {
-            ids_by_shard.entry(view.user_shard(&tenant, user_id)?).or_default().push(user_id.clone());
+            ids_by_shard.push(view.user_shard(&tenant, user_id)?, user_id.clone());
         }
 
         let mut eligible_ids = BTreeSet::new();

@@ -35,7 +35,7 @@ impl Gateway {
         };
         let salt = self.inner.id_generator.next_u64();
         let mut results = self.inner.router.scatter_gather(&view, &request, salt, deadline).await;
-        match results.by_shard.remove(&shard) {
+        match results.by_shard.into_values().next() {
             Some(result) => Ok(result.value),
             None => Err(results.missing.remove(&shard).unwrap_or_else(|| unexpected_shard_response(shard))),
         }

@@ -6,8 +6,10 @@
 
 use crate::gateway::Gateway;
 use crate::routing::batch;
+use crate::routing::concurrent::join_all;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::{RetryPolicy, ShardRouter, unexpected_shard_response};
+use crate::routing::shard_map::ShardMap;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::audience::AudienceScanRequest;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -16,7 +18,6 @@ use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::split::{SplitCommand, SplitCommandOutcome};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, UserId, codec};
-use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -233,20 +234,24 @@ impl Gateway {
     ///
     /// # Errors
     /// The error of the first shard that failed. Other entries may have been written.
-    pub(crate) async fn write_in_proposals<T: Clone + Serialize, R, F: Future<Output = Result<WrittenProposal<R>>>>(
+    pub(crate) async fn write_in_proposals<
+        T: Clone + Serialize + Send,
+        R: Send,
+        F: Future<Output = Result<WrittenProposal<R>>> + Send,
+    >(
         &self,
         keyspace: Keyspace,
         mut entries: Vec<T>,
         id: fn(&T) -> &str,
-        write: impl Fn(ShardId, Vec<T>) -> F,
+        write: impl Fn(ShardId, Vec<T>) -> F + Sync,
     ) -> Result<Vec<R>> {
         let tenant = self.tenant();
         let mut results = Vec::new();
         while !entries.is_empty() {
             let view = self.metadata_view()?;
-            let mut entries_by_shard: BTreeMap<ShardId, Vec<T>> = BTreeMap::new();
+            let mut entries_by_shard: ShardMap<Vec<T>> = ShardMap::default();
             for entry in std::mem::take(&mut entries) {
-                entries_by_shard.entry(view.shard_for_id(keyspace, &tenant, id(&entry))?).or_default().push(entry);
+                entries_by_shard.push(view.shard_for_id(keyspace, &tenant, id(&entry))?, entry);
             }
             let mut writes = Vec::new();
             for (shard, shard_entries) in entries_by_shard {

@@ -105,14 +105,14 @@ impl ModelOperation {
                 let command = |target: &UserId| {
                     Ok(UserCommand::Change { tenant: tenant(), user_id: target.clone(), change: change.clone() })
                 };
-                assert_eq!(protocol::write_to_person(shards, &user_id(id), command).await?.outcome, UserOutcome::Done);
+                assert_eq!(protocol::write_to_person(shards, &user_id(id), &command).await?.outcome, UserOutcome::Done);
             }
             DeleteEvent(id) => {
                 let command = |target: &UserId| {
                     let events = EventSelector::Item(initial_items(id).remove(0));
                     Ok(UserCommand::DeleteEvents { tenant: tenant(), user_id: target.clone(), events })
                 };
-                protocol::write_to_person(shards, &user_id(id), command).await?;
+                protocol::write_to_person(shards, &user_id(id), &command).await?;
             }
             Erase(id) => {
                 protocol::erase_person(shards, &user_id(id), ERASURE_MS).await?;

@@ -163,7 +163,7 @@ pub(crate) async fn end_link(shards: &impl UserShards, link: &MergeLink) -> Resu
 pub(crate) async fn write_to_person(
     shards: &impl UserShards,
     user_id: &UserId,
-    command_for: impl Fn(&UserId) -> Result<UserCommand>,
+    command_for: &(dyn Fn(&UserId) -> Result<UserCommand> + Sync),
 ) -> Result<PersonWrite> {
     for _ in 0..MAX_REDIRECTS {
         let outcome = shards.write(user_id, shards.unique_number(), command_for(user_id)?).await?;
@@ -204,7 +204,7 @@ fn is_redirected(outcome: &UserOutcome) -> bool {
 /// `Unknown` if the erasure may have begun. The account's shard leader then finishes it.
 pub(crate) async fn erase_person(shards: &impl UserShards, user_id: &UserId, erased_ms: i64) -> Result<bool> {
     let erase = |id: &UserId| Ok(UserCommand::DeleteUser { tenant: shards.tenant(), user_id: id.clone(), erased_ms });
-    let write = write_to_person(shards, user_id, erase).await?;
+    let write = write_to_person(shards, user_id, &erase).await?;
     match write.outcome {
         UserOutcome::Done => Ok(true),
         UserOutcome::NotFound => Ok(false),

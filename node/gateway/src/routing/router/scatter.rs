@@ -7,6 +7,7 @@
 use super::ShardRouter;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::plan;
+use crate::routing::shard_map::ShardMap;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -31,7 +32,7 @@ pub(crate) struct ShardResult<T> {
 /// The results and errors of a scatter-gather read, by shard.
 #[derive(Clone, Debug)]
 pub(crate) struct ScatterResults<T> {
-    pub(crate) by_shard: BTreeMap<ShardId, ShardResult<T>>,
+    pub(crate) by_shard: ShardMap<ShardResult<T>>,
     pub(crate) missing: BTreeMap<ShardId, Error>,
 }
 
@@ -81,11 +82,63 @@ struct ScatterCall {
     is_hedged: bool,
 }
 
+/// The part of a read that depends on the type of its results. Everything else is compiled once.
+trait ScatterRead: Send {
+    fn build_request(&self, shards: &[ShardId]) -> ShardRequest;
+
+    fn is_preferred(&self, shard: ShardId, node: NodeId) -> bool;
+
+    /// Keeps a response's results for the `pending` shards. Returns the outcome for each shard in it, or `None` if the
+    /// response has the wrong type.
+    fn keep_results(
+        &mut self,
+        node: NodeId,
+        response: ShardResponse,
+        pending: &BTreeSet<ShardId>,
+    ) -> Option<PerShardResults<()>>;
+}
+
+struct TypedRead<'a, T> {
+    request: &'a ScatterRequest<'a, T>,
+    results: ShardMap<ShardResult<T>>,
+}
+
+impl<T: Send> ScatterRead for TypedRead<'_, T> {
+    fn build_request(&self, shards: &[ShardId]) -> ShardRequest {
+        (self.request.build_request)(shards)
+    }
+
+    fn is_preferred(&self, shard: ShardId, node: NodeId) -> bool {
+        (self.request.is_preferred)(shard, node)
+    }
+
+    fn keep_results(
+        &mut self,
+        node: NodeId,
+        response: ShardResponse,
+        pending: &BTreeSet<ShardId>,
+    ) -> Option<PerShardResults<()>> {
+        let mut outcomes = Vec::new();
+        for (shard, result) in (self.request.extract_results)(response)? {
+            match result {
+                Ok(value) if pending.contains(&shard) => {
+                    self.results.get_or_insert(shard, ShardResult { node, value });
+                    outcomes.push((shard, Ok(())));
+                }
+                // A hedged call has already provided this shard's result.
+                Ok(_) => {}
+                Err(error) => outcomes.push((shard, Err(error))),
+            }
+        }
+        Some(outcomes)
+    }
+}
+
 /// The state of one scatter-gather read in progress.
-struct ScatterState<'a, 'q, T> {
+struct ScatterState<'a> {
     router: &'a ShardRouter,
     view: &'a MetadataView,
-    request: &'a ScatterRequest<'q, T>,
+    read: &'a mut dyn ScatterRead,
     deadline: Deadline,
     salt: u64,
     calls: Vec<ScatterCall>,
@@ -95,7 +148,6 @@ struct ScatterState<'a, 'q, T> {
     pending: BTreeSet<ShardId>,
     /// Errors returned by each shard's replicas, in order of arrival.
     errors: BTreeMap<ShardId, Vec<(NodeId, Error)>>,
-    results: BTreeMap<ShardId, ShardResult<T>>,
     /// The shards that have been split. Their other replicas are not tried.
     retired: Vec<ShardId>,
 }
@@ -103,50 +155,65 @@ struct ScatterState<'a, 'q, T> {
 impl ShardRouter {
     /// Sends `request` to enough nodes to cover its shards, and gathers the results. `salt` breaks ties between equally
     /// good replicas.
-    pub(crate) async fn scatter_gather<T>(
+    pub(crate) async fn scatter_gather<T: Send>(
         &self,
         view: &MetadataView,
         request: &ScatterRequest<'_, T>,
         salt: u64,
         deadline: Deadline,
     ) -> ScatterResults<T> {
-        let mut scatter = ScatterState {
-            router: self,
-            view,
-            request,
-            deadline,
-            salt,
-            calls: Vec::new(),
-            in_flight: Vec::new(),
-            running: FuturesUnordered::new(),
-            attempted: BTreeSet::new(),
-            pending: request.shards.iter().copied().collect(),
-            errors: BTreeMap::new(),
-            results: BTreeMap::new(),
-            retired: Vec::new(),
-        };
-        // The calls are queued first, so no timer is ever registered if the local node responds immediately.
-        scatter.send_calls(request.shards.clone());
-        scatter.schedule_event(deadline.remaining(), ScatterEvent::DeadlinePassed);
-        while !scatter.pending.is_empty()
-            && scatter.calls.iter().any(|call| call.is_in_flight)
-            && let Some(event) = scatter.running.next().await
-        {
-            if !scatter.handle_event(event) {
-                break;
+        let mut read = TypedRead { request, results: ShardMap::default() };
+        let missing = self.scatter(view, &request.shards, &mut read, salt, deadline).await;
+        ScatterResults { by_shard: read.results, missing }
+    }
+
+    /// Runs a read, and returns the error of each shard that has no result.
+    fn scatter<'a>(
+        &'a self,
+        view: &'a MetadataView,
+        shards: &'a [ShardId],
+        read: &'a mut dyn ScatterRead,
+        salt: u64,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, BTreeMap<ShardId, Error>> {
+        Box::pin(async move {
+            let mut scatter = ScatterState {
+                router: self,
+                view,
+                read,
+                deadline,
+                salt,
+                calls: Vec::new(),
+                in_flight: Vec::new(),
+                running: FuturesUnordered::new(),
+                attempted: BTreeSet::new(),
+                pending: shards.iter().copied().collect(),
+                errors: BTreeMap::new(),
+                retired: Vec::new(),
+            };
+            // The calls are queued first, so no timer is ever registered if the local node responds immediately.
+            scatter.send_calls(shards.to_vec());
+            scatter.schedule_event(deadline.remaining(), ScatterEvent::DeadlinePassed);
+            while !scatter.pending.is_empty()
+                && scatter.calls.iter().any(|call| call.is_in_flight)
+                && let Some(event) = scatter.running.next().await
+            {
+                if !scatter.handle_event(event) {
+                    break;
+                }
             }
-        }
-        let retired = std::mem::take(&mut scatter.retired);
-        let mut results = scatter.finish();
-        for shard in retired {
-            let error = self.view_after_split(shard, deadline).await.err();
-            results.missing.insert(shard, error.unwrap_or_else(|| Error::shard_retired(shard)));
-        }
-        results
+            let retired = std::mem::take(&mut scatter.retired);
+            let mut missing = scatter.finish();
+            for shard in retired {
+                let error = self.view_after_split(shard, deadline).await.err();
+                missing.insert(shard, error.unwrap_or_else(|| Error::shard_retired(shard)));
+            }
+            missing
+        })
     }
 }
 
-impl<T> ScatterState<'_, '_, T> {
+impl ScatterState<'_> {
     fn schedule_event(&self, wait: Duration, event: ScatterEvent) {
         self.running.push(tokio::time::sleep(wait).map(|()| event).boxed());
     }
@@ -157,7 +224,7 @@ impl<T> ScatterState<'_, '_, T> {
         let now = self.router.clock.monotonic();
         let rank = |node: NodeId| {
             let is_unhealthy = !self.view.is_alive(node) || self.router.peer_health.is_suspect(node, now);
-            (is_unhealthy && node != self.router.local_node_id, !(self.request.is_preferred)(shard, node))
+            (is_unhealthy && node != self.router.local_node_id, !self.read.is_preferred(shard, node))
         };
         let mut replicas = self.view.replica_nodes(shard);
         replicas.retain(|node| !self.attempted.contains(&(shard, *node)));
@@ -176,7 +243,7 @@ impl<T> ScatterState<'_, '_, T> {
             &self.router.peer_health.in_flight_counts(),
             self.salt,
         ) {
-            let request = (self.request.build_request)(&shards);
+            let request = self.read.build_request(&shards);
             let body = codec::encode(&request);
             let call = self.calls.len();
             self.attempted.extend(shards.iter().map(|shard| (*shard, node)));
@@ -244,7 +311,8 @@ impl<T> ScatterState<'_, '_, T> {
             let response: ShardResponse = block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || {
                 codec::decode("the call to the shards", &bytes)
             })?;
-            (self.request.extract_results)(response)
+            self.read
+                .keep_results(node, response, &self.pending)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))
         });
         match shard_results {
@@ -252,11 +320,9 @@ impl<T> ScatterState<'_, '_, T> {
                 self.router.peer_health.clear_suspicion(node);
                 for (shard, result) in shard_results {
                     match result {
-                        Ok(value) if self.pending.remove(&shard) => {
-                            self.results.insert(shard, ShardResult { node, value });
+                        Ok(()) => {
+                            self.pending.remove(&shard);
                         }
-                        // A hedged call has already provided this shard's result.
-                        Ok(_) => {}
                         Err(error) => self.record_error(shard, node, error),
                     }
                 }
@@ -292,13 +358,13 @@ impl<T> ScatterState<'_, '_, T> {
         self.errors.entry(shard).or_default().push((node, error));
     }
 
-    fn finish(mut self) -> ScatterResults<T> {
+    fn finish(mut self) -> BTreeMap<ShardId, Error> {
         let mut missing = BTreeMap::new();
         for shard in self.pending {
             let errors = self.errors.remove(&shard).unwrap_or_default();
             missing.insert(shard, combine_replica_errors(shard, errors));
         }
-        ScatterResults { by_shard: self.results, missing }
+        missing
     }
 }
 

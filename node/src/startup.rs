@@ -46,7 +46,8 @@ use crate::training::snapshot::TrainingSnapshots;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
-use docent_gateway::{ConsoleFiles, Gateway, GatewaySettings};
+use docent_gateway::data::recommendation_store::RecommendationStore;
+use docent_gateway::{Gateway, GatewaySettings, QueryServer};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
@@ -116,6 +117,7 @@ pub struct Node {
     supervisor: Supervisor,
     gateway: Gateway,
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    query_server: Arc<dyn QueryServer>,
     audit_writer: AuditWriter,
     replicas: Arc<LocalReplicas>,
     multi_raft: MultiRaft,
@@ -130,7 +132,7 @@ struct NodeDependencies {
     data_key: DataKey,
     /// The query port's certificate, unless it uses the cluster's own.
     certificate_files: Option<Arc<CertificateFiles>>,
-    console_files: ConsoleFiles,
+    query_server: Arc<dyn QueryServer>,
     supervisor: Supervisor,
     platform: Platform,
     background: BackgroundRuntime,
@@ -183,10 +185,10 @@ impl Node {
         platform: Platform,
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
-        console_files: ConsoleFiles,
+        query_server: Arc<dyn QueryServer>,
     ) -> BoxFuture<'static, Result<Node>> {
         // An unboxed future would be compiled again in each crate that awaits it.
-        Box::pin(Self::join_and_serve(settings, platform, supervisor, metrics, console_files))
+        Box::pin(Self::join_and_serve(settings, platform, supervisor, metrics, query_server))
     }
 
     async fn join_and_serve(
@@ -194,7 +196,7 @@ impl Node {
         platform: Platform,
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
-        console_files: ConsoleFiles,
+        query_server: Arc<dyn QueryServer>,
     ) -> Result<Node> {
         settings.validate()?;
         monitoring::register_counters();
@@ -256,7 +258,7 @@ impl Node {
             settings,
             data_key,
             certificate_files,
-            console_files,
+            query_server,
             supervisor,
             platform,
             background,
@@ -289,6 +291,7 @@ impl Node {
             writer,
             cluster_metadata: self.cluster_metadata.clone(),
             gateway: self.gateway.clone(),
+            query_server: self.query_server.clone(),
             supervisor: self.supervisor.clone(),
         };
         self.supervisor.spawn_cancellable("scheduled backups", OnExit::Fatal, task.run());
@@ -417,7 +420,12 @@ impl NodeDependencies {
         server.serve(internal_listener, &self.background, Some(readiness::probe_endpoints(gateway.clone())));
 
         // The query port.
-        let audit_writer = AuditWriter::open(&gateway, &self.settings.audit, &self.settings.data_dir, &self.platform)?;
+        let audit_writer = AuditWriter::open(
+            gateway.audit_log().clone(),
+            &self.settings.audit,
+            &self.settings.data_dir,
+            &self.platform,
+        )?;
         self.supervisor.spawn_cancellable("audit log", OnExit::Fatal, audit_writer.clone().run());
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
         let gauges = NodeGauges {
@@ -440,6 +448,7 @@ impl NodeDependencies {
         self.spawn_periodic_tasks(&shared, &gateway);
 
         Ok(Node {
+            query_server: self.query_server.clone(),
             id: node_id,
             query_addr,
             settings: self.settings,
@@ -821,19 +830,16 @@ impl NodeDependencies {
 
         let merge_recovery = crate::housekeeping::merge_recovery::run(shared.replicas.clone(), gateway.clone());
         supervisor.spawn_cancellable("merge recovery", OnExit::Fatal, merge_recovery);
-        supervisor.spawn_cancellable(
-            "recommendation writer",
-            OnExit::Fatal,
-            gateway.clone().run_recommendation_writer(),
-        );
-        supervisor.spawn_cancellable("experiment monitor", OnExit::Fatal, gateway.clone().monitor_experiments());
+        supervisor.spawn_cancellable("recommendation writer", OnExit::Fatal, {
+            let gateway = gateway.clone();
+            async move { RecommendationStore::new(&gateway).run_recommendation_writer().await }
+        });
         let enrollment_sweeper = EnrollmentSweeper {
             replicas: shared.replicas.clone(),
             cluster_metadata: shared.cluster_metadata.clone(),
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("enrollment sweeper", OnExit::Fatal, enrollment_sweeper.run());
-        supervisor.spawn_cancellable("freshness", OnExit::Fatal, gateway.clone().probe_freshness());
 
         if self.settings.verify_interval_s > 0 {
             let verify = crate::replicas::digest::verify_periodically(
@@ -878,8 +884,7 @@ impl NodeDependencies {
             Some(metrics) => metrics.render() + &gauges.render(),
             None => String::new(),
         });
-        gateway.set_console_files(self.console_files.clone());
-        docent_gateway::serve(gateway.clone(), render, port, tls, &self.supervisor);
+        self.query_server.start(gateway, render, port, tls, &self.supervisor);
         Ok(())
     }
 }

@@ -6,7 +6,8 @@
 
 use crate::choose_parser;
 use crate::request::decode_within;
-use docent_gateway::collector::{BodyKind, CollectorCaller, estimate_decoded_bytes, translate};
+use docent_handlers::collector::body::{BodyKind, estimate_decoded_bytes};
+use docent_handlers::collector::translate::{CollectorCaller, translate};
 use docent_types::schema::Schema;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::collector::CollectorMapping;

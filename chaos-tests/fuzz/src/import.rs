@@ -25,7 +25,7 @@ const COMPRESSED_MAGICS: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PAR1"
 
 pub(crate) fn run(input: &[u8]) {
     let Some((name, contents)) = choose_parser(input) else { return };
-    if let Ok(options) = docent_gateway::parse_json_body(name.as_bytes()) {
+    if let Ok(options) = docent_transport::parse_json_body(name.as_bytes()) {
         return upload(contents, options);
     }
     if COMPRESSED_MAGICS.iter().any(|magic| contents.starts_with(magic)) {

@@ -7,10 +7,10 @@ use crate::{choose_parser, peak_bytes};
 use docent_api::{
     cluster, events, experiments, items, recommendations, rules, schedules, schema, studies, uploads, users,
 };
-use docent_gateway::parse_json_body;
-use docent_gateway::transport::decoded_size;
+use docent_gateway::admission::decoded_size;
 use docent_proto::decoded_size::RequestLayout;
 use docent_proto::{from_bytes, v1};
+use docent_transport::parse_json_body;
 use docent_types::item::Item;
 use docent_types::query::RecommendRequest;
 use docent_types::rules::{BusinessRules, ScenarioChanges};

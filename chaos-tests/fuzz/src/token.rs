@@ -8,7 +8,7 @@
 use crate::choose_parser;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use docent_gateway::SessionToken;
+use docent_pipeline::session::SessionToken;
 use docent_rules::cursor::PageCursor;
 use docent_rules::page::PageBuilder;
 use docent_security::JoinToken;

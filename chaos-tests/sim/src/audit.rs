@@ -7,6 +7,8 @@ use crate::result_slot::ResultSlot;
 use docent_checker::history::Observation;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::ExportReadPoint;
+use docent_handlers::cluster::ClusterHandlers;
+use docent_handlers::exports::ExportHandlers;
 use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::time::Duration;
@@ -34,7 +36,10 @@ pub fn export_task(slot: ResultSlot<ExportResult>) -> HostTask {
 }
 
 async fn export_all_events(gateway: Gateway) -> ExportResult {
-    let pages = gateway.export_events(None, ExportReadPoint::OwnSnapshot).await.map_err(|error| error.to_string())?;
+    let pages = ExportHandlers::new(&gateway)
+        .export_events(None, ExportReadPoint::OwnSnapshot)
+        .await
+        .map_err(|error| error.to_string())?;
     let pages: Vec<Vec<Event>> = pages.try_collect().await.map_err(|error| error.to_string())?;
     Ok(pages.into_iter().flatten().collect())
 }
@@ -45,7 +50,10 @@ pub fn compare_replicas_task(slot: ResultSlot<DigestsResult>) -> HostTask {
 }
 
 async fn collect_digests(gateway: Gateway) -> DigestsResult {
-    let verdicts = gateway.verify_shards(Vec::new(), VERIFY_TIMEOUT_MS).await.map_err(|error| error.to_string())?;
+    let verdicts = ClusterHandlers::new(&gateway)
+        .verify_shards(Vec::new(), VERIFY_TIMEOUT_MS)
+        .await
+        .map_err(|error| error.to_string())?;
     let verdicts: Vec<_> = verdicts.collect().await;
     let mut digests = Vec::new();
     for (shard, verdict) in verdicts {

@@ -12,6 +12,7 @@ use docent_runtime::disk::MemDisk;
 use docent_runtime::platform::{Platform, StorageEngineKind};
 use docent_runtime::threads::BlockingExecutor;
 use docent_runtime::{Clock, Supervisor};
+use docent_transport::ApiServer;
 use docent_types::metadata::ClusterMetadata;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -226,7 +227,7 @@ pub async fn run_coordinator(
 pub async fn run_node(handle: MemberHandle, settings: docent_node::NodeSettings, platform: Platform) {
     let supervisor = Supervisor::new();
     let started = tokio::select! {
-        started = Node::start(settings, platform, supervisor.clone(), None, docent_gateway::ConsoleFiles::new()) => started,
+        started = Node::start(settings, platform, supervisor.clone(), None, Arc::new(ApiServer::default())) => started,
         reason = supervisor.wait_fatal() => return handle.record_exit(ProcessExit::Fatal(reason)),
     };
     let node = match started {

@@ -34,10 +34,13 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-rules", &["types", "placement"]),
     ("docent-algorithms", &["types", "placement", "proto", "shard", "index", "model", "serving", "train"]),
     ("docent-pipeline", &["types", "placement", "runtime", "proto", "rules"]),
+    ("docent-gateway", &["api", "placement", "proto", "rpc", "rules", "runtime", "security", "types"]),
     (
-        "docent-gateway",
-        &["types", "api", "placement", "runtime", "security", "proto", "rpc", "ingest", "rules", "pipeline"],
+        "docent-handlers",
+        &["api", "gateway", "ingest", "placement", "proto", "rpc", "rules", "runtime", "security", "types"],
     ),
+    ("docent-recommend", &["api", "gateway", "pipeline", "placement", "proto", "runtime", "security", "types"]),
+    ("docent-transport", &["api", "gateway", "handlers", "proto", "recommend", "runtime", "security", "types"]),
     (
         "docent-node",
         &[
@@ -81,7 +84,10 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("docent-kafka", &["api", "backup", "client", "commands", "ingest", "proto", "runtime", "types"]),
-    ("docent", &["backup", "commands", "console", "coordinator", "kafka", "node", "runtime", "security", "types"]),
+    (
+        "docent",
+        &["backup", "commands", "console", "coordinator", "kafka", "node", "runtime", "security", "types", "transport"],
+    ),
     ("docent-kafka-tests", &[]),
     ("docent-checker", &[]),
     ("docent-tidy", &[]),
@@ -103,11 +109,28 @@ const EDGES: &[(&str, &[&str])] = &[
             "node",
             "security",
             "checker",
+            "handlers",
+            "transport",
         ],
     ),
     ("docent-chaos", &["api", "client", "model", "proto", "runtime", "security", "checker", "types"]),
     ("docent-bench", &["model", "chaos"]),
-    ("docent-fuzz", &["types", "api", "proto", "ingest", "rules", "gateway", "security", "backup"]),
+    (
+        "docent-fuzz",
+        &[
+            "types",
+            "api",
+            "proto",
+            "ingest",
+            "rules",
+            "gateway",
+            "security",
+            "backup",
+            "pipeline",
+            "handlers",
+            "transport",
+        ],
+    ),
 ];
 
 /// Third-party crates, each with the only workspace crates that may depend on it directly.
@@ -129,8 +152,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("opentelemetry-otlp", &["docent"]),
     ("utoipa", &["docent-api"]),
     ("crc32c", &["docent-journal", "docent-store"]),
-    ("axum", &["docent-gateway"]),
-    ("tower-http", &["docent-gateway"]),
+    ("axum", &["docent-transport"]),
+    ("tower-http", &["docent-transport"]),
     ("clap", &["docent-commands", "docent-bench", "docent-chaos", "docent-sim"]),
     ("anyhow", &["docent", "docent-bench", "docent-chaos", "docent-sim"]),
     ("turmoil", &["docent-sim"]),
@@ -139,7 +162,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("p256", &["docent-security"]),
     ("rcgen", &["docent-security"]),
     ("prost", &["docent-types", "docent-proto"]),
-    ("tonic", &["docent-proto", "docent-rpc", "docent-client", "docent-gateway", "docent", "docent-chaos"]),
+    ("tonic", &["docent-proto", "docent-rpc", "docent-client", "docent-transport", "docent", "docent-chaos"]),
 ];
 
 /// Crates that must stay pure: they may not depend on any crate in the next list, even transitively.
@@ -363,6 +386,9 @@ fn training_serving_and_the_gateway_name_no_algorithm() {
         "node/rules/src/",
         "node/pipeline/src/",
         "node/gateway/src/",
+        "node/gateway/handlers/src/",
+        "node/gateway/recommend/src/",
+        "node/gateway/transport/src/",
         "node/src/",
         "coordinator/src/",
         "cluster/types/src/",

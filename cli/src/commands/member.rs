@@ -10,9 +10,11 @@ use docent_commands::signals::ShutdownSignals;
 use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_node::{Node, NodeSettings};
 use docent_runtime::{OnExit, Supervisor, telemetry};
+use docent_transport::ApiServer;
 use docent_types::sabotage::{self, Bug};
 use docent_types::{Error, ErrorKind};
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A coordinator's shutdown timeout; short, because it has little to flush.
@@ -57,7 +59,7 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
         build_info::member_platform(),
         supervisor.clone(),
         Some(metrics),
-        docent_console::files(),
+        Arc::new(ApiServer { console_files: docent_console::files() }),
     );
     let start = async {
         let node = start.await?;

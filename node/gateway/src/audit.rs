@@ -9,7 +9,7 @@ mod writer;
 
 pub use writer::{AuditSettings, AuditWriter};
 
-use crate::rate_limiter::RateLimiter;
+use crate::identity::rate_limiter::RateLimiter;
 use docent_api::operations::{AuditCategory, Operation};
 use docent_runtime::Clock;
 use docent_types::NodeId;
@@ -29,17 +29,17 @@ const REFUSALS_PER_SECOND: u32 = 100;
 const REFUSAL_BURST: u32 = 10_000;
 
 /// What the audit log records about one call.
-pub(crate) struct AuditRecord {
+pub struct AuditRecord {
     /// The caller's key, if it has proved that it holds one.
-    pub(crate) key: Option<Arc<ApiKey>>,
+    pub key: Option<Arc<ApiKey>>,
     /// `None` for an unknown path or method.
-    pub(crate) operation: Option<Operation>,
+    pub operation: Option<Operation>,
     /// `ok`, the name of an error's kind, or the reason for a refusal.
-    pub(crate) result: &'static str,
+    pub result: &'static str,
     /// The address from which the connection came.
-    pub(crate) peer: Option<SocketAddr>,
+    pub peer: Option<SocketAddr>,
     /// The key that the call created or revoked.
-    pub(crate) target_key: Option<ApiKeyId>,
+    pub target_key: Option<ApiKeyId>,
 }
 
 /// A line of the log that describes one call.
@@ -74,7 +74,7 @@ struct AuditQueue {
 }
 
 /// The queues between a node's requests and its [`AuditWriter`].
-pub(crate) struct AuditLog {
+pub struct AuditLog {
     node: NodeId,
     clock: Arc<dyn Clock>,
     /// Indexed by [`AuditCategory`].
@@ -88,7 +88,7 @@ impl AuditLog {
     }
 
     /// Queues a record, or counts it as dropped. It never waits for the disk.
-    pub(crate) fn record(&self, category: AuditCategory, record: AuditRecord) {
+    pub fn record(&self, category: AuditCategory, record: AuditRecord) {
         let mut queue = self.queues[category as usize].lock();
         let is_over_rate = category == AuditCategory::Refusals
             && queue.rate_limiter.try_acquire(self.clock.monotonic(), REFUSALS_PER_SECOND, REFUSAL_BURST).is_err();

@@ -1,6 +1,6 @@
 //! Creates the gateway's counters at zero, and counts the lists that it serves.
 
-use crate::transport::request_count::UNPARSED_METHOD;
+use crate::admission::request_count::UNPARSED_METHOD;
 use docent_api::collector::UnusedReason;
 use docent_api::operations::{AuditCategory, Operation};
 use docent_runtime::telemetry::{outcome_labels, register_counter};
@@ -62,7 +62,7 @@ pub fn register_counters() {
 }
 
 /// Counts a list that `operation` returns to a client, and its coverage.
-pub(crate) fn count_list(operation: Operation, response: &RecommendResponse) {
+pub fn count_list(operation: Operation, response: &RecommendResponse) {
     let content = if response.items.is_empty() {
         "empty"
     } else if response.backfilled == 0 {

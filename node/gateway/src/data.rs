@@ -1,39 +1,35 @@
-//! Reads and writes of events, users and items.
+//! Reads and writes that several groups of handlers, or the node itself, need.
+//!
+//! Most of them check no permission, so a handler calls them within [`Gateway::admit`](crate::Gateway::admit).
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`events`], [`warnings`] | ingestion of events, and warnings about those that carry no signal |
-//! | [`users`], [`items`] | profiles, consent and erasure; item metadata, take-down and deletion |
-//! | [`listing`] | pages of items and users |
-//! | [`conditional_write`] | writes that apply only to a given revision |
-//! | [`merge`] | merges of visitors into accounts, and writes under aliases |
-//! | [`imports`], [`export`], [`snapshot`] | bulk transfers, and consistent snapshots of all user shards |
-//! | [`recommendation_store`] | stored recommendations |
-//! | `uploads` | the import of a file that a client sends in chunks |
-//! | `quality` | warnings about a sample of the stored data |
-//! | `user_export` | everything that is stored about one person |
+//! | `events`, `warnings` | ingestion of events, and warnings about those that carry no signal |
+//! | `users`, `items` | the records of users and items |
+//! | `merge` | merges of visitors into accounts, and writes under aliases |
+//! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
+//! | `recommendation_store` | stored recommendations |
+//! | `model_search` | searches of a model version, without the stages of a request |
+//! | `purges`, `erasure_list` | receipts of erasures, and the list that a restore applies |
 //! | `retention` | confirms the time and the schema before expired events are deleted |
+//! | `verify` | comparison of a shard's replicas by digest |
 //! | `attribute_check` | checks replaced attributes against their declared types |
-//! | `known_items` | a cache of the items that need no stub |
 //! | `repeated_ids` | combines the entries of a batch that name the same user |
-//! | `freshness` | measures the time until a write affects recommendations |
+//! | `list_cursor` | the cursors of listings |
 
-pub(crate) mod attribute_check;
-pub mod conditional_write;
+pub mod attribute_check;
+pub mod erasure_list;
 pub mod events;
 pub mod export;
-pub(crate) mod freshness;
-pub mod imports;
 pub mod items;
-pub(crate) mod known_items;
-pub mod listing;
+pub mod list_cursor;
 pub mod merge;
-mod quality;
+pub mod model_search;
+pub mod purges;
 pub mod recommendation_store;
-pub(crate) mod repeated_ids;
-mod retention;
+pub mod repeated_ids;
+pub mod retention;
 pub mod snapshot;
-mod uploads;
-mod user_export;
 pub mod users;
+pub mod verify;
 pub mod warnings;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Generates 128-bit ids from a random seed and a counter.
 #[derive(Debug)]
-pub(crate) struct IdGenerator {
+pub struct IdGenerator {
     seed: u128,
     counter: AtomicU64,
 }
@@ -22,7 +22,7 @@ impl IdGenerator {
     }
 
     /// Returns a new id of 32 hexadecimal digits.
-    pub(crate) fn next_id(&self) -> String {
+    pub fn next_id(&self) -> String {
         let count = self.counter.fetch_add(1, Ordering::Relaxed);
         let high = (self.seed >> 64) as u64;
         let low = self.seed as u64;
@@ -31,7 +31,7 @@ impl IdGenerator {
     }
 
     /// Returns a new pseudo-random number, for idempotency keys and for breaking ties.
-    pub(crate) fn next_u64(&self) -> u64 {
+    pub fn next_u64(&self) -> u64 {
         scramble(self.seed as u64 ^ self.counter.fetch_add(1, Ordering::Relaxed))
     }
 }

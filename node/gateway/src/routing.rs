@@ -8,9 +8,9 @@
 //! | [`concurrent`], [`shard_map`] | concurrent calls, and values by shard |
 //! | [`splits`] | routes requests to the children of a shard that has been split |
 
-pub(crate) mod batch;
-pub(crate) mod concurrent;
-pub(crate) mod metadata_view;
-pub(crate) mod router;
-pub(crate) mod shard_map;
-pub(crate) mod splits;
+pub mod batch;
+pub mod concurrent;
+pub mod metadata_view;
+pub mod router;
+pub mod shard_map;
+pub mod splits;

@@ -1,9 +1,9 @@
 //! The gateway's settings: the `[gateway]` table of a node.
 
-use crate::transport::cors::validate_origin;
 use docent_api::NodeLimits;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::{Error, Result};
+use http::Uri;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -174,6 +174,30 @@ impl GatewaySettings {
         }
         self.cors_origins.iter().try_for_each(|origin| validate_origin("gateway.cors_origins", origin))
     }
+}
+
+/// Formats an origin as browsers send it: in lower case, without a path and without a default port.
+fn canonical_origin(origin: &str) -> Option<String> {
+    let uri: Uri = origin.parse().ok()?;
+    let scheme = uri.scheme_str()?;
+    let host = uri.host()?.to_ascii_lowercase();
+    Some(match (scheme, uri.port_u16()) {
+        (_, None) | ("http", Some(80)) | ("https", Some(443)) => format!("{scheme}://{host}"),
+        (_, Some(port)) => format!("{scheme}://{host}:{port}"),
+    })
+}
+
+/// Rejects a configured origin that no browser would send, and also `*` and `null`, which could be any page.
+/// Separators are rejected too, because an origin may become part of a content security policy.
+pub fn validate_origin(field: &str, origin: &str) -> Result<()> {
+    if canonical_origin(origin).as_deref() == Some(origin) && !origin.contains(['*', ';', ',']) {
+        return Ok(());
+    }
+    let message = format!(
+        "{field} has {origin:?}; write an origin as browsers send it, such as \"https://shop.example\": \
+         in lower case, without a path, a default port or a wildcard"
+    );
+    Err(Error::invalid(field, message))
 }
 
 #[cfg(test)]

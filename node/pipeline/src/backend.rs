@@ -1,7 +1,7 @@
 //! The pipeline's interface to the cluster. The gateway implements it, and keeps routing, retries, hedging and memory
 //! accounting to itself.
 
-use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::{Clock, Deadline};
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
@@ -9,7 +9,7 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::query::RecommendedItem;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::rules::Scenario;
-use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, ShardId, TenantId, UserId};
+use docent_types::{Error, ItemId, NodeId, Result, ShardId, TenantId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster as one request, or one batch of requests, sees it.
@@ -188,9 +188,4 @@ pub(crate) async fn read_one_shard<T: Send>(
         Some(reply) => Ok(reply.value),
         None => Err(results.missing.remove(&shard).unwrap_or_else(|| unexpected_shard_response(shard))),
     }
-}
-
-/// Returns the error for a response whose type does not match the request.
-pub fn unexpected_shard_response(shard: ShardId) -> Error {
-    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }

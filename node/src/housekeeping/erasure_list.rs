@@ -6,6 +6,7 @@
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
 use docent_gateway::Gateway;
+use docent_gateway::data::erasure_list::ErasureListExporter;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_runtime::disk::Disk;
 use docent_runtime::{BlockingExecutor, Deadline};
@@ -94,7 +95,7 @@ impl ErasureListTask {
         let disk = self.disk.clone();
         let dir = dir.clone();
         let mut writer = self.on_disk(move || ErasureListPublisher::create(disk, &dir)).await?;
-        let mut parts = self.gateway.export_erasure_list().await?;
+        let mut parts = ErasureListExporter::new(&self.gateway).export_erasure_list().await?;
         loop {
             match parts.try_next().await? {
                 Some(ErasureListPart::Page(page)) => {

@@ -9,6 +9,7 @@ use crate::replicas::backup::{ensure_not_restoring, restoring_error};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::long_reads::read_blocking_at_leader;
 use docent_gateway::Gateway;
+use docent_gateway::data::retention::RetentionCheck;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_shard::event_expiry::{ExpiryCursor, find_expired_events, read_expiry_progress};
 use docent_types::command::{UserCommand, UserOutcome};
@@ -94,7 +95,7 @@ impl EventExpiry {
             return Ok(ShardExpiryState::Idle);
         }
 
-        let started_ms = self.gateway.agreed_time_ms(replica.shard_id).await?;
+        let started_ms = RetentionCheck::new(&self.gateway).agreed_time_ms(replica.shard_id).await?;
         Ok(match ExpiryProgress::due(stored, ExpiryPass { started_ms, ..by_own_clock }) {
             Some(progress) => {
                 let cursor = ExpiryCursor::at_slot(progress.next_slot);
@@ -123,7 +124,7 @@ impl EventExpiry {
         .await?;
         if !found.events.is_empty() {
             // A node that is cut off from the coordinators must not go on with a period that has been corrected.
-            self.gateway.ensure_newest_schema(current.schema_revision).await?;
+            RetentionCheck::new(&self.gateway).ensure_newest_schema(current.schema_revision).await?;
         }
 
         match &found.next {

@@ -3,6 +3,7 @@
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, ReplicaState};
 use crate::replicas::user_snapshots::ReplicaSnapshots;
 use docent_gateway::Gateway;
+use docent_gateway::data::users::UserAccess;
 use docent_shard::merge;
 use docent_types::{Result, UserId};
 use futures::StreamExt;
@@ -48,7 +49,7 @@ fn pending_ids(replica: &LocalReplica) -> Result<Vec<UserId>> {
 }
 
 async fn recover(gateway: &Gateway, user_id: UserId) {
-    if let Err(error) = gateway.finish_pending_merge(&user_id).await {
+    if let Err(error) = UserAccess::new(gateway).finish_pending_merge(&user_id).await {
         tracing::debug!(%error, "a pending merge or erasure could not be finished and will be tried again");
     }
 }

@@ -15,6 +15,7 @@ use crate::membership::coordinators::RemoteCoordinators;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::membership_reconciler::replica_key;
 use docent_gateway::Gateway;
+use docent_gateway::data::purges::PurgeAccess;
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
@@ -176,7 +177,7 @@ impl Purger {
         }
 
         if !hosted.is_empty() {
-            self.gateway.prepare_purge(number).await?;
+            PurgeAccess::new(&self.gateway).prepare_purge(number).await?;
         }
         let mut to_truncate = Vec::new();
         for (replica, reported_through) in &hosted {
@@ -201,7 +202,7 @@ impl Purger {
         let started_at = Instant::now();
         loop {
             // Repeating the mark ends the wait with an error if the shard loses its leader or this replica its contact.
-            let index = self.gateway.mark_purge(replica.shard_id, number).await?;
+            let index = PurgeAccess::new(&self.gateway).mark_purge(replica.shard_id, number).await?;
             let catching_up = format!("catching up with the leader of shard {}", replica.shard_id);
             Deadline::after(CATCH_UP_TIMEOUT).run_with_timeout(&catching_up, replica.wait_until_applied(index)).await?;
             let metadata = self.cluster_metadata.borrow().clone();

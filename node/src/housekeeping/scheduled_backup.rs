@@ -4,7 +4,7 @@
 //! cluster through the public API on a connection within the process.
 
 use crate::internal_error;
-use docent_gateway::Gateway;
+use docent_gateway::{Gateway, QueryServer};
 use docent_runtime::{BlockingExecutor, Supervisor};
 use docent_storage::Location;
 use docent_types::metadata::ClusterMetadata;
@@ -42,6 +42,7 @@ pub(crate) struct ScheduledBackupTask {
     pub(crate) writer: BackupWriter,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) gateway: Gateway,
+    pub(crate) query_server: Arc<dyn QueryServer>,
     pub(crate) supervisor: Supervisor,
 }
 
@@ -90,7 +91,7 @@ impl ScheduledBackupTask {
 
     async fn write_backup(&self, number: u64, retention_s: u64) -> Result<()> {
         let (_cancel_on_drop, cancellation) = oneshot::channel();
-        let connection = self.gateway.connect_in_process(&self.supervisor);
+        let connection = self.query_server.connect_in_process(&self.gateway, &self.supervisor);
         let backup = ScheduledBackup { number, dir: self.backup_dir.clone(), retention_s, connection, cancellation };
         let writer = self.writer;
         BlockingExecutor::Os.run_blocking(move || writer(backup)).await.map_err(internal_error)?

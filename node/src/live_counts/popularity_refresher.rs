@@ -3,6 +3,7 @@
 
 use crate::replicas::local_replica::{ItemReplicaState, LocalReplica, LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
+use docent_gateway::data::items::ItemAccess;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline, Supervisor};
@@ -191,7 +192,8 @@ impl PopularityRefresher {
         loop {
             let missing = virtual_workers.iter().filter(|virtual_worker| !counts.contains_key(*virtual_worker));
             let known_digests = missing.map(|virtual_worker| (*virtual_worker, 0)).collect();
-            let chunks = self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await?;
+            let chunks =
+                ItemAccess::new(&self.gateway).fetch_popularity_counts(user_shard, known_digests, deadline).await?;
             if chunks.is_empty() {
                 return Ok(counts);
             }
@@ -206,11 +208,13 @@ impl PopularityRefresher {
             let known_digests: BTreeSet<(u16, u64)> =
                 item_replicas.iter().flat_map(|local| local.items.serving.received_count_digests(user_shard)).collect();
             let known_digests = known_digests.into_iter().collect();
-            let result = match self.gateway.fetch_popularity_counts(user_shard, known_digests, deadline).await {
-                Ok(chunks) if chunks.is_empty() => return Ok(()),
-                Ok(chunks) => merge_chunks(user_shard, &chunks, item_replicas),
-                Err(error) => Err(error),
-            };
+            let result =
+                match ItemAccess::new(&self.gateway).fetch_popularity_counts(user_shard, known_digests, deadline).await
+                {
+                    Ok(chunks) if chunks.is_empty() => return Ok(()),
+                    Ok(chunks) => merge_chunks(user_shard, &chunks, item_replicas),
+                    Err(error) => Err(error),
+                };
             if let Err(error) = result {
                 tracing::debug!(shard = %user_shard, %error, "could not fetch popularity counts; retrying");
                 return Err(error);

@@ -7,6 +7,7 @@ use crate::models::staging::required_versions;
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
 use docent_gateway::Gateway;
+use docent_gateway::data::items::ItemAccess;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::products::{ProductDirectories, ProductDirectory, ShardProductAssignments};
@@ -139,7 +140,9 @@ impl ProductRefresher {
         let mut first_bucket = 0;
         loop {
             let digests = copy.digests();
-            let buckets = self.gateway.fetch_product_buckets(shard, attribute, digests, first_bucket, deadline).await?;
+            let buckets = ItemAccess::new(&self.gateway)
+                .fetch_product_buckets(shard, attribute, digests, first_bucket, deadline)
+                .await?;
             let Some(last) = buckets.last() else { return Ok(()) };
             first_bucket = last.index + 1;
             block_in_place_if(true, || {

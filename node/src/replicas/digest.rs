@@ -3,6 +3,7 @@
 
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_gateway::Gateway;
+use docent_gateway::data::verify::ShardVerifier;
 use docent_proto::internal::shard::StateDigest;
 use docent_runtime::{BlockingExecutor, Clock, Deadline, Supervisor};
 use docent_types::{Error, ErrorKind, Result, ShardId};
@@ -107,7 +108,8 @@ pub async fn verify_periodically(
             if !replica.group.status().is_leader() {
                 schedule.due_at.remove(&replica.shard_id);
             } else if schedule.is_due(replica.shard_id, clock.monotonic(), interval)
-                && let Err(error) = gateway.verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
+                && let Err(error) =
+                    ShardVerifier::new(&gateway).verify_shard(replica.shard_id, Deadline::after(VERIFY_TIMEOUT)).await
             {
                 tracing::debug!(shard = %replica.shard_id, %error, "could not compare the shard's replicas");
             }

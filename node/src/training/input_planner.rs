@@ -2,6 +2,7 @@
 //! nodes that hold it.
 
 use bytes::Bytes;
+use docent_gateway::data::snapshot::SnapshotAccess;
 use docent_placement::initial::{SLOTS_PER_VIRTUAL_WORKER, VIRTUAL_WORKERS};
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -67,7 +68,7 @@ impl InputPlanner<'_> {
             Some(holders) => (SnapshotHolders::new(), holders),
             None => {
                 // A visitor who is merged while the snapshot is taken would count twice or not at all.
-                let leaders = self.gateway.between_merges(|| self.create_snapshot()).await?;
+                let leaders = SnapshotAccess::new(self.gateway).between_merges(|| self.create_snapshot()).await?;
                 let holders = self.pin_on_replicas(&leaders).await;
                 (leaders, holders)
             }

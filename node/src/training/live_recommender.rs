@@ -3,6 +3,7 @@
 use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::user_query::UserQueryService;
 use docent_gateway::Gateway;
+use docent_gateway::data::model_search::ModelSearcher;
 use docent_runtime::Deadline;
 use docent_serving::models::LoadedModels;
 use docent_serving::products::{ProductDirectories, ProductDirectory};
@@ -86,7 +87,8 @@ impl ServingRecommender {
             history.excluded.iter().map(|id| ids.to_serving_id(id)).collect::<Result<_>>()?;
         let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let hits = self.gateway.search_model_version(version, &query, &excluded, limit, deadline).await?;
+        let hits =
+            ModelSearcher::new(&self.gateway).search_model_version(version, &query, &excluded, limit, deadline).await?;
         Ok(hits.iter().map(|hit| ids.to_training_id(&hit.item_id)).collect())
     }
 

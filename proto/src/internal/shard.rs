@@ -25,7 +25,9 @@ use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
 use docent_types::user::{Consent, User};
 use docent_types::user_export::StoredUserPage;
-use docent_types::{Error, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, TenantId, UserId};
+use docent_types::{
+    Error, ErrorKind, EventId, ItemId, LogPosition, NodeId, ReplicaId, ShardId, SlotRange, TenantId, UserId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -695,6 +697,11 @@ pub struct FoldInResponse {
     pub ignored_context_keys: Vec<String>,
     /// The reasons for each item, in the same form as [`ShardResponse::Contributions`].
     pub reasons: Vec<Vec<(ItemId, f32)>>,
+}
+
+/// Returns the error for a response whose type does not match the request.
+pub fn unexpected_shard_response(shard: ShardId) -> Error {
+    Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use crate::member::HostTask;
 use crate::result_slot::ResultSlot;
 use docent_checker::history::{RecordedConsent, RecordedUserState, SnapshotEvent, UserSnapshotSource};
 use docent_gateway::Gateway;
-use docent_gateway::admin::backup::ShardStatePage;
 use docent_gateway::data::export::ExportReadPoint;
 use docent_gateway::data::snapshot::UserSnapshot;
+use docent_handlers::backups::{BackupHandlers, ShardStatePage};
+use docent_handlers::exports::ExportHandlers;
 use docent_placement::SlotHasher;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
@@ -66,20 +67,26 @@ pub(super) fn snapshot_task(
 }
 
 async fn take_snapshot(gateway: &Gateway, source: UserSnapshotSource) -> SnapshotResult {
-    let snapshot = gateway.create_snapshot().await?;
+    let snapshot = ExportHandlers::new(gateway).create_snapshot().await?;
     let contents = match source {
         UserSnapshotSource::Backup => backup(gateway, &snapshot).await,
         UserSnapshotSource::Export => export(gateway, &snapshot).await,
     };
-    gateway.release_snapshot(snapshot.id).await?;
+    ExportHandlers::new(gateway).release_snapshot(snapshot.id).await?;
     contents
 }
 
 async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
-    let users: Vec<User> =
-        gateway.export_users(ExportReadPoint::Snapshot(snapshot.clone())).await?.try_concat().await?;
-    let events: Vec<Event> =
-        gateway.export_events(None, ExportReadPoint::Snapshot(snapshot.clone())).await?.try_concat().await?;
+    let users: Vec<User> = ExportHandlers::new(gateway)
+        .export_users(ExportReadPoint::Snapshot(snapshot.clone()))
+        .await?
+        .try_concat()
+        .await?;
+    let events: Vec<Event> = ExportHandlers::new(gateway)
+        .export_events(None, ExportReadPoint::Snapshot(snapshot.clone()))
+        .await?
+        .try_concat()
+        .await?;
     let mut contents = SnapshotContents::default();
     for user in users {
         contents.add_user(user);
@@ -91,7 +98,7 @@ async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
 }
 
 async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
-    let metadata = gateway.describe_placement().await?;
+    let metadata = BackupHandlers::new(gateway).describe_placement().await?;
     let cluster =
         metadata.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no cluster yet"))?;
     let state_machine = UserShard::new(SlotHasher::new(&cluster.placement_key));
@@ -100,8 +107,11 @@ async fn backup(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     let backup_key = BackupKey::new(gateway.data_key());
     for placement in metadata.collection.shards.values().filter(|shard| shard.id.keyspace == Keyspace::Users) {
         let shard = placement.id;
-        let pages: Vec<ShardStatePage> =
-            gateway.backup_shard(BACKUP_ID, shard, Some(snapshot.clone())).await?.try_collect().await?;
+        let pages: Vec<ShardStatePage> = BackupHandlers::new(gateway)
+            .backup_shard(BACKUP_ID, shard, Some(snapshot.clone()))
+            .await?
+            .try_collect()
+            .await?;
         if !matches!(pages.last(), Some(ShardStatePage::End(_))) {
             return Err(SnapshotError::Failed(format!("the backup of {shard} ended early")));
         }

@@ -37,7 +37,45 @@ const NODE_FOLDERS: &FolderTable = &[
     ),
 ];
 
-const CRATES: &[(&str, &FolderTable)] = &[("node/src", NODE_FOLDERS)];
+const GATEWAY_FOLDERS: &FolderTable = &[
+    ("settings", &[]),
+    ("id_generator", &[]),
+    ("routing", &["settings", "id_generator"]),
+    ("identity", &[]),
+    ("audit", &["identity"]),
+    ("admission", &[]),
+    ("counters", &["admission"]),
+    ("state", &[]),
+    ("gateway", &["settings", "id_generator", "routing", "identity", "audit", "admission", "state"]),
+    ("data", &["id_generator", "routing", "identity", "state", "gateway"]),
+    ("query_server", &["settings", "gateway"]),
+];
+
+/// The first three rows are shared code. The others are groups of handlers, of which none may use another.
+const HANDLER_FOLDERS: &FolderTable = &[
+    ("event_mappings", &[]),
+    ("listing", &[]),
+    ("schema_writer", &[]),
+    ("backups", &[]),
+    ("cluster", &[]),
+    ("collector", &["event_mappings"]),
+    ("experiments", &[]),
+    ("exports", &[]),
+    ("imports", &["schema_writer"]),
+    ("items", &["listing"]),
+    ("keys", &[]),
+    ("quality", &["event_mappings", "listing"]),
+    ("scenarios", &[]),
+    ("schema", &["schema_writer"]),
+    ("training", &[]),
+    ("users", &["listing"]),
+];
+
+const CRATES: &[(&str, &FolderTable)] = &[
+    ("node/src", NODE_FOLDERS),
+    ("node/gateway/src", GATEWAY_FOLDERS),
+    ("node/gateway/handlers/src", HANDLER_FOLDERS),
+];
 
 /// The text of each file of a crate, by its path below `src`.
 type SourceFiles = BTreeMap<String, String>;

@@ -1,12 +1,15 @@
 //! Streams the encrypted state of an entire shard for a backup, and restores it into an empty shard of another cluster.
 
-use crate::data::snapshot::UserSnapshot;
-use crate::gateway::Gateway;
-use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+mod erasure_list;
+pub mod serving_state;
+
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::snapshot::{SnapshotAccess, UserSnapshot};
+use docent_gateway::routing::router::RetryPolicy;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::{
-    BackupTrailer, ExportKind, ExportPage, RestoreStatus, ShardRequest, ShardResponse,
+    BackupTrailer, ExportKind, ExportPage, RestoreStatus, ShardRequest, ShardResponse, unexpected_shard_response,
 };
 use docent_runtime::{Deadline, entropy};
 use docent_security::backup_key::{BackupKey, MAX_PAGE_BYTES, PageContext};
@@ -17,6 +20,7 @@ use docent_types::command::{
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{ClusterId, Error, ErrorKind, Keyspace, Result, ShardId, SlotRange, codec};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,18 +48,25 @@ pub enum ShardRestoreStep {
     End(RestoreEnd),
 }
 
-/// Returns a hexadecimal hash that shows whether two clusters have the same placement key, without revealing the key.
-pub fn placement_key_fingerprint(placement_key: &[u8; 16]) -> String {
-    blake3::Hash::from(blake3::derive_key("docent 2026-11 proof of a placement key", placement_key)).to_string()
+/// The steps of a backup and of a restore.
+#[derive(Clone, Copy)]
+pub struct BackupHandlers<'a> {
+    gateway: &'a Gateway,
 }
 
-impl Gateway {
+impl<'a> BackupHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns the cluster metadata, from which a backup records the cluster's configuration and shards.
     ///
     /// # Errors
     /// `Unavailable` while the cluster has no shards.
-    pub async fn describe_placement(&self) -> Result<Arc<ClusterMetadata>> {
-        self.admit(Operation::DescribePlacement, async { Ok(self.metadata_view()?.cluster_metadata) }).await
+    pub fn describe_placement(self) -> BoxFuture<'a, Result<Arc<ClusterMetadata>>> {
+        self.gateway
+            .admit(Operation::DescribePlacement, async move { Ok(self.gateway.metadata_view()?.cluster_metadata) })
     }
 
     /// Streams the complete state of a shard: a user shard as of `snapshot`, or an item shard as it is now. The pages
@@ -64,56 +75,65 @@ impl Gateway {
     /// # Errors
     /// `Invalid` for a user shard without a snapshot; `NotFound` if the snapshot has expired; `Overloaded` if too many
     /// exports are running; `Unavailable` if the shard has no leader or is being restored. An error ends the stream.
-    pub async fn backup_shard(
-        &self,
+    pub fn backup_shard(
+        self,
         backup_id: u64,
         shard: ShardId,
         snapshot: Option<UserSnapshot>,
-    ) -> Result<BoxStream<'static, Result<ShardStatePage>>> {
-        let deadline = Deadline::after(Duration::from_millis(self.settings().export_deadline_ms));
-        let open = async {
-            let slots = self.shard_slots(shard)?;
-            if shard.keyspace == Keyspace::Users && snapshot.is_none() {
-                return Err(Error::invalid(
-                    "snapshot",
-                    "a user shard is backed up from a snapshot; call CreateSnapshot first",
-                ));
-            }
-            let open_deadline = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-            let chunks = self.open_export(shard, ExportKind::State, snapshot.as_ref(), open_deadline).await?;
-            Ok((chunks, slots))
-        };
-        let ((chunks, slots), permit) = self.admit_export(Operation::BackupShard, open).await?;
-        // The transport does not time out a stream that stalls, so each page gets its own timeout.
-        let page_timeout = Duration::from_millis(self.settings().write_deadline_ms);
-        let pages = futures::stream::try_unfold(chunks, move |mut chunks| async move {
-            let next = async { chunks.next().await.transpose() };
-            let bytes = deadline.at_most(page_timeout).run_with_timeout("the next page of a backup", next).await?;
-            Ok::<_, Error>(bytes.map(|bytes| (bytes, chunks)))
-        });
-        let key = self.backup_key();
-        let pages = pages.enumerate().map(move |(page, bytes)| {
-            let _permit = &permit;
-            let context = PageContext::Shard { backup_id, keyspace: shard.keyspace, slots, page: page as u64 };
-            seal_state_page(&key, shard, context, &bytes?)
-        });
-        Ok(pages.boxed())
+    ) -> BoxFuture<'a, Result<BoxStream<'static, Result<ShardStatePage>>>> {
+        Box::pin(async move {
+            let deadline = Deadline::after(Duration::from_millis(self.gateway.settings().export_deadline_ms));
+            let open = async {
+                let slots = self.shard_slots(shard)?;
+                if shard.keyspace == Keyspace::Users && snapshot.is_none() {
+                    return Err(Error::invalid(
+                        "snapshot",
+                        "a user shard is backed up from a snapshot; call CreateSnapshot first",
+                    ));
+                }
+                let open_deadline = deadline.at_most(Duration::from_millis(self.gateway.settings().write_deadline_ms));
+                let chunks = SnapshotAccess::new(self.gateway)
+                    .open_export(shard, ExportKind::State, snapshot.as_ref(), open_deadline)
+                    .await?;
+                Ok((chunks, slots))
+            };
+            let ((chunks, slots), permit) = self.gateway.admit_export(Operation::BackupShard, open).await?;
+            // The transport does not time out a stream that stalls, so each page gets its own timeout.
+            let page_timeout = Duration::from_millis(self.gateway.settings().write_deadline_ms);
+            let pages = futures::stream::try_unfold(chunks, move |mut chunks| async move {
+                let next = async { chunks.next().await.transpose() };
+                let bytes = deadline.at_most(page_timeout).run_with_timeout("the next page of a backup", next).await?;
+                Ok::<_, Error>(bytes.map(|bytes| (bytes, chunks)))
+            });
+            let key = self.gateway.backup_key();
+            let pages = pages.enumerate().map(move |(page, bytes)| {
+                let _permit = &permit;
+                let context = PageContext::Shard { backup_id, keyspace: shard.keyspace, slots, page: page as u64 };
+                seal_state_page(&key, shard, context, &bytes?)
+            });
+            Ok(pages.boxed())
+        })
     }
 
     /// Asks a shard's leader for its restore status.
     ///
     /// # Errors
     /// `Invalid` for an unknown shard; `Unavailable` if the shard has no leader.
-    pub async fn restore_status(&self, shard: ShardId) -> Result<RestoreStatus> {
-        let work = async {
+    pub fn restore_status(self, shard: ShardId) -> BoxFuture<'a, Result<RestoreStatus>> {
+        let work = async move {
             self.shard_slots(shard)?;
             let request = ShardRequest::GetRestoreStatus { shard };
-            match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, self.write_deadline()).await? {
+            match self
+                .gateway
+                .router()
+                .call_leader(shard, &request, RetryPolicy::Read, self.gateway.write_deadline())
+                .await?
+            {
                 ShardResponse::RestoreStatus(status) => Ok(status),
                 _ => Err(unexpected_shard_response(shard)),
             }
         };
-        self.admit(Operation::GetRestoreStatus, work).await
+        self.gateway.admit(Operation::GetRestoreStatus, work)
     }
 
     /// Applies one step of a shard's restore. Steps are idempotent, so they can be retried.
@@ -121,8 +141,8 @@ impl Gateway {
     /// # Errors
     /// `Conflict` if the shard is not empty, is being restored from another backup, or expects another chunk. `Corrupt`
     /// if a page is not authentic or not in its place, or if the restored state does not match the backup's digest.
-    pub async fn restore_shard(&self, shard: ShardId, step: ShardRestoreStep) -> Result<RestoreStatus> {
-        let work = async {
+    pub fn restore_shard(self, shard: ShardId, step: ShardRestoreStep) -> BoxFuture<'a, Result<RestoreStatus>> {
+        let work = async move {
             let slots = self.shard_slots(shard)?;
             match step {
                 ShardRestoreStep::Begin { restore, source } => {
@@ -139,22 +159,28 @@ impl Gateway {
                     }
                     let backup_id = restored_backup_id(restore);
                     let context = PageContext::Shard { backup_id, keyspace: shard.keyspace, slots, page };
-                    let records = codec::decode("a page of a backup", &self.backup_key().open(context, &sealed)?)?;
+                    let records =
+                        codec::decode("a page of a backup", &self.gateway.backup_key().open(context, &sealed)?)?;
                     self.send_restore_step(shard, restore, chunk_request(shard, restore, page + 1, records)).await
                 }
                 ShardRestoreStep::End(end) => self.send_restore_step(shard, end.backup, end_request(shard, end)).await,
             }
         };
-        self.admit(Operation::RestoreShard, work).await
+        self.gateway.admit(Operation::RestoreShard, work)
     }
 
     async fn send_restore_step(
-        &self,
+        self,
         shard: ShardId,
         restore: RestoreId,
         request: ShardRequest,
     ) -> Result<RestoreStatus> {
-        match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, self.write_deadline()).await? {
+        match self
+            .gateway
+            .router()
+            .call_leader(shard, &request, RetryPolicy::Deduplicated, self.gateway.write_deadline())
+            .await?
+        {
             ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. }
             | ShardResponse::WroteItems { outcome: ItemOutcome::Restore(outcome), .. } => {
                 to_restore_status(shard, restore, outcome)
@@ -164,47 +190,53 @@ impl Gateway {
     }
 
     /// Records that this cluster descends from `source`, so that its erasure lists apply to that cluster's backups.
-    async fn record_lineage(&self, source: &ClusterLineage) -> Result<()> {
-        let metadata = self.routing_metadata();
+    async fn record_lineage(self, source: &ClusterLineage) -> Result<()> {
+        let metadata = self.gateway.routing_metadata();
         let current = metadata.cluster.as_ref().map(|cluster| metadata.backups.lineage(cluster.id));
         if current.is_some_and(|current| current == source.with_descendant(current.latest())) {
             return Ok(());
         }
         let id = entropy::u128().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
         let report = BackupReport::restoring(source.with_descendant(ClusterId(id)));
-        self.change_cluster_metadata(CoordinatorRequest::ReportBackups(report)).await
+        self.gateway.change_cluster_metadata(CoordinatorRequest::ReportBackups(report)).await
     }
 
     /// Encrypts a page of a backup's settings, and binds it to the manifest with this hash.
     ///
     /// # Errors
     /// `Invalid` if the page has more than 1 MiB.
-    pub async fn seal_backup_settings(&self, manifest_hash: [u8; 32], page: u64, plain: &[u8]) -> Result<Vec<u8>> {
-        let work = async {
+    pub fn seal_backup_settings(
+        self,
+        manifest_hash: [u8; 32],
+        page: u64,
+        plain: &'a [u8],
+    ) -> BoxFuture<'a, Result<Vec<u8>>> {
+        let work = async move {
             if plain.len() > MAX_SETTINGS_PAGE_BYTES {
                 return Err(Error::invalid("content", format!("a page has at most {MAX_SETTINGS_PAGE_BYTES} bytes")));
             }
-            self.backup_key().seal(PageContext::Settings { manifest_hash, page }, plain)
+            self.gateway.backup_key().seal(PageContext::Settings { manifest_hash, page }, plain)
         };
-        self.admit(Operation::SealBackupSettings, work).await
+        self.gateway.admit(Operation::SealBackupSettings, work)
     }
 
     /// Decrypts a page of a backup's settings. No page with personal data can be opened this way.
     ///
     /// # Errors
     /// `Corrupt` if the page or the manifest was altered, or if the backup has another data key.
-    pub async fn open_backup_settings(&self, manifest_hash: [u8; 32], page: u64, sealed: &[u8]) -> Result<Vec<u8>> {
-        let work = async { self.backup_key().open(PageContext::Settings { manifest_hash, page }, sealed) };
-        self.admit(Operation::OpenBackupSettings, work).await
-    }
-
-    pub(crate) fn backup_key(&self) -> BackupKey {
-        BackupKey::new(self.data_key())
+    pub fn open_backup_settings(
+        self,
+        manifest_hash: [u8; 32],
+        page: u64,
+        sealed: &'a [u8],
+    ) -> BoxFuture<'a, Result<Vec<u8>>> {
+        let work = async move { self.gateway.backup_key().open(PageContext::Settings { manifest_hash, page }, sealed) };
+        self.gateway.admit(Operation::OpenBackupSettings, work)
     }
 
     /// Returns the slots of a shard, or an error if it does not exist.
-    fn shard_slots(&self, shard: ShardId) -> Result<SlotRange> {
-        let view = self.metadata_view()?;
+    fn shard_slots(self, shard: ShardId) -> Result<SlotRange> {
+        let view = self.gateway.metadata_view()?;
         if view.is_retired(shard) {
             return Err(Error::shard_retired(shard));
         }
@@ -240,7 +272,7 @@ fn end_request(shard: ShardId, end: RestoreEnd) -> ShardRequest {
     }
 }
 
-pub(super) fn to_restore_status(shard: ShardId, backup: RestoreId, outcome: RestoreOutcome) -> Result<RestoreStatus> {
+pub(crate) fn to_restore_status(shard: ShardId, backup: RestoreId, outcome: RestoreOutcome) -> Result<RestoreStatus> {
     let reject = |kind, message: String| Err(Error::new(kind, format!("shard {shard} {message}")));
     match outcome {
         RestoreOutcome::NextChunk(next) => Ok(RestoreStatus::Restoring(backup, next)),

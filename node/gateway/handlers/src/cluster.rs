@@ -1,19 +1,21 @@
-//! The status and readiness of the cluster, changes of the placement, and the activation of model versions.
+//! The status of the cluster, changes of the placement, and the activation of model versions.
 
-use crate::gateway::Gateway;
-use crate::routing::concurrent::join_all;
-use crate::routing::router::RetryPolicy;
+mod join_tokens;
+mod json;
+mod overview;
+pub mod recovery;
+mod verify;
+
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
-use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
-use docent_security::pseudonym::IdKind;
-use docent_types::command::ItemCommand;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
 use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel};
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::split::SplitStatus;
-use docent_types::{Error, ErrorKind, Keyspace, NodeId, Result, ShardId, UserId};
+use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +51,7 @@ pub struct ModelListing {
 }
 
 impl ModelListing {
-    pub(super) fn new(metadata: &ClusterMetadata, model: &RegisteredModel) -> ModelListing {
+    pub(crate) fn new(metadata: &ClusterMetadata, model: &RegisteredModel) -> ModelListing {
         ModelListing {
             held_back_reason: metadata.held_back_reason(model),
             live_comparison: metadata.describe_comparison(model),
@@ -58,30 +60,37 @@ impl ModelListing {
     }
 }
 
-/// Timeout for discovering unknown leaders.
-const LEADER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Timeout for fetching the list of problems from the coordinators.
 const PROBLEMS_FETCH_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// Maximum wait for a change to reach this node's copy of the cluster metadata, so that the next read reflects it.
-pub(crate) const METADATA_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-impl Gateway {
+/// The operations on the cluster's members, shards and model versions.
+#[derive(Clone, Copy)]
+pub struct ClusterHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> ClusterHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns the cluster as this node sees it.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn cluster_status(&self) -> Result<ClusterStatus> {
-        self.admit(Operation::GetCluster, async { Ok(self.read_cluster_status().await) }).await
+    pub fn cluster_status(self) -> BoxFuture<'a, Result<ClusterStatus>> {
+        self.gateway.admit(Operation::GetCluster, async move { Ok(self.read_cluster_status().await) })
     }
 
     /// Returns the cluster as this node sees it, for an operation that has been admitted.
-    pub(super) async fn read_cluster_status(&self) -> ClusterStatus {
-        let (not_ready_reason, health) = tokio::join!(self.not_ready_reason(), self.fetch_health_report());
+    async fn read_cluster_status(self) -> ClusterStatus {
+        let (not_ready_reason, health) = tokio::join!(self.gateway.not_ready_reason(), self.fetch_health_report());
         let HealthReport { problems, seconds_since_last_seen, split_progress } = health;
         let is_ready =
             not_ready_reason.is_none() && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
-        let cluster_metadata = self.inner.router.cluster_metadata.borrow().clone();
-        let mut leaders = self.inner.router.leaders.all();
+        let cluster_metadata = self.gateway.newest_metadata();
+        let mut leaders = self.gateway.router().leaders.all();
         leaders.retain(|shard, _| cluster_metadata.collection.shards.contains_key(shard));
         let splits = cluster_metadata
             .collection
@@ -93,7 +102,7 @@ impl Gateway {
             splits,
             is_ready,
             cluster_metadata,
-            node_id: self.inner.router.local_node_id,
+            node_id: self.gateway.router().local_node_id,
             leaders,
             problems,
             seconds_since_last_seen,
@@ -104,24 +113,24 @@ impl Gateway {
     ///
     /// # Errors
     /// `Conflict` if a member is down or runs an older binary; `Unavailable` if the coordinators have no leader.
-    pub async fn finalize_upgrade(&self) -> Result<u8> {
-        let work = async {
+    pub fn finalize_upgrade(self) -> BoxFuture<'a, Result<u8>> {
+        let work = async move {
             let request = CoordinatorRequest::FinalizeUpgrade;
-            let response = self.inner.coordinators.call(request, self.write_deadline()).await?;
+            let response = self.gateway.coordinators().call(request, self.gateway.write_deadline()).await?;
             let CoordinatorResponse::ClusterFormat(format) = response else {
                 return Err(unexpected_coordinator_response());
             };
-            self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.format() >= format).await;
+            self.gateway.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.format() >= format).await;
             Ok(format)
         };
-        self.admit(Operation::FinalizeUpgrade, work).await
+        self.gateway.admit(Operation::FinalizeUpgrade, work)
     }
 
     /// Fetches the current problems from the coordinators.
-    async fn fetch_health_report(&self) -> HealthReport {
+    async fn fetch_health_report(self) -> HealthReport {
         match self
-            .inner
-            .coordinators
+            .gateway
+            .coordinators()
             .call(CoordinatorRequest::ListProblems, Deadline::after(PROBLEMS_FETCH_TIMEOUT))
             .await
         {
@@ -135,68 +144,23 @@ impl Gateway {
                     member: None,
                     message: message.to_owned(),
                 };
-                let problems = std::iter::once(problem).chain(self.inner.coordinators.certificate_problem()).collect();
+                let problems =
+                    std::iter::once(problem).chain(self.gateway.coordinators().certificate_problem()).collect();
                 HealthReport { problems, ..HealthReport::default() }
             }
         }
-    }
-
-    /// Returns why this node should get no requests, or `None` if it is ready. A ready node is not draining, its
-    /// replicas take part in their groups, and it knows a leader for every shard.
-    pub async fn not_ready_reason(&self) -> Option<String> {
-        if self.is_draining() {
-            return Some("draining".to_owned());
-        }
-        if let Some(reason) = self.local_not_ready_reason() {
-            return Some(format!("not ready: {reason}"));
-        }
-        if !self.discover_all_leaders().await {
-            return Some("not ready: some shard has no leader yet".to_owned());
-        }
-        None
-    }
-
-    /// Searches for all unknown leaders, and returns whether every shard has one.
-    async fn discover_all_leaders(&self) -> bool {
-        let Ok(view) = self.metadata_view() else { return false };
-        let mut leaders = self.inner.router.leaders.all();
-        // A cached leader on a node that is down is stale, even if no call has failed yet.
-        leaders.retain(|_, leader| view.is_alive(*leader));
-        let leaderless_shards =
-            view.cluster_metadata.collection.shards.keys().filter(|shard| !leaders.contains_key(shard));
-        let results = join_all(leaderless_shards.map(|shard| self.find_leader(*shard))).await;
-        results.iter().all(|result| result.as_ref().err().is_none_or(Error::is_shard_retired))
-    }
-
-    /// Fills the leader cache by sending a request that only a leader serves. Item shards have no such read, so they
-    /// get an empty write.
-    async fn find_leader(&self, shard: ShardId) -> Result<()> {
-        let tenant = self.tenant();
-        let request = match shard.keyspace {
-            Keyspace::Users => {
-                let user_id =
-                    UserId::new(self.inner.pseudonym_key.cipher().pseudonymize(IdKind::User, "docent-probe")?)?;
-                ShardRequest::GetUser { shard, tenant, user_id }
-            }
-            Keyspace::Items => {
-                ShardRequest::WriteItems { shard, command: ItemCommand::CreateStubs { tenant, item_ids: Vec::new() } }
-            }
-        };
-        let deadline = Deadline::after(LEADER_PROBE_TIMEOUT);
-        self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
-        Ok(())
     }
 
     /// Lists all models in order of version.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn list_models(&self) -> Result<Vec<ModelListing>> {
-        let work = async {
-            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+    pub fn list_models(self) -> BoxFuture<'a, Result<Vec<ModelListing>>> {
+        let work = async move {
+            let metadata = self.gateway.newest_metadata();
             Ok(metadata.collection.models.values().map(|model| ModelListing::new(&metadata, model)).collect())
         };
-        self.admit(Operation::ListModels, work).await
+        self.gateway.admit(Operation::ListModels, work)
     }
 
     /// Makes a staged or retired version live.
@@ -204,9 +168,9 @@ impl Gateway {
     /// # Errors
     /// `Conflict` if the version is not staged, or is worse than the live one and `is_forced` is false. `NotFound` for
     /// an unknown version; `Unavailable` if the coordinators have no leader.
-    pub async fn activate_model(&self, version: u64, is_forced: bool) -> Result<ModelActivation> {
-        let work = async {
-            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+    pub fn activate_model(self, version: u64, is_forced: bool) -> BoxFuture<'a, Result<ModelActivation>> {
+        let work = async move {
+            let metadata = self.gateway.newest_metadata();
             if !is_forced
                 && let Some(model) = metadata.collection.models.get(&version)
                 && let Some(reason) = metadata.worse_than_live_reason(model)
@@ -216,24 +180,25 @@ impl Gateway {
             }
             self.change_live_version(CoordinatorRequest::Activate(version)).await
         };
-        self.admit(Operation::ActivateModel, work).await
+        self.gateway.admit(Operation::ActivateModel, work)
     }
 
     /// Makes the previous version live.
     ///
     /// # Errors
     /// `Conflict` if there is no previous version.
-    pub async fn rollback_model(&self) -> Result<ModelActivation> {
-        self.admit(Operation::RollbackModel, self.change_live_version(CoordinatorRequest::Rollback)).await
+    pub fn rollback_model(self) -> BoxFuture<'a, Result<ModelActivation>> {
+        self.gateway.admit(Operation::RollbackModel, self.change_live_version(CoordinatorRequest::Rollback))
     }
 
-    async fn change_live_version(&self, request: CoordinatorRequest) -> Result<ModelActivation> {
-        match self.inner.coordinators.call(request, self.write_deadline()).await? {
+    async fn change_live_version(self, request: CoordinatorRequest) -> Result<ModelActivation> {
+        match self.gateway.coordinators().call(request, self.gateway.write_deadline()).await? {
             CoordinatorResponse::Activated(activation) => {
-                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                    metadata.collection.live.is_some_and(|live| live.epoch >= activation.epoch)
-                })
-                .await;
+                self.gateway
+                    .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                        metadata.collection.live.is_some_and(|live| live.epoch >= activation.epoch)
+                    })
+                    .await;
                 Ok(activation)
             }
             _ => Err(unexpected_coordinator_response()),
@@ -244,56 +209,21 @@ impl Gateway {
     ///
     /// # Errors
     /// `NotFound` for an unknown node or shard; `Conflict`, which says what has to be done first.
-    pub async fn change_placement(&self, change: PlacementChange, is_dry_run: bool) -> Result<PlacementPlan> {
-        let work = async {
+    pub fn change_placement(self, change: PlacementChange, is_dry_run: bool) -> BoxFuture<'a, Result<PlacementPlan>> {
+        let work = async move {
             let request = CoordinatorRequest::ChangePlacement { change, is_dry_run };
-            match self.inner.coordinators.call(request, self.write_deadline()).await? {
+            match self.gateway.coordinators().call(request, self.gateway.write_deadline()).await? {
                 CoordinatorResponse::Placement(plan) => {
-                    self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                        metadata.index >= plan.metadata_index
-                    })
-                    .await;
+                    self.gateway
+                        .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                            metadata.index >= plan.metadata_index
+                        })
+                        .await;
                     Ok(plan)
                 }
                 _ => Err(unexpected_coordinator_response()),
             }
         };
-        self.admit(Operation::ChangePlacement, work).await
+        self.gateway.admit(Operation::ChangePlacement, work)
     }
-
-    /// Sends a change to the coordinators, and waits until this node's copy of the cluster metadata reflects it.
-    pub(crate) async fn change_cluster_metadata(&self, request: CoordinatorRequest) -> Result<()> {
-        match self.inner.coordinators.call(request, self.write_deadline()).await? {
-            CoordinatorResponse::MetadataIndex(index) => {
-                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.index >= index).await;
-                Ok(())
-            }
-            _ => Err(unexpected_coordinator_response()),
-        }
-    }
-
-    /// Waits until this node's copy of the cluster metadata satisfies `condition`. Returns false after `timeout`.
-    pub(crate) fn wait_for_metadata<'a>(
-        &self,
-        timeout: Duration,
-        condition: impl Fn(&ClusterMetadata) -> bool + Send + 'a,
-    ) -> BoxFuture<'a, bool> {
-        self.wait_for_boxed_condition(timeout, Box::new(condition))
-    }
-
-    fn wait_for_boxed_condition<'a>(
-        &self,
-        timeout: Duration,
-        condition: Box<dyn Fn(&ClusterMetadata) -> bool + Send + 'a>,
-    ) -> BoxFuture<'a, bool> {
-        let mut updates = self.inner.router.cluster_metadata.clone();
-        Box::pin(async move {
-            let result = tokio::time::timeout(timeout, updates.wait_for(move |metadata| condition(metadata))).await;
-            matches!(result, Ok(Ok(_)))
-        })
-    }
-}
-
-pub(crate) fn unexpected_coordinator_response() -> Error {
-    Error::new(ErrorKind::Internal, "the coordinator sent an unexpected response")
 }

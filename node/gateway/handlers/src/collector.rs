@@ -9,62 +9,71 @@
 //! |---|---|
 //! | `body` | splits a request into messages |
 //! | `translate` | decides whom a message is about, and what the caller may do with it |
-//! | `track`, `mappings` | turn a tracked event into events |
+//! | `track` | turns a tracked event into events |
 //! | `refunds` | finds the items of a refund that names only its order |
 //! | `traits` | turns the traits of `identify` into attributes |
 //! | `identity` | merges visitors and stores attributes |
-//! | `unused`, `report` | count what was not used, in a request and in the cluster |
+//! | `unused` | counts what was not used in a request |
 //!
-//! `transport::collector` adapts keys, statuses and error bodies to the SDKs.
+//! `docent-transport` adapts keys, statuses and error bodies to the SDKs.
 
-mod body;
+pub mod body;
 mod identity;
-mod mappings;
 mod refunds;
-pub(crate) mod report;
-#[cfg(test)]
-mod tests;
-mod track;
-mod traits;
-mod translate;
-mod unused;
+pub mod track;
+pub mod traits;
+pub mod translate;
+pub mod unused;
 
-pub(crate) use body::find_write_key;
-pub use body::{BodyKind, estimate_decoded_bytes};
-pub use translate::{CollectorCaller, CollectorPlan, translate};
-
-use crate::browser::redact_error;
-use crate::data::events::collected::CollectedOutcome;
-use crate::gateway::Gateway;
-use crate::transport::http::body::MAX_INLINE_DECODE_BYTES;
+use body::BodyKind;
 use docent_api::collector::{CollectorResponse, UnusedReason};
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::admission::decoded_size::MAX_INLINE_DECODE_BYTES;
+use docent_gateway::data::events::EventIngester;
+use docent_gateway::data::events::collected::CollectedOutcome;
+use docent_gateway::identity::browser::redact_error;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::Result;
 use docent_types::limits::MAX_BATCH_SIZE;
+use futures::future::BoxFuture;
 use track::TrackedEvent;
+use translate::{CollectorCaller, CollectorPlan, translate};
 use unused::UnusedCounts;
 
 /// The most memory that an event takes while it is written. The events of one message repeat its ids and its context,
 /// so this can be far more than the request's size suggests.
 const EVENT_MEMORY_BYTES: usize = 2 << 10;
 
-impl Gateway {
+/// The calls of Segment's and RudderStack's SDKs.
+#[derive(Clone, Copy)]
+pub struct CollectorHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> CollectorHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Stores what the messages in `body` say, and reports what was not used.
     ///
     /// # Errors
     /// `Invalid` if the body is not a message or a batch of them; nothing was stored then. After an overload or an
     /// outage, a part may have been stored, and it is safe to send the request again.
-    pub async fn collect(&self, body: &[u8], kind: BodyKind) -> Result<CollectorResponse> {
-        let result = self.admit(Operation::Collect, self.collect_admitted(body, kind)).await;
-        if self.principal.is_browser() { result.map_err(redact_error) } else { result }
+    pub fn collect(self, body: &'a [u8], kind: BodyKind) -> BoxFuture<'a, Result<CollectorResponse>> {
+        Box::pin(async move {
+            let result = self.gateway.admit(Operation::Collect, self.collect_admitted(body, kind)).await;
+            if self.gateway.principal().is_browser() { result.map_err(redact_error) } else { result }
+        })
     }
 
-    async fn collect_admitted(&self, body: &[u8], kind: BodyKind) -> Result<CollectorResponse> {
-        let view = self.metadata_view()?;
+    async fn collect_admitted(self, body: &[u8], kind: BodyKind) -> Result<CollectorResponse> {
+        let view = self.gateway.metadata_view()?;
         let schema = &view.cluster_metadata.collection.schema;
         let caller = self.collector_caller();
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.gateway.clock().now_ms();
         let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
         let plan = block_in_place_if(is_long, || translate(body, kind, caller, schema, now_ms))?;
 
@@ -78,7 +87,7 @@ impl Gateway {
         // A request that failed is counted when its repetition succeeds.
         metrics::counter!("docent_collector_messages_total").increment(message_count as u64);
         self.record_unused_input(&unused);
-        let is_browser = self.principal.is_browser();
+        let is_browser = self.gateway.principal().is_browser();
         Ok(CollectorResponse {
             success: true,
             stored_events: (!is_browser).then_some(stored_count),
@@ -86,24 +95,25 @@ impl Gateway {
         })
     }
 
-    fn collector_caller(&self) -> CollectorCaller<'_> {
-        match self.principal.user_token() {
+    fn collector_caller(self) -> CollectorCaller<'a> {
+        match self.gateway.principal().user_token() {
             Some(token) => CollectorCaller::UserToken(&token.user_id),
-            None if self.principal.is_browser() => CollectorCaller::PublishableKey,
+            None if self.gateway.principal().is_browser() => CollectorCaller::PublishableKey,
             None => CollectorCaller::Server,
         }
     }
 
     /// Writes the events in batches of the usual size, and returns the number of those that are now stored.
-    async fn store_tracked_events(&self, tracked_events: &[TrackedEvent], unused: &mut UnusedCounts) -> Result<u64> {
+    async fn store_tracked_events(self, tracked_events: &[TrackedEvent], unused: &mut UnusedCounts) -> Result<u64> {
         let mut stored_count = 0;
         let mut remaining = tracked_events;
         while !remaining.is_empty() {
             let (batch, rest) = split_off_batch(remaining);
             remaining = rest;
             let event_count: usize = batch.iter().map(TrackedEvent::event_count).sum();
-            let memory_budget = &self.inner.memory_budget;
-            let _reservation = memory_budget.reserve(event_count * EVENT_MEMORY_BYTES, self.write_deadline()).await?;
+            let memory_budget = self.gateway.memory_budget();
+            let _reservation =
+                memory_budget.reserve(event_count * EVENT_MEMORY_BYTES, self.gateway.write_deadline()).await?;
 
             let mut inputs = Vec::with_capacity(event_count);
             let mut message_indexes = Vec::with_capacity(event_count);
@@ -111,7 +121,7 @@ impl Gateway {
                 inputs.extend(tracked.to_inputs());
                 message_indexes.resize(inputs.len(), tracked.message_index);
             }
-            let outcomes = self.ingest_collected(inputs).await?;
+            let outcomes = EventIngester::new(self.gateway).ingest_collected(inputs).await?;
             for (message_index, outcome) in message_indexes.into_iter().zip(outcomes) {
                 let mut unused = unused.for_message(message_index);
                 match outcome {
@@ -123,10 +133,18 @@ impl Gateway {
         }
         Ok(stored_count)
     }
+
+    fn record_unused_input(self, unused: &UnusedCounts) {
+        let now_ms = self.gateway.clock().now_ms();
+        for ((reason, name), count) in unused.iter() {
+            metrics::counter!("docent_collector_unused_total", "reason" => reason.name()).increment(count);
+            self.gateway.recent_unused_input().lock().add(*reason, name.clone(), count, now_ms);
+        }
+    }
 }
 
 /// Splits off the first messages whose events fit into one batch. One message always does.
-fn split_off_batch(tracked_events: &[TrackedEvent]) -> (&[TrackedEvent], &[TrackedEvent]) {
+pub fn split_off_batch(tracked_events: &[TrackedEvent]) -> (&[TrackedEvent], &[TrackedEvent]) {
     let mut event_count = 0;
     for (index, tracked) in tracked_events.iter().enumerate() {
         event_count += tracked.event_count();

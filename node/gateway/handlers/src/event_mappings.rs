@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 /// The default mapping: each Docent event type, with the names of the Segment events that are stored as that type.
 /// Version 2 of Segment's specification puts the verb last ("Product Viewed"). The names with the verb first ("Viewed
 /// Product") are from version 1.
-const ECOMMERCE_EVENTS: &[(&str, &[&str])] = &[
+pub const ECOMMERCE_EVENTS: &[(&str, &[&str])] = &[
     ("impression", &["Product List Viewed", "Product List Filtered", "Viewed Product Category"]),
     ("click", &["Product Clicked", "Clicked Product"]),
     ("view", &["Product Viewed", "Viewed Product"]),
@@ -59,35 +59,21 @@ static BUILT_IN_MAPPINGS: LazyLock<BTreeMap<String, CollectorMapping>> = LazyLoc
 });
 
 /// Returns true for the type of a completed order, and for the types that the schema counts as purchases.
-pub(super) fn is_purchase_type(schema: &Schema, event_type: &str) -> bool {
+pub(crate) fn is_purchase_type(schema: &Schema, event_type: &str) -> bool {
     event_type == PURCHASE_TYPE || schema.is_purchase(event_type)
 }
 
 /// The mappings of one schema, by the normal form of their names.
-pub(super) struct EventMappings<'a>(BTreeMap<String, &'a CollectorMapping>);
+pub(crate) struct EventMappings<'a>(BTreeMap<String, &'a CollectorMapping>);
 
 impl<'a> EventMappings<'a> {
-    pub(super) fn new(schema: &'a Schema) -> EventMappings<'a> {
+    pub(crate) fn new(schema: &'a Schema) -> EventMappings<'a> {
         EventMappings(schema.collector.iter().map(|(name, mapping)| (normalize_event_name(name), mapping)).collect())
     }
 
     /// Returns the mapping of a tracked event, if it has one.
-    pub(super) fn find(&self, event_name: &str) -> Option<&'a CollectorMapping> {
+    pub(crate) fn find(&self, event_name: &str) -> Option<&'a CollectorMapping> {
         let normal_form = normalize_event_name(event_name);
         self.0.get(&normal_form).copied().or_else(|| BUILT_IN_MAPPINGS.get(&normal_form))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_built_in_type_is_declared_by_default_and_only_a_completed_order_is_a_purchase() {
-        let schema = Schema::default();
-        for (event_type, names) in ECOMMERCE_EVENTS {
-            assert!(schema.types.contains_key(*event_type), "{event_type}");
-            assert_eq!(schema.is_purchase(event_type), names.contains(&"Order Completed"), "{event_type}");
-        }
     }
 }

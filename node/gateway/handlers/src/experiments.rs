@@ -3,20 +3,20 @@
 //! A report asks every user shard for its counts, and needs no coordinator. If a shard is missing, it shows the counts
 //! that were recorded last and says so, because a partial sum would be misleading.
 
-use crate::gateway::Gateway;
-use crate::routing::concurrent::{join_all, try_join_all};
-use crate::routing::router::{RetryPolicy, unexpected_shard_response};
-use crate::routing::splits::retry_after_splits;
 use docent_api::experiments::{Experiment, ExperimentPhase, StartExperimentRequest};
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::routing::concurrent::{join_all, try_join_all};
+use docent_gateway::routing::router::RetryPolicy;
+use docent_gateway::routing::splits::retry_after_splits;
 use docent_proto::internal::coordinator::CoordinatorRequest;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, ExperimentResults, MAX_HISTORY_POINTS};
 use docent_types::experiment::{ExperimentChange, ExperimentMetric, ExperimentState};
-use docent_types::metadata::ClusterMetadata;
 use docent_types::schedule::check_name;
 use docent_types::{Error, ErrorKind, Keyspace, Result};
+use futures::future::BoxFuture;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,44 +29,57 @@ const MONITOR_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks of the running experiments.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Gateway {
+/// The operations on experiments, and their monitor.
+#[derive(Clone, Copy)]
+pub struct ExperimentHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> ExperimentHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Starts an experiment. Repeating the call while it runs changes nothing.
     ///
     /// # Errors
     /// `Invalid`, naming the field; `NotFound` for an unknown scenario, version or schedule; `Conflict` if the name is
     /// taken, if a running experiment overlaps, or if a version cannot serve.
-    pub async fn start_experiment(&self, request: StartExperimentRequest) -> Result<Experiment> {
-        let work = async {
-            let definition = request.into_definition(&self.current_schema())?;
+    pub fn start_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<Experiment>> {
+        let work = async move {
+            let definition = request.into_definition(&self.gateway.current_schema())?;
             let name = definition.name.clone();
-            self.change_experiment(ExperimentChange::Start { definition, now_ms: self.inner.clock.now_ms() }).await?;
+            self.change_experiment(ExperimentChange::Start { definition, now_ms: self.gateway.clock().now_ms() })
+                .await?;
             let experiment = self.find_experiment(&name).map_err(|_| not_seen_yet_error(&name, "started"))?;
             Ok(self.report_with(&experiment, experiment.counts.as_ref()))
         };
-        self.admit(Operation::StartExperiment, work).await
+        self.gateway.admit(Operation::StartExperiment, work)
     }
 
     /// Lists all experiments with their results but without their history, newest first.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn list_experiments(&self) -> Result<Vec<Experiment>> {
-        let work = async {
-            let mut experiments: Vec<_> = self.newest_metadata().collection.experiments.values().cloned().collect();
+    pub fn list_experiments(self) -> BoxFuture<'a, Result<Vec<Experiment>>> {
+        let work = async move {
+            let mut experiments: Vec<_> =
+                self.gateway.newest_metadata().collection.experiments.values().cloned().collect();
             experiments.sort_by_key(|experiment| Reverse(experiment.id));
             let reports = join_all(experiments.iter().map(|experiment| self.report(experiment))).await;
             Ok(reports.into_iter().map(|report| Experiment { history: Vec::new(), ..report }).collect())
         };
-        self.admit(Operation::ListExperiments, work).await
+        self.gateway.admit(Operation::ListExperiments, work)
     }
 
     /// Returns an experiment with its results.
     ///
     /// # Errors
     /// `NotFound` if there is no such experiment.
-    pub async fn get_experiment(&self, name: String) -> Result<Experiment> {
-        let work = async { Ok(self.report(&*self.find_experiment(&name)?).await) };
-        self.admit(Operation::GetExperiment, work).await
+    pub fn get_experiment(self, name: String) -> BoxFuture<'a, Result<Experiment>> {
+        let work = async move { Ok(self.report(&*self.find_experiment(&name)?).await) };
+        self.gateway.admit(Operation::GetExperiment, work)
     }
 
     /// Ends an experiment and records its final counts. It ends even if a shard cannot count; the monitor then records
@@ -74,10 +87,10 @@ impl Gateway {
     ///
     /// # Errors
     /// `NotFound` if there is no such experiment; `Unavailable` if the coordinators have no leader.
-    pub async fn end_experiment(&self, name: String) -> Result<Experiment> {
-        let work = async {
+    pub fn end_experiment(self, name: String) -> BoxFuture<'a, Result<Experiment>> {
+        let work = async move {
             check_name(&name)?;
-            let end = ExperimentChange::End { name: name.clone(), now_ms: self.inner.clock.now_ms() };
+            let end = ExperimentChange::End { name: name.clone(), now_ms: self.gateway.clock().now_ms() };
             self.change_experiment(end).await?;
             let experiment = self.find_experiment(&name)?;
             if experiment.is_running() {
@@ -92,37 +105,33 @@ impl Gateway {
             }
             Ok(self.report(&*self.find_experiment(&name)?).await)
         };
-        self.admit(Operation::EndExperiment, work).await
+        self.gateway.admit(Operation::EndExperiment, work)
     }
 
     /// Deletes an ended experiment with its results.
     ///
     /// # Errors
     /// `NotFound` if there is no such experiment; `Conflict` while it is running.
-    pub async fn remove_experiment(&self, name: String) -> Result<()> {
-        let work = async {
+    pub fn remove_experiment(self, name: String) -> BoxFuture<'a, Result<()>> {
+        let work = async move {
             check_name(&name)?;
             self.change_experiment(ExperimentChange::Remove { name }).await
         };
-        self.admit(Operation::RemoveExperiment, work).await
+        self.gateway.admit(Operation::RemoveExperiment, work)
     }
 
-    async fn change_experiment(&self, change: ExperimentChange) -> Result<()> {
-        self.change_cluster_metadata(CoordinatorRequest::ChangeExperiment(change)).await
+    async fn change_experiment(self, change: ExperimentChange) -> Result<()> {
+        self.gateway.change_cluster_metadata(CoordinatorRequest::ChangeExperiment(change)).await
     }
 
-    fn newest_metadata(&self) -> Arc<ClusterMetadata> {
-        self.inner.router.cluster_metadata.borrow().clone()
-    }
-
-    fn find_experiment(&self, name: &str) -> Result<Arc<ExperimentState>> {
+    fn find_experiment(self, name: &str) -> Result<Arc<ExperimentState>> {
         check_name(name)?;
-        let experiment = self.newest_metadata().collection.experiments.get(name).cloned();
+        let experiment = self.gateway.newest_metadata().collection.experiments.get(name).cloned();
         experiment.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("there is no experiment {name:?}")))
     }
 
     /// Reports an experiment with its final counts, or else with the shards' latest ones.
-    async fn report(&self, experiment: &ExperimentState) -> Experiment {
+    async fn report(self, experiment: &ExperimentState) -> Experiment {
         if experiment.is_final {
             return self.report_with(experiment, experiment.counts.as_ref());
         }
@@ -132,30 +141,31 @@ impl Gateway {
         }
     }
 
-    fn report_without_shards(&self, experiment: &ExperimentState, error: &Error) -> Experiment {
+    fn report_without_shards(self, experiment: &ExperimentState, error: &Error) -> Experiment {
         let mut report = self.report_with(experiment, experiment.counts.as_ref());
         let cause = &error.message;
         report.warnings.push(format!("these are the last recorded figures, because a shard did not count: {cause}"));
         report
     }
 
-    fn report_with(&self, experiment: &ExperimentState, counts: Option<&ExperimentCounts>) -> Experiment {
-        Experiment::new(experiment, counts, self.newest_metadata().collection.live.map(|live| live.version))
+    fn report_with(self, experiment: &ExperimentState, counts: Option<&ExperimentCounts>) -> Experiment {
+        Experiment::new(experiment, counts, self.gateway.newest_metadata().collection.live.map(|live| live.version))
     }
 
     /// Sums the counts of all user shards. Fails if any of them is missing.
-    async fn count_experiment(&self, experiment: &ExperimentState, timeout: Duration) -> Result<ExperimentCounts> {
+    async fn count_experiment(self, experiment: &ExperimentState, timeout: Duration) -> Result<ExperimentCounts> {
         let deadline = Deadline::after(timeout);
         let count_shard = |shard| async move {
             let request = experiment.count_request();
-            let request = ShardRequest::CountExperiment { shard, tenant: self.tenant(), request };
-            match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+            let request = ShardRequest::CountExperiment { shard, tenant: self.gateway.tenant(), request };
+            match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::ExperimentCounts(counts) => Ok(counts),
                 _ => Err(unexpected_shard_response(shard)),
             }
         };
-        let count_all_shards =
-            || async { try_join_all(self.metadata_view()?.shards(Keyspace::Users).into_iter().map(count_shard)).await };
+        let count_all_shards = || async {
+            try_join_all(self.gateway.metadata_view()?.shards(Keyspace::Users).into_iter().map(count_shard)).await
+        };
 
         let arms = vec![ArmCounts::default(); experiment.arms.len()];
         let mut total = ExperimentCounts { counted_at_ms: i64::MAX, arms };
@@ -167,32 +177,36 @@ impl Gateway {
 
     /// Checks the experiments for the life of the node. Every node publishes their gauges, and one also records their
     /// counts and applies their guardrails. It does no harm if two nodes do so for a while.
-    pub async fn monitor_experiments(self) -> Result<()> {
-        let mut published = BTreeSet::new();
-        loop {
-            tokio::time::sleep(MONITOR_INTERVAL).await; // Experiments are checked periodically.
-            let metadata = self.newest_metadata();
-            let first_alive_node = metadata.nodes.values().find(|node| node.is_alive).map(|node| node.id);
-            let is_recorder = first_alive_node == Some(self.inner.router.local_node_id);
-            let unsettled = metadata.collection.experiments.values().filter(|experiment| !experiment.is_final);
-            for result in join_all(unsettled.map(|experiment| self.check_experiment(experiment, is_recorder))).await {
-                if let Err(error) = result {
-                    tracing::debug!(%error, "could not check an experiment");
+    pub fn monitor_experiments(self) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut published = BTreeSet::new();
+            loop {
+                tokio::time::sleep(MONITOR_INTERVAL).await; // Experiments are checked periodically.
+                let metadata = self.gateway.newest_metadata();
+                let first_alive_node = metadata.nodes.values().find(|node| node.is_alive).map(|node| node.id);
+                let is_recorder = first_alive_node == Some(self.gateway.router().local_node_id);
+                let unsettled = metadata.collection.experiments.values().filter(|experiment| !experiment.is_final);
+                for result in join_all(unsettled.map(|experiment| self.check_experiment(experiment, is_recorder))).await
+                {
+                    if let Err(error) = result {
+                        tracing::debug!(%error, "could not check an experiment");
+                    }
                 }
-            }
 
-            // A gauge cannot be removed, so this one tells which of the others are current.
-            let running: BTreeSet<String> =
-                metadata.running_experiments().map(|experiment| experiment.definition.name.clone()).collect();
-            for name in published.union(&running) {
-                let is_running = running.contains(name);
-                metrics::gauge!("docent_experiment_running", "experiment" => name.clone()).set(f64::from(is_running));
+                // A gauge cannot be removed, so this one tells which of the others are current.
+                let running: BTreeSet<String> =
+                    metadata.running_experiments().map(|experiment| experiment.definition.name.clone()).collect();
+                for name in published.union(&running) {
+                    let is_running = running.contains(name);
+                    metrics::gauge!("docent_experiment_running", "experiment" => name.clone())
+                        .set(f64::from(is_running));
+                }
+                published = running;
             }
-            published = running;
-        }
+        })
     }
 
-    async fn check_experiment(&self, experiment: &ExperimentState, is_recorder: bool) -> Result<()> {
+    async fn check_experiment(self, experiment: &ExperimentState, is_recorder: bool) -> Result<()> {
         let counts = self.count_experiment(experiment, MONITOR_TIMEOUT).await?;
         publish_gauges(&self.report_with(experiment, Some(&counts)));
         if !is_recorder {
@@ -204,7 +218,7 @@ impl Gateway {
             let point = results.history_point(counts.counted_at_ms);
             let arms = results.harmful_arms;
             tracing::warn!(experiment = experiment.definition.name, ?arms, "the guardrail stops arms of an experiment");
-            let now_ms = self.inner.clock.now_ms();
+            let now_ms = self.gateway.clock().now_ms();
             let stop = ExperimentChange::StopArms { id: experiment.id, arms, counts, point, now_ms };
             return self.change_experiment(stop).await;
         }
@@ -215,7 +229,7 @@ impl Gateway {
     }
 
     /// Stores counts in the cluster metadata. They are final if they were requested for an ended experiment.
-    async fn record_counts(&self, experiment: &ExperimentState, counts: ExperimentCounts) -> Result<()> {
+    async fn record_counts(self, experiment: &ExperimentState, counts: ExperimentCounts) -> Result<()> {
         let point = ExperimentResults::new(experiment, Some(&counts)).history_point(counts.counted_at_ms);
         let is_final = !experiment.is_running();
         self.change_experiment(ExperimentChange::Record { id: experiment.id, counts, point, is_final }).await

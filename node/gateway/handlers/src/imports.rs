@@ -1,33 +1,51 @@
 //! Supports `docent import`: the list of imports, partial updates of items and users, and undoing an import's changes
 //! to items.
 
-use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
-use crate::data::items::WrittenItems;
-use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
-use crate::gateway::Gateway;
-use crate::routing::batch;
-use crate::routing::concurrent::try_join_all;
-use crate::routing::router::unexpected_shard_response;
-use crate::routing::splits::{WrittenProposal, retry_after_splits};
+mod records;
+mod uploads;
+
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::items::{ItemAccess, WrittenItems};
+use docent_gateway::data::merge::ClusterUserShards;
+use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use docent_gateway::data::users::UserAccess;
+use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
+use docent_gateway::routing::batch;
+use docent_gateway::routing::concurrent::try_join_all;
+use docent_gateway::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_proto::internal::shard::unexpected_shard_response;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::import::{
     ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
 };
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, Slot, SlotRange, UserId};
+use futures::future::BoxFuture;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Gateway {
+/// The operations of imports and uploads.
+#[derive(Clone, Copy)]
+pub struct ImportHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> ImportHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Lists the most recent imports in order of number.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn list_imports(&self) -> Result<Vec<ImportEntry>> {
-        let work =
-            async { Ok(self.inner.router.cluster_metadata.borrow().collection.imports.values().cloned().collect()) };
-        self.admit(Operation::ListImports, work).await
+    pub fn list_imports(self) -> BoxFuture<'a, Result<Vec<ImportEntry>>> {
+        let work = async move {
+            Ok(self.gateway.router().cluster_metadata.borrow().collection.imports.values().cloned().collect())
+        };
+        self.gateway.admit(Operation::ListImports, work)
     }
 
     /// Creates or updates the entry of an import, and returns it with its number. An entry with the number 0 gets the
@@ -35,42 +53,43 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid`, naming the field; `Unknown` if a new entry may have been created.
-    pub async fn record_import(&self, import: ImportEntry) -> Result<ImportEntry> {
-        let work = async {
+    pub fn record_import(self, import: ImportEntry) -> BoxFuture<'a, Result<ImportEntry>> {
+        let work = async move {
             import.validate()?;
             let response = self
-                .inner
-                .coordinators
-                .call(CoordinatorRequest::RecordImport(import.clone()), self.write_deadline())
+                .gateway
+                .coordinators()
+                .call(CoordinatorRequest::RecordImport(import.clone()), self.gateway.write_deadline())
                 .await?;
             let CoordinatorResponse::ImportNumber(number) = response else {
                 return Err(unexpected_coordinator_response());
             };
             let import = ImportEntry { number, ..import };
-            self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                metadata.collection.imports.get(&number) == Some(&import)
-            })
-            .await;
+            self.gateway
+                .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                    metadata.collection.imports.get(&number) == Some(&import)
+                })
+                .await;
             Ok(import)
         };
-        self.admit(Operation::RecordImport, work).await
+        self.gateway.admit(Operation::RecordImport, work)
     }
 
     /// Creates items or changes the fields that the updates mention. Once this returns, no node recommends an item that
-    /// an update took down. With an `import` number, [`Gateway::undo_item_import`] can revert the changes.
+    /// an update took down. With an `import` number, [`ImportHandlers::undo_item_import`] can revert the changes.
     ///
     /// # Errors
     /// The error of the first shard that failed. Other updates may have been applied; sending all again is safe.
-    pub async fn import_item_updates(
-        &self,
+    pub fn import_item_updates(
+        self,
         mut updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         import: Option<u32>,
-    ) -> Result<UpdateOutcome> {
-        let work = async {
+    ) -> BoxFuture<'a, Result<UpdateOutcome>> {
+        let work = async move {
             batch::check_size("updates", updates.len())?;
-            let view = &self.metadata_view()?;
-            let mut ids = self.id_translator();
+            let view = &self.gateway.metadata_view()?;
+            let mut ids = self.gateway.id_translator();
             for (index, update) in updates.iter_mut().enumerate() {
                 ids.pseudonymize_item_change(
                     &mut update.change,
@@ -78,67 +97,69 @@ impl Gateway {
                 )
                 .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
             }
-            let tenant = &self.tenant();
-            let deadline = self.write_deadline();
+            let tenant = &self.gateway.tenant();
+            let deadline = self.gateway.write_deadline();
 
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
                 let command = ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import };
                 let WrittenItems { position, outcome, holders } =
-                    self.write_items_idempotently(shard, command, deadline).await?;
+                    ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
                 let ItemOutcome::Updated(outcome) = outcome else {
                     return Err(unexpected_shard_response(shard));
                 };
                 if has_take_down {
-                    self.wait_for_all_replicas(view, position, holders, deadline).await?;
+                    ItemAccess::new(self.gateway).wait_for_all_replicas(view, position, holders, deadline).await?;
                 }
                 Ok(outcome)
             };
             self.write_updates(Keyspace::Items, updates, |(_, update)| update.item_id.as_str(), write).await
         };
-        self.admit(Operation::ImportItemUpdates, work).await
+        self.gateway.admit(Operation::ImportItemUpdates, work)
     }
 
     /// Creates users or changes the attributes that the updates mention. No opt-out or block is lifted.
     ///
     /// # Errors
-    /// `Invalid`, naming the update; otherwise as [`Gateway::import_item_updates`].
-    pub async fn import_user_updates(
-        &self,
+    /// `Invalid`, naming the update; otherwise as [`ImportHandlers::import_item_updates`].
+    pub fn import_user_updates(
+        self,
         mut updates: Vec<UserUpdate>,
         options: UpdateOptions,
-    ) -> Result<UpdateOutcome> {
-        self.authorize_overriding_erasures(updates.iter().map(|update| &update.user), options.restore_deleted)?;
-        let work = async {
-            batch::check_size("updates", updates.len())?;
-            let mut ids = self.id_translator();
-            for (index, update) in updates.iter_mut().enumerate() {
-                ids.identify_imported_user(&mut update.user)
-                    .and_then(|()| update.user.validate())
-                    .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
-            }
-            let tenant = &self.tenant();
-            let deadline = self.write_deadline();
-            let write = |shard, updates| async move {
-                let command = UserCommand::ImportUpdates { tenant: tenant.clone(), updates, options };
-                match self.write_user_shard(shard, command, deadline).await? {
-                    UserOutcome::Updated(outcome) => Ok(outcome),
-                    _ => Err(unexpected_shard_response(shard)),
+    ) -> BoxFuture<'a, Result<UpdateOutcome>> {
+        Box::pin(async move {
+            self.authorize_overriding_erasures(updates.iter().map(|update| &update.user), options.restore_deleted)?;
+            let work = async {
+                batch::check_size("updates", updates.len())?;
+                let mut ids = self.gateway.id_translator();
+                for (index, update) in updates.iter_mut().enumerate() {
+                    ids.identify_imported_user(&mut update.user)
+                        .and_then(|()| update.user.validate())
+                        .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
                 }
+                let tenant = &self.gateway.tenant();
+                let deadline = self.gateway.write_deadline();
+                let write = |shard, updates| async move {
+                    let command = UserCommand::ImportUpdates { tenant: tenant.clone(), updates, options };
+                    match UserAccess::new(self.gateway).write_user_shard(shard, command, deadline).await? {
+                        UserOutcome::Updated(outcome) => Ok(outcome),
+                        _ => Err(unexpected_shard_response(shard)),
+                    }
+                };
+                let mut outcome = self
+                    .write_updates(Keyspace::Users, updates.clone(), |(_, update)| update.user.user_id.as_str(), write)
+                    .await?;
+                self.forward_user_updates(&updates, options, &mut outcome).await?;
+                self.link_imported_aliases(&updates, &mut outcome).await?;
+                Ok(outcome)
             };
-            let mut outcome = self
-                .write_updates(Keyspace::Users, updates.clone(), |(_, update)| update.user.user_id.as_str(), write)
-                .await?;
-            self.forward_user_updates(&updates, options, &mut outcome).await?;
-            self.link_imported_aliases(&updates, &mut outcome).await?;
-            Ok(outcome)
-        };
-        self.admit(Operation::ImportUserUpdates, work).await
+            self.gateway.admit(Operation::ImportUserUpdates, work).await
+        })
     }
 
     /// Applies the redirected updates to their accounts, and moves those that fail to the other lists of `outcome`.
     async fn forward_user_updates(
-        &self,
+        self,
         updates: &[UserUpdate],
         options: UpdateOptions,
         outcome: &mut UpdateOutcome,
@@ -172,17 +193,18 @@ impl Gateway {
         Ok(())
     }
 
-    async fn forward_user_update(&self, update: &UserUpdate, options: UpdateOptions) -> Result<UserOutcome> {
+    async fn forward_user_update(self, update: &UserUpdate, options: UpdateOptions) -> Result<UserOutcome> {
         let import = |target: &UserId| {
             let mut update = update.clone();
             update.user.user_id = target.clone();
-            Ok(UserCommand::ImportUpdates { tenant: self.tenant(), updates: vec![update], options })
+            Ok(UserCommand::ImportUpdates { tenant: self.gateway.tenant(), updates: vec![update], options })
         };
-        let shards = self.user_shards(self.write_deadline());
+        let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
         Ok(protocol::write_to_person(&shards, &update.user.user_id, &import).await?.outcome)
     }
+
     /// Merges the imported users that name an account. Those whose merge is rejected are added to `outcome.skipped`.
-    async fn link_imported_aliases(&self, updates: &[UserUpdate], outcome: &mut UpdateOutcome) -> Result<()> {
+    async fn link_imported_aliases(self, updates: &[UserUpdate], outcome: &mut UpdateOutcome) -> Result<()> {
         let mut not_applied: BTreeSet<u32> = outcome.rejected.iter().map(|rejected| rejected.index).collect();
         not_applied.extend(&outcome.skipped);
         let mut accounts_by_alias = BTreeMap::new();
@@ -206,30 +228,38 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` for a slot that does not exist; any error from the shard.
-    pub async fn undo_item_import(&self, import: u32, first_slot: u32, is_dry_run: bool) -> Result<UndoProgress> {
-        let work = || async {
-            let view = self.metadata_view()?;
-            let no_such_slot = || Error::invalid("first_slot", format!("first_slot must be below {SLOTS}"));
-            let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;
-            let shard = view.cluster_metadata.shard_for_slot(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
-            let slots = SlotRange { first, end: shard.slots.end };
-            let command = ItemCommand::UndoImport { tenant: self.tenant(), import, slots, is_dry_run };
-            let deadline = self.write_deadline();
-            let WrittenItems { position, outcome, holders } =
-                self.write_items_idempotently(shard.id, command, deadline).await?;
-            let ItemOutcome::Undone(progress) = outcome else { return Err(unexpected_shard_response(shard.id)) };
-            if progress.deleted > 0 && !is_dry_run {
-                self.wait_for_all_replicas(&view, position, holders, deadline).await?;
-            }
-            Ok(progress)
-        };
-        self.admit(Operation::UndoItemImport, retry_after_splits(work)).await
+    pub fn undo_item_import(
+        self,
+        import: u32,
+        first_slot: u32,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<UndoProgress>> {
+        Box::pin(async move {
+            let work = || async {
+                let view = self.gateway.metadata_view()?;
+                let no_such_slot = || Error::invalid("first_slot", format!("first_slot must be below {SLOTS}"));
+                let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;
+                let shard =
+                    view.cluster_metadata.shard_for_slot(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
+                let slots = SlotRange { first, end: shard.slots.end };
+                let command = ItemCommand::UndoImport { tenant: self.gateway.tenant(), import, slots, is_dry_run };
+                let deadline = self.gateway.write_deadline();
+                let WrittenItems { position, outcome, holders } =
+                    ItemAccess::new(self.gateway).write_items_idempotently(shard.id, command, deadline).await?;
+                let ItemOutcome::Undone(progress) = outcome else { return Err(unexpected_shard_response(shard.id)) };
+                if progress.deleted > 0 && !is_dry_run {
+                    ItemAccess::new(self.gateway).wait_for_all_replicas(&view, position, holders, deadline).await?;
+                }
+                Ok(progress)
+            };
+            self.gateway.admit(Operation::UndoItemImport, retry_after_splits(work)).await
+        })
     }
 
     /// Writes to all shards concurrently, keeping the order within each shard. The outcome's indexes refer to
     /// `updates`.
     async fn write_updates<T: Clone + Serialize + Send, F: Future<Output = Result<UpdateOutcome>> + Send>(
-        &self,
+        self,
         keyspace: Keyspace,
         updates: Vec<T>,
         id: fn(&(u32, T)) -> &str,
@@ -238,7 +268,7 @@ impl Gateway {
         let indexed_updates = (0..).zip(updates).collect();
         let write_indexed = |shard, updates| write_proposal(shard, updates, &write);
         let mut total = UpdateOutcome::default();
-        for outcome in self.write_in_proposals(keyspace, indexed_updates, id, write_indexed).await? {
+        for outcome in self.gateway.write_in_proposals(keyspace, indexed_updates, id, write_indexed).await? {
             total.skipped.extend(outcome.skipped);
             total.redirected.extend(outcome.redirected);
             total.rejected.extend(outcome.rejected);

@@ -1,37 +1,39 @@
-//! Operations that manage the cluster, its models and its configuration.
+//! The gateway's operations, independent of HTTP and gRPC. Those that compute lists are in `docent-recommend`, and the
+//! ingestion of events is in `docent-gateway`.
 //!
-//! Reads are served from this node's copy of the cluster metadata. Changes go to the coordinators, and then wait
-//! briefly until that copy reflects them, so that a client reads its own writes.
+//! Each group is a type that borrows the caller's `Gateway`. No group uses another. Configuration is read from this
+//! node's copy of the cluster metadata. Changes go to the coordinators, and then wait briefly until that copy reflects
+//! them, so that a client reads its own writes.
+//!
+//! Public methods return boxed futures, because an `async fn` is compiled again in each crate that awaits it.
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`cluster`] | cluster status, readiness, placement, and the activation of models |
-//! | `overview` | the health, size and traffic of the whole cluster |
-//! | `metadata_age` | how long ago the coordinators confirmed this node's copy |
-//! | [`join_tokens`] | listing and revoking join tokens |
-//! | [`training`] | jobs, schedules and studies |
-//! | [`experiments`] | experiments, their results and their guardrails |
-//! | [`schema`], [`scenarios`] | the schema, and stored business rules |
-//! | [`keys`] | API keys |
-//! | [`backup`] | backup and restore of entire shards |
-//! | [`serving_state`] | backup and restore of models, experiments and API keys |
-//! | [`purges`] | purges, and the receipts of erasures |
-//! | [`erasure_list`] | the list of erasures and opt-outs that a restore applies |
-//! | [`verify`] | comparison of a shard's replicas by digest |
-//! | [`recovery`] | recovery of shards that have lost their quorum |
+//! | `users` | profiles, consent, blocks, merges, erasures and purges |
+//! | `items` | item metadata, take-down and deletion |
+//! | `imports`, `exports` | bulk transfers and uploads |
+//! | `collector` | the calls of Segment's and RudderStack's SDKs |
+//! | `quality` | warnings about a sample of the stored data |
+//! | `cluster` | status, placement, model versions, join tokens, verification and recovery |
+//! | `training` | jobs, schedules and studies |
+//! | `experiments` | experiments, their results and their guardrails |
+//! | `schema`, `scenarios`, `keys` | the schema, stored business rules and API keys |
+//! | `backups` | backup and restore of shards, models and the erasure list |
+//! | `listing`, `schema_writer`, `event_mappings` | no groups, but code that several groups share |
 
-pub mod backup;
+pub mod backups;
 pub mod cluster;
-pub mod erasure_list;
+pub mod collector;
+pub mod event_mappings;
 pub mod experiments;
-pub mod join_tokens;
+pub mod exports;
+pub mod imports;
+pub mod items;
 pub mod keys;
-pub(crate) mod metadata_age;
-mod overview;
-pub mod purges;
-pub mod recovery;
+mod listing;
+pub mod quality;
 pub mod scenarios;
 pub mod schema;
-pub mod serving_state;
+pub mod schema_writer;
 pub mod training;
-pub mod verify;
+pub mod users;

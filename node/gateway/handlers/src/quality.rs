@@ -4,16 +4,19 @@
 //! hash of the id, so a first page is a uniform sample, and the same one on every call. It shows common faults, and can
 //! miss what is rare, such as one crawler among a million users.
 
-use crate::data::listing::{EVENT_SAMPLE_LISTING, ITEM_LISTING};
-use crate::data::warnings::{self, EventWarningKind, MAX_WARNINGS};
-use crate::gateway::Gateway;
+pub mod collector;
+
+use crate::listing::{EVENT_SAMPLE_LISTING, ITEM_LISTING, PageReader};
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::warnings::{self, EventWarningKind, MAX_WARNINGS};
 use docent_ingest::messages::{format_count, format_time, pluralize};
 use docent_types::Result;
 use docent_types::item::Item;
 use docent_types::listing::{MAX_PAGE_LIMIT, PAGE_BYTES, PageRequest, SampledEvent, UserEventSample};
 use docent_types::schema::Schema;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
 /// The memory that the decoded events of a page take in addition to what is reserved for any page.
@@ -33,29 +36,42 @@ const MIN_LIKE_PERCENT: usize = 1;
 const MAX_CLOCK_DRIFT_MS: i64 = 10 * 60_000;
 /// The data is stale if its newest event is older than this.
 const STALE_AFTER_DAYS: i64 = 30;
-const DAY_MS: i64 = 86_400_000;
 
-impl Gateway {
+pub const DAY_MS: i64 = 86_400_000;
+
+/// The report on the quality of the stored data.
+#[derive(Clone, Copy)]
+pub struct QualityHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> QualityHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Reads a sample of the events and items, and returns warnings about it, and about what the collector has not
     /// used. They name no user.
     ///
     /// # Errors
     /// The error of any shard that the sample needs.
-    pub async fn data_quality(&self) -> Result<DataQualityReport> {
-        let work = async {
-            let reservation = self.inner.memory_budget.reserve(SAMPLE_MEMORY_BYTES, self.write_deadline()).await?;
+    pub fn data_quality(self) -> BoxFuture<'a, Result<DataQualityReport>> {
+        let work = async move {
+            let reservation =
+                self.gateway.memory_budget().reserve(SAMPLE_MEMORY_BYTES, self.gateway.write_deadline()).await?;
             reservation.hold_until_response_is_sent();
             let first_page = PageRequest { limit: Some(MAX_PAGE_LIMIT), cursor: None };
-            let users = self.read_page(EVENT_SAMPLE_LISTING, first_page.clone()).await?;
-            let items = self.read_page(ITEM_LISTING, first_page).await?;
+            let users = PageReader::new(self.gateway).read_page(EVENT_SAMPLE_LISTING, first_page.clone()).await?;
+            let items = PageReader::new(self.gateway).read_page(ITEM_LISTING, first_page).await?;
 
-            let schema = self.current_schema();
+            let schema = self.gateway.current_schema();
             let sample = DataSample {
                 users: &users.entries,
                 events: users.entries.iter().flat_map(|user| &user.events).collect(),
                 items: items.entries.iter().map(|state| &state.item).collect(),
                 schema: &schema,
-                now_ms: self.inner.clock.now_ms(),
+                now_ms: self.gateway.clock().now_ms(),
             };
             let size = DataSampleSize {
                 users: sample.users.len() as u64,
@@ -68,22 +84,22 @@ impl Gateway {
             warnings.extend(self.collector_warnings().await);
             Ok(DataQualityReport { measured_at_ms: sample.now_ms, sample: size, warnings })
         };
-        self.admit(Operation::GetDataQuality, work).await
+        self.gateway.admit(Operation::GetDataQuality, work)
     }
 }
 
 /// The data that the checks look at. Each check is a method that returns its warning.
-struct DataSample<'a> {
-    users: &'a [UserEventSample],
+pub struct DataSample<'a> {
+    pub users: &'a [UserEventSample],
     /// The sampled events of all `users`.
-    events: Vec<&'a SampledEvent>,
-    items: Vec<&'a Item>,
-    schema: &'a Schema,
-    now_ms: i64,
+    pub events: Vec<&'a SampledEvent>,
+    pub items: Vec<&'a Item>,
+    pub schema: &'a Schema,
+    pub now_ms: i64,
 }
 
 impl DataSample<'_> {
-    fn warnings(&self) -> Vec<DataQualityWarning> {
+    pub fn warnings(&self) -> Vec<DataQualityWarning> {
         let mut found = self.ingestion_warnings();
         let checks = [
             self.no_events(),
@@ -294,61 +310,4 @@ fn count_values<T: Ord>(values: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
 
 fn has_only_id(item: &Item) -> bool {
     *item == Item::stub(item.item_id.clone())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_types::ItemId;
-
-    const NOW_MS: i64 = 1_800_000_000_000;
-
-    /// Returns the kinds of the warnings about 40 users with 5 purchases each and 10 items, after `spoil` changed them.
-    fn warning_kinds(spoil: impl FnOnce(&mut Vec<UserEventSample>, &mut Vec<Item>)) -> Vec<String> {
-        let mut users = Vec::new();
-        for user in 0..40 {
-            let events = (user..user + 5).map(|number| SampledEvent {
-                item_id: number.to_string(),
-                event_type: "purchase".to_owned(),
-                value: None,
-                timestamp_ms: NOW_MS - number,
-            });
-            users.push(UserEventSample { event_count: 5, events: events.collect() });
-        }
-        let mut items = vec![Item { title: Some("Lamp".to_owned()), ..Item::stub(ItemId::new("i").unwrap()) }; 10];
-        spoil(&mut users, &mut items);
-        let events = users.iter().flat_map(|user| &user.events).collect();
-        let schema = &Schema::default();
-        let sample = DataSample { users: &users, events, items: items.iter().collect(), schema, now_ms: NOW_MS };
-        sample.warnings().into_iter().map(|warning| warning.kind).collect()
-    }
-
-    fn kinds_after_changing_events(change: impl Fn(&mut SampledEvent)) -> Vec<String> {
-        warning_kinds(|users, _| users.iter_mut().flat_map(|user| &mut user.events).for_each(change))
-    }
-
-    #[test]
-    fn sound_data_has_no_warning_and_each_defect_has_its_own() {
-        assert_eq!(warning_kinds(|_, _| {}), [""; 0]);
-        assert_eq!(warning_kinds(|users, _| users.clear()), ["no_events"]);
-        assert_eq!(warning_kinds(|users, _| users[0].event_count = 100), ["dominant_user"]);
-        assert_eq!(warning_kinds(|users, _| users[0].events[0].event_type = "rating".into()), ["missing_value"]);
-        assert_eq!(warning_kinds(|users, _| users[0].events[0].timestamp_ms /= 1_000), ["timestamp_in_seconds"]);
-        assert_eq!(warning_kinds(|users, _| users[0].events[0].timestamp_ms += DAY_MS), ["future_timestamps"]);
-        let kinds = warning_kinds(|users, _| users.iter_mut().for_each(|user| user.event_count = 1));
-        assert_eq!(kinds, ["single_event_users"]);
-        let kinds = warning_kinds(|users, _| users.iter_mut().for_each(|user| user.events[0].item_id = "fee".into()));
-        assert_eq!(kinds, ["dominant_item"]);
-
-        let kinds = kinds_after_changing_events(|event| event.event_type = "wish".into());
-        assert_eq!(kinds, ["undeclared_type", "few_likes"]);
-        assert_eq!(kinds_after_changing_events(|event| event.timestamp_ms = NOW_MS), ["same_timestamp"]);
-        assert_eq!(kinds_after_changing_events(|event| event.timestamp_ms -= 31 * DAY_MS), ["no_recent_events"]);
-
-        let kinds = warning_kinds(|_, items| {
-            items[..4].iter_mut().for_each(|item| item.title = None);
-            items[..2].iter_mut().for_each(|item| item.categories.push("light".to_owned()));
-        });
-        assert_eq!(kinds, ["items_without_metadata", "items_without_title"]);
-    }
 }

@@ -1,47 +1,50 @@
 //! Reads, validates and changes scenarios, which are business rules stored under a name.
 
-use crate::gateway::Gateway;
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::gateway::metadata::find_scenario;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
-use docent_types::metadata::ClusterMetadata;
 use docent_types::pseudonym::parse_exported;
 use docent_types::rules::{BusinessRules, MAX_SCENARIOS, Scenario, ScenarioChanges};
 use docent_types::schedule::check_name;
 use docent_types::schema::AttributeTypes;
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::{Error, Result};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
-/// Returns the scenario called `name`, or a `NotFound` error for the field `scenario`.
-pub(crate) fn find_scenario<'a>(metadata: &'a ClusterMetadata, name: &str) -> Result<&'a Scenario> {
-    let Some(scenario) = metadata.collection.scenarios.get(name) else {
-        let message = format!("there is no scenario {name:.64}; `docent scenario show` lists them");
-        return Err(Error::new(ErrorKind::NotFound, message).with_field_prefix("scenario"));
-    };
-    Ok(scenario)
+/// The operations on scenarios.
+#[derive(Clone, Copy)]
+pub struct ScenarioHandlers<'a> {
+    gateway: &'a Gateway,
 }
 
-impl Gateway {
+impl<'a> ScenarioHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns all scenarios by name.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn list_scenarios(&self) -> Result<BTreeMap<String, Scenario>> {
-        self.admit(Operation::ListScenarios, async { Ok(self.current_scenarios()) }).await
+    pub fn list_scenarios(self) -> BoxFuture<'a, Result<BTreeMap<String, Scenario>>> {
+        self.gateway.admit(Operation::ListScenarios, async move { Ok(self.current_scenarios()) })
     }
 
     /// Returns the scenario called `name`.
     ///
     /// # Errors
     /// `NotFound` if there is no such scenario.
-    pub async fn get_scenario(&self, name: &str) -> Result<Scenario> {
-        let work = async { find_scenario(&self.metadata_view()?.cluster_metadata, name).cloned() };
-        self.admit(Operation::GetScenario, work).await
+    pub fn get_scenario(self, name: &'a str) -> BoxFuture<'a, Result<Scenario>> {
+        let work = async move { find_scenario(&self.gateway.metadata_view()?.cluster_metadata, name).cloned() };
+        self.gateway.admit(Operation::GetScenario, work)
     }
 
-    fn current_scenarios(&self) -> BTreeMap<String, Scenario> {
-        let metadata = self.inner.router.cluster_metadata.borrow().clone();
+    fn current_scenarios(self) -> BTreeMap<String, Scenario> {
+        let metadata = self.gateway.newest_metadata();
         metadata.collection.scenarios.iter().map(|(name, scenario)| (name.clone(), Scenario::clone(scenario))).collect()
     }
 
@@ -53,16 +56,16 @@ impl Gateway {
     /// # Errors
     /// `Invalid`, naming the scenario and field; `NotFound` when removing an unknown scenario; `Conflict` if there
     /// would be too many.
-    pub async fn change_scenarios(
-        &self,
+    pub fn change_scenarios(
+        self,
         changes: ScenarioChanges,
         is_restore: bool,
-    ) -> Result<BTreeMap<String, Scenario>> {
-        let work = async {
+    ) -> BoxFuture<'a, Result<BTreeMap<String, Scenario>>> {
+        let work = async move {
             if changes.len() > MAX_SCENARIOS {
                 return Err(Error::invalid("scenarios", format!("a cluster has at most {MAX_SCENARIOS} scenarios")));
             }
-            let schema = self.current_schema();
+            let schema = self.gateway.current_schema();
             let no_types = AttributeTypes::new();
             let attribute_types = if is_restore { &no_types } else { &schema.attributes.items };
             let context = ParseContext { attribute_types, now_ms: 0 };
@@ -73,13 +76,13 @@ impl Gateway {
                         .map_err(|error| error.with_field_prefix(name))?;
                 }
             }
-            self.change_cluster_metadata(CoordinatorRequest::ChangeScenarios(changes)).await?;
+            self.gateway.change_cluster_metadata(CoordinatorRequest::ChangeScenarios(changes)).await?;
             Ok(self.current_scenarios())
         };
-        self.admit(Operation::ChangeScenarios, work).await
+        self.gateway.admit(Operation::ChangeScenarios, work)
     }
 
-    fn validate_scenario(&self, rules: &BusinessRules, context: ParseContext<'_>, is_restore: bool) -> Result<()> {
+    fn validate_scenario(self, rules: &BusinessRules, context: ParseContext<'_>, is_restore: bool) -> Result<()> {
         let mut compiled = CompiledRules::new(rules, &BusinessRules::default(), context)?;
         if is_restore {
             return Ok(());
@@ -91,7 +94,7 @@ impl Gateway {
                                from `docent export items --pseudonymous`, or send the filter with each request";
                 return Err(Error::invalid("filter", message));
             }
-            self.id_translator().pseudonymize_owner(named)
+            self.gateway.id_translator().pseudonymize_owner(named)
         })
     }
 }

@@ -1,62 +1,57 @@
 //! Reads and replaces the schema, and previews the effect of a change on the stored events.
 
-use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
-use crate::data::export::ExportReadPoint;
-use crate::gateway::Gateway;
-use crate::principal::Role;
+use crate::schema_writer::{SchemaChangeEffect, SchemaChangeResult, SchemaWriter};
 use docent_api::operations::Operation;
-use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_api::schema::{SchemaChange, SchemaEffect};
+use docent_gateway::Gateway;
+use docent_gateway::data::export::{ExportReadPoint, ShardExporter, unexpected_page_error};
+use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_runtime::Deadline;
+use docent_types::api_key::Role;
 use docent_types::event::Event;
 use docent_types::retention::EventRetention;
 use docent_types::schema::spec::SchemaSpec;
 use docent_types::schema::{HidePolicy, Schema};
-use docent_types::{Error, ErrorKind, Result, UserId};
+use docent_types::{Keyspace, Result, UserId};
 use futures::TryStreamExt;
-use std::collections::BTreeMap;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The result of a schema change or its dry run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SchemaChangeResult {
-    /// The current revision, which a dry run leaves unchanged.
-    pub revision: u64,
-    /// One line for each event type that changes.
-    pub changes: Vec<String>,
-    /// For a dry run, the effect on the stored events.
-    pub effect: Option<SchemaChangeEffect>,
-}
-
-/// The stored events that a new schema would reinterpret or delete.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SchemaChangeEffect {
-    /// The number of events whose meaning would change.
-    pub events: u64,
-    /// The number of users with such an event.
-    pub users: u64,
-    /// The number of events that the new retention periods would delete, and the current ones keep.
-    pub expiring_events: u64,
-    /// Whether all events were read within the time limit. If not, the counts are lower bounds.
-    pub is_complete: bool,
-}
-
 /// Time budget for scanning events in a dry run.
 const DRY_RUN_SCAN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum attempts at a change that conflicts because this node's copy of the schema is outdated.
-const MAX_ATTEMPTS: usize = 5;
 
-impl Gateway {
+impl From<SchemaChangeResult> for SchemaChange {
+    fn from(result: SchemaChangeResult) -> SchemaChange {
+        let effect = result.effect.map(|effect| SchemaEffect {
+            events: effect.events,
+            users: effect.users,
+            expiring_events: effect.expiring_events,
+            is_complete: effect.is_complete,
+        });
+        // Only a dry run measures the effect.
+        SchemaChange { revision: result.revision, changes: result.changes, dry_run: effect.is_some(), effect }
+    }
+}
+
+/// The operations on the schema.
+#[derive(Clone, Copy)]
+pub struct SchemaHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> SchemaHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns the newest schema that this node knows.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn get_schema(&self) -> Result<Arc<Schema>> {
-        self.admit(Operation::GetSchema, async { Ok(self.current_schema()) }).await
-    }
-
-    pub(crate) fn current_schema(&self) -> Arc<Schema> {
-        self.inner.router.cluster_metadata.borrow().collection.schema.clone()
+    pub fn get_schema(self) -> BoxFuture<'a, Result<Arc<Schema>>> {
+        self.gateway.admit(Operation::GetSchema, async move { Ok(self.gateway.current_schema()) })
     }
 
     /// Replaces the schema, which takes effect immediately for all events. A dry run only reports the effect.
@@ -64,62 +59,18 @@ impl Gateway {
     /// # Errors
     /// `Invalid`, naming the field; `Conflict` if `spec` names a revision other than the current one;
     /// `PermissionDenied` if it changes a retention period and the caller may not.
-    pub async fn apply_schema(&self, spec: SchemaSpec, is_dry_run: bool) -> Result<SchemaChangeResult> {
-        if is_dry_run {
-            self.admit(Operation::ApplySchemaDryRun, self.dry_run_schema(spec)).await
-        } else {
-            self.admit(Operation::ApplySchema, self.set_schema(spec)).await
-        }
-    }
-
-    async fn set_schema(&self, spec: SchemaSpec) -> Result<SchemaChangeResult> {
-        let expected_revision = spec.revision;
-        let new_schema = spec.into_schema()?;
-        let deadline = self.write_deadline();
-        let mut attempt = 1;
-        loop {
-            if let Some(revision) = expected_revision {
-                self.wait_for_schema_revision(revision).await;
+    pub fn apply_schema(self, spec: SchemaSpec, is_dry_run: bool) -> BoxFuture<'a, Result<SchemaChangeResult>> {
+        Box::pin(async move {
+            if is_dry_run {
+                self.gateway.admit(Operation::ApplySchemaDryRun, self.dry_run_schema(spec)).await
+            } else {
+                self.gateway.admit(Operation::ApplySchema, SchemaWriter::new(self.gateway).set_schema(spec)).await
             }
-            let old_schema = self.current_schema();
-            // The permission below depends on the schema that is replaced, so that must be the one that this node has.
-            if expected_revision.is_some_and(|revision| revision > old_schema.revision) {
-                let message = format!("the schema has revision {} on this node; read it again", old_schema.revision);
-                return Err(Error::new(ErrorKind::Conflict, message));
-            }
-            if EventRetention::from_schema(&new_schema) != EventRetention::from_schema(&old_schema) {
-                self.principal.authorize(Operation::ChangeRetention)?;
-            }
-            let schema = Schema { revision: expected_revision.unwrap_or(old_schema.revision), ..new_schema.clone() };
-            match self.inner.coordinators.call(CoordinatorRequest::SetSchema(schema), deadline).await {
-                Ok(CoordinatorResponse::SchemaRevision(revision)) => {
-                    self.wait_for_schema_revision(revision).await;
-                    let changes = old_schema.describe_changes(&new_schema);
-                    return Ok(SchemaChangeResult { revision, changes, effect: None });
-                }
-                Ok(_) => return Err(unexpected_coordinator_response()),
-                // Another change has not reached this node yet. The client named no revision, so retry once this node
-                // has the newer schema.
-                Err(error)
-                    if error.kind == ErrorKind::Conflict && expected_revision.is_none() && attempt < MAX_ATTEMPTS =>
-                {
-                    self.wait_for_schema_revision(old_schema.revision + 1).await;
-                    attempt += 1;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    async fn wait_for_schema_revision(&self, revision: u64) {
-        self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-            metadata.collection.schema.revision >= revision
         })
-        .await;
     }
 
-    async fn dry_run_schema(&self, spec: SchemaSpec) -> Result<SchemaChangeResult> {
-        let old_schema = self.current_schema();
+    async fn dry_run_schema(self, spec: SchemaSpec) -> Result<SchemaChangeResult> {
+        let old_schema = self.gateway.current_schema();
         let new_schema = spec.into_schema()?;
         let changes = old_schema.describe_changes(&new_schema);
         let effect = if changes.is_empty() {
@@ -132,18 +83,23 @@ impl Gateway {
 
     /// Counts the events that the two schemas interpret differently or that only the new one lets expire, for at most
     /// [`DRY_RUN_SCAN_TIMEOUT`].
-    async fn count_affected_events(&self, old: &Schema, new: &Schema) -> Result<SchemaChangeEffect> {
+    async fn count_affected_events(self, old: &Schema, new: &Schema) -> Result<SchemaChangeEffect> {
         let deadline = Deadline::after(DRY_RUN_SCAN_TIMEOUT);
-        let mut pages = self.for_internal_read(Role::Train).export_events(None, ExportReadPoint::Latest).await?;
+        let gateway = self.gateway.for_internal_read(Role::Train);
+        let kind = ExportKind::Events { import: None };
+        let mut pages = ShardExporter::new(&gateway)
+            .export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, ExportReadPoint::Latest)
+            .await?;
         let mut effect = SchemaChangeEffect::default();
         let old_retention = EventRetention::from_schema(old);
         let new_retention = EventRetention::from_schema(new);
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.gateway.clock().now_ms();
         // An export groups events by user, so counting the changes of user counts distinct users.
         let mut previous_user: Option<UserId> = None;
         loop {
             let events = match deadline.run_with_timeout("reading events", pages.try_next()).await {
-                Ok(Some(events)) => events,
+                Ok(Some(ExportPage::Events(events))) => events,
+                Ok(Some(_)) => return Err(unexpected_page_error()),
                 Ok(None) => return Ok(SchemaChangeEffect { is_complete: true, ..effect }),
                 Err(error) => {
                     tracing::debug!(%error, "schema dry run stopped before reading all events");
@@ -164,13 +120,6 @@ impl Gateway {
             }
         }
     }
-}
-
-/// Returns the attributes that a partial update sets, skipping those that it removes.
-pub(crate) fn assigned_attributes(
-    changes: &BTreeMap<String, Option<String>>,
-) -> impl Iterator<Item = (&String, &String)> {
-    changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)))
 }
 
 /// Everything that a schema derives from an event, for comparing two schemas.

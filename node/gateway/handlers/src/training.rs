@@ -1,9 +1,11 @@
 //! Lists, starts and removes training jobs, schedules and studies.
 
-use crate::admin::cluster::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
-use crate::gateway::Gateway;
-use crate::list_cursor::ListCursorCodec;
+mod convert;
+
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::list_cursor::ListCursorCodec;
+use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::listing::{DEFAULT_JOBS_PAGE_LIMIT, Page, PageRequest};
 use docent_types::metadata::{ClusterMetadata, JobState, ProgressSample, TrainingJob};
@@ -11,6 +13,7 @@ use docent_types::schedule::{ScheduleState, TrainingSchedule, check_name};
 use docent_types::study::{Study, StudyState};
 use docent_types::training::RawSettings;
 use docent_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 
 /// A training job with its progress.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -32,20 +35,31 @@ impl JobStatus {
     }
 }
 
-impl Gateway {
+/// The operations on jobs, schedules and studies.
+#[derive(Clone, Copy)]
+pub struct TrainingHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> TrainingHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns a page of jobs in order of id.
     ///
     /// # Errors
     /// `Invalid` for a bad limit or cursor.
-    pub async fn list_jobs(&self, request: PageRequest) -> Result<Page<JobStatus>> {
-        let work = async {
+    pub fn list_jobs(self, request: PageRequest) -> BoxFuture<'a, Result<Page<JobStatus>>> {
+        let work = async move {
             let mut budget = request.budget(DEFAULT_JOBS_PAGE_LIMIT)?;
-            let cursors = ListCursorCodec::new(self, Operation::ListJobs);
+            let cursors = ListCursorCodec::new(self.gateway, Operation::ListJobs);
             let first_id: u64 = match &request.cursor {
                 Some(cursor) => cursors.decode(cursor)?,
                 None => 0,
             };
-            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+            let metadata = self.gateway.newest_metadata();
             let mut page = Page { entries: Vec::new(), next_cursor: None };
             for (id, job) in metadata.jobs.range(first_id..) {
                 if budget.is_exhausted() {
@@ -58,53 +72,54 @@ impl Gateway {
             }
             Ok(page)
         };
-        self.admit(Operation::ListJobs, work).await
+        self.gateway.admit(Operation::ListJobs, work)
     }
 
     /// Returns one job.
     ///
     /// # Errors
     /// `NotFound` if this node's copy of the cluster metadata does not have the job.
-    pub async fn get_job(&self, id: u64) -> Result<JobStatus> {
-        let work = async {
-            let metadata = self.inner.router.cluster_metadata.borrow().clone();
+    pub fn get_job(self, id: u64) -> BoxFuture<'a, Result<JobStatus>> {
+        let work = async move {
+            let metadata = self.gateway.newest_metadata();
             match metadata.jobs.get(&id) {
                 Some(job) => Ok(JobStatus::new(&metadata, job)),
                 None => Err(Error::new(ErrorKind::NotFound, format!("the cluster does not know job {id}"))),
             }
         };
-        self.admit(Operation::GetJob, work).await
+        self.gateway.admit(Operation::GetJob, work)
     }
 
     /// Queues a training job.
     ///
     /// # Errors
     /// `Invalid`, naming the setting; any error from the coordinators.
-    pub async fn start_training(&self, raw_settings: RawSettings) -> Result<TrainingJob> {
-        let work = async {
-            let settings = self.inner.algorithms.parse_settings(raw_settings)?;
+    pub fn start_training(self, raw_settings: RawSettings) -> BoxFuture<'a, Result<TrainingJob>> {
+        let work = async move {
+            let settings = self.gateway.algorithms().parse_settings(raw_settings)?;
             self.change_job(CoordinatorRequest::StartTraining(settings)).await
         };
-        self.admit(Operation::StartTraining, work).await
+        self.gateway.admit(Operation::StartTraining, work)
     }
 
     /// Cancels a job.
     ///
     /// # Errors
     /// `NotFound` for an unknown job; `Conflict` if it has already finished.
-    pub async fn cancel_job(&self, job: u64) -> Result<TrainingJob> {
-        self.admit(Operation::CancelJob, self.change_job(CoordinatorRequest::CancelJob(job))).await
+    pub fn cancel_job(self, job: u64) -> BoxFuture<'a, Result<TrainingJob>> {
+        self.gateway.admit(Operation::CancelJob, self.change_job(CoordinatorRequest::CancelJob(job)))
     }
 
-    async fn change_job(&self, request: CoordinatorRequest) -> Result<TrainingJob> {
-        match self.inner.coordinators.call(request, self.write_deadline()).await? {
+    async fn change_job(self, request: CoordinatorRequest) -> Result<TrainingJob> {
+        match self.gateway.coordinators().call(request, self.gateway.write_deadline()).await? {
             CoordinatorResponse::Job(job) => {
                 // A newly queued job may already be running when this node sees it. A cancelled job stays cancelled.
                 let is_seen = |local_job: &TrainingJob| job.state == JobState::Queued || local_job.state == job.state;
-                self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
-                    metadata.jobs.get(&job.id).is_some_and(is_seen)
-                })
-                .await;
+                self.gateway
+                    .wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| {
+                        metadata.jobs.get(&job.id).is_some_and(is_seen)
+                    })
+                    .await;
                 Ok(*job)
             }
             _ => Err(unexpected_coordinator_response()),
@@ -115,77 +130,79 @@ impl Gateway {
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn list_schedules(&self) -> Result<Vec<ScheduleState>> {
-        let work =
-            async { Ok(self.inner.router.cluster_metadata.borrow().collection.schedules.values().cloned().collect()) };
-        self.admit(Operation::ListSchedules, work).await
+    pub fn list_schedules(self) -> BoxFuture<'a, Result<Vec<ScheduleState>>> {
+        let work = async move {
+            Ok(self.gateway.router().cluster_metadata.borrow().collection.schedules.values().cloned().collect())
+        };
+        self.gateway.admit(Operation::ListSchedules, work)
     }
 
     /// Creates or replaces a training schedule. A replaced schedule continues to count from its last job.
     ///
     /// # Errors
     /// `Invalid`, naming the field; `Conflict` if there are too many schedules.
-    pub async fn set_schedule(&self, schedule: TrainingSchedule) -> Result<ScheduleState> {
-        let work = async {
+    pub fn set_schedule(self, schedule: TrainingSchedule) -> BoxFuture<'a, Result<ScheduleState>> {
+        let work = async move {
             schedule.validate()?;
             let name = schedule.name.clone();
-            self.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
-            let state = self.inner.router.cluster_metadata.borrow().collection.schedules.get(&name).cloned();
+            self.gateway.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
+            let state = self.gateway.router().cluster_metadata.borrow().collection.schedules.get(&name).cloned();
             state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the schedule is set, but this node has not seen it yet")
             })
         };
-        self.admit(Operation::SetSchedule, work).await
+        self.gateway.admit(Operation::SetSchedule, work)
     }
 
     /// Removes a schedule. Jobs that it has queued are not affected.
     ///
     /// # Errors
     /// `NotFound` if there is no such schedule.
-    pub async fn remove_schedule(&self, name: String) -> Result<()> {
-        let work = async {
+    pub fn remove_schedule(self, name: String) -> BoxFuture<'a, Result<()>> {
+        let work = async move {
             check_name(&name)?;
-            self.change_cluster_metadata(CoordinatorRequest::RemoveSchedule(name)).await
+            self.gateway.change_cluster_metadata(CoordinatorRequest::RemoveSchedule(name)).await
         };
-        self.admit(Operation::RemoveSchedule, work).await
+        self.gateway.admit(Operation::RemoveSchedule, work)
     }
 
     /// Lists all studies in order of name.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn list_studies(&self) -> Result<Vec<StudyState>> {
-        let work =
-            async { Ok(self.inner.router.cluster_metadata.borrow().collection.studies.values().cloned().collect()) };
-        self.admit(Operation::ListStudies, work).await
+    pub fn list_studies(self) -> BoxFuture<'a, Result<Vec<StudyState>>> {
+        let work = async move {
+            Ok(self.gateway.router().cluster_metadata.borrow().collection.studies.values().cloned().collect())
+        };
+        self.gateway.admit(Operation::ListStudies, work)
     }
 
     /// Starts a hyperparameter search.
     ///
     /// # Errors
     /// `Invalid`, naming the field; `Conflict` if a different study has that name, or if there are too many.
-    pub async fn start_study(&self, study: Study) -> Result<StudyState> {
-        let work = async {
-            self.inner.algorithms.check_study(&study)?;
+    pub fn start_study(self, study: Study) -> BoxFuture<'a, Result<StudyState>> {
+        let work = async move {
+            self.gateway.algorithms().check_study(&study)?;
             let name = study.name.clone();
-            self.change_cluster_metadata(CoordinatorRequest::SetStudy(study)).await?;
-            let state = self.inner.router.cluster_metadata.borrow().collection.studies.get(&name).cloned();
+            self.gateway.change_cluster_metadata(CoordinatorRequest::SetStudy(study)).await?;
+            let state = self.gateway.router().cluster_metadata.borrow().collection.studies.get(&name).cloned();
             state.ok_or_else(|| {
                 Error::new(ErrorKind::Unavailable, "the study has started, but this node has not seen it yet")
             })
         };
-        self.admit(Operation::StartStudy, work).await
+        self.gateway.admit(Operation::StartStudy, work)
     }
 
     /// Removes a study and cancels its running trial. The final job with its best settings is not affected.
     ///
     /// # Errors
     /// `NotFound` if there is no such study.
-    pub async fn remove_study(&self, name: String) -> Result<()> {
-        let work = async {
+    pub fn remove_study(self, name: String) -> BoxFuture<'a, Result<()>> {
+        let work = async move {
             check_name(&name)?;
-            self.change_cluster_metadata(CoordinatorRequest::RemoveStudy(name)).await
+            self.gateway.change_cluster_metadata(CoordinatorRequest::RemoveStudy(name)).await
         };
-        self.admit(Operation::RemoveStudy, work).await
+        self.gateway.admit(Operation::RemoveStudy, work)
     }
 }

@@ -4,18 +4,19 @@
 //! all that is needed to continue, so any node can take over a scan. Every response is checked against the users'
 //! current state just before it is sent.
 
-use super::model_search::ModelSearch;
-use crate::gateway::Gateway;
-use crate::list_cursor::ListCursorCodec;
-use crate::pseudonyms::for_field;
-use crate::routing::router::{RetryPolicy, unexpected_shard_response};
-use crate::routing::shard_map::ShardMap;
-use crate::routing::splits::retry_after_splits;
+use crate::RecommendHandlers;
 use docent_api::audience::{AudienceMember, AudienceParams, AudienceResponse};
 use docent_api::operations::Operation;
+use docent_gateway::data::items::ItemAccess;
+use docent_gateway::data::list_cursor::ListCursorCodec;
+use docent_gateway::data::model_search::{ModelSearch, ModelSearcher};
+use docent_gateway::identity::pseudonyms::for_field;
+use docent_gateway::routing::router::RetryPolicy;
+use docent_gateway::routing::shard_map::ShardMap;
+use docent_gateway::routing::splits::retry_after_splits;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::audience::{AudienceCandidate, AudienceScanPage, AudienceScanRequest};
-use docent_proto::internal::shard::{ListRequest, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ListRequest, ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::audience::{
@@ -24,10 +25,11 @@ use docent_types::audience::{
 };
 use docent_types::listing::{ListPosition, PAGE_BYTES, PageBudget};
 use docent_types::query::ScoredItem;
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, ShardId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, UserId};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// An item's score is measured from the score of the user's item at this rank.
@@ -59,18 +61,22 @@ struct ScoredUser {
     score: f32,
 }
 
-impl Gateway {
+impl<'a> RecommendHandlers<'a> {
     /// Starts or continues the scan for an item's audience, and returns the best users that this call has read.
     ///
     /// # Errors
     /// `Invalid` for a bad parameter. `NotFound` if the item does not exist or no model is live. `Conflict` if the item
     /// cannot be recommended now, or the scan's model version is no longer loaded. `Overloaded` if too many exports
     /// are running. The error of any shard that the scan needs, after which the same request can be repeated.
-    pub async fn audience(&self, item_id: ItemId, params: AudienceParams) -> Result<AudienceResponse> {
-        let gateway = self.with_pseudonyms(params.pseudonymous);
-        let (audience, _permit) =
-            self.admit_export(Operation::Audience, gateway.read_audience(&item_id, params)).await?;
-        Ok(audience)
+    pub fn audience(self, item_id: ItemId, params: AudienceParams) -> BoxFuture<'a, Result<AudienceResponse>> {
+        Box::pin(async move {
+            let gateway = self.gateway.with_pseudonyms(params.pseudonymous);
+            let (audience, _permit) = self
+                .gateway
+                .admit_export(Operation::Audience, RecommendHandlers::new(&gateway).read_audience(&item_id, params))
+                .await?;
+            Ok(audience)
+        })
     }
 
     /// Returns those of `named_ids` who are eligible for the item's audience now, in the same order and form.
@@ -78,13 +84,13 @@ impl Gateway {
     /// # Errors
     /// `Invalid` for a bad id or too many ids. `NotFound` if the item does not exist, and `Conflict` if it cannot be
     /// recommended now. The error of any shard that the check needs.
-    pub async fn check_audience(&self, item_id: ItemId, named_ids: Vec<String>) -> Result<Vec<String>> {
-        let work = async {
+    pub fn check_audience(self, item_id: ItemId, named_ids: Vec<String>) -> BoxFuture<'a, Result<Vec<String>>> {
+        let work = async move {
             if named_ids.len() > MAX_AUDIENCE_PAGE_USERS {
                 let message = format!("user_ids has {} entries; at most {MAX_AUDIENCE_PAGE_USERS}", named_ids.len());
                 return Err(Error::invalid("user_ids", message));
             }
-            let mut ids = self.id_translator();
+            let mut ids = self.gateway.id_translator();
             let mut user_ids = Vec::new();
             for (index, named) in named_ids.iter().enumerate() {
                 let user_id = ids.identify_user(named);
@@ -95,10 +101,10 @@ impl Gateway {
             let checked = named_ids.into_iter().zip(&user_ids).filter(|(_, user_id)| eligible_ids.contains(*user_id));
             Ok(checked.map(|(named, _)| named).collect())
         };
-        self.admit(Operation::CheckAudience, work).await
+        self.gateway.admit(Operation::CheckAudience, work)
     }
 
-    async fn read_audience(&self, item_id: &ItemId, params: AudienceParams) -> Result<AudienceResponse> {
+    async fn read_audience(self, item_id: &ItemId, params: AudienceParams) -> Result<AudienceResponse> {
         let size = check_range("n", params.n.unwrap_or(DEFAULT_AUDIENCE_SIZE), MAX_AUDIENCE_SIZE)?;
         let scan_ms = check_range("scan_ms", params.scan_ms.unwrap_or(DEFAULT_AUDIENCE_SCAN_MS), MAX_AUDIENCE_SCAN_MS)?;
         let mut state = self.initial_scan_state(item_id, params.cursor.as_deref())?;
@@ -112,18 +118,18 @@ impl Gateway {
         self.check_item_can_be_recommended(item_id).await?;
         let user_ids: Vec<UserId> = best_users.iter().map(|user| user.user_id.clone()).collect();
         let response_bytes = user_ids.len() * RESPONSE_BYTES_PER_USER;
-        let reservation = self.inner.memory_budget.reserve(response_bytes, self.write_deadline()).await?;
+        let reservation = self.gateway.memory_budget().reserve(response_bytes, self.gateway.write_deadline()).await?;
         let eligible_ids = retry_after_splits(|| self.eligible_users(item_id, &user_ids)).await?;
         best_users.retain(|user| eligible_ids.contains(&user.user_id));
         best_users.truncate(size as usize);
 
-        let mut ids = self.id_translator();
+        let mut ids = self.gateway.id_translator();
         let mut users = Vec::with_capacity(best_users.len());
         for ScoredUser { user_id, score } in best_users {
             users.push(AudienceMember { user_id: ids.present(IdKind::User, user_id.as_str())?, score });
         }
         reservation.hold_until_response_is_sent();
-        let cursors = ListCursorCodec::new(self, Operation::Audience);
+        let cursors = ListCursorCodec::new(self.gateway, Operation::Audience);
         Ok(AudienceResponse {
             users,
             version: state.version,
@@ -135,29 +141,29 @@ impl Gateway {
         })
     }
 
-    fn initial_scan_state(&self, item_id: &ItemId, cursor: Option<&str>) -> Result<AudienceScanState> {
+    fn initial_scan_state(self, item_id: &ItemId, cursor: Option<&str>) -> Result<AudienceScanState> {
         let item_fingerprint = fingerprint(item_id.as_str());
         let Some(cursor) = cursor else {
             return Ok(AudienceScanState {
                 item_fingerprint,
-                version: self.live_version()?,
+                version: self.gateway.live_version()?,
                 position: ListPosition::start_of_slot(0),
                 scanned_users: 0,
                 scored_users: 0,
             });
         };
-        let state: AudienceScanState = ListCursorCodec::new(self, Operation::Audience).decode(cursor)?;
+        let state: AudienceScanState = ListCursorCodec::new(self.gateway, Operation::Audience).decode(cursor)?;
         if state.item_fingerprint != item_fingerprint {
             return Err(Error::invalid("cursor", "cursor belongs to the audience of another item"));
         }
         Ok(state)
     }
 
-    async fn check_item_can_be_recommended(&self, item_id: &ItemId) -> Result<()> {
-        let state = self.find_item(item_id, self.write_deadline()).await?;
+    async fn check_item_can_be_recommended(self, item_id: &ItemId) -> Result<()> {
+        let state = ItemAccess::new(self.gateway).find_item(item_id, self.gateway.write_deadline()).await?;
         let message = if state.is_taken_down {
             "the item is taken down, so it has no audience; restore it first"
-        } else if !state.item.is_available(self.inner.clock.now_ms()) {
+        } else if !state.item.is_available(self.gateway.clock().now_ms()) {
             "the item is not available yet or has expired, so it has no audience; change available_from or expires_at"
         } else {
             return Ok(());
@@ -167,7 +173,7 @@ impl Gateway {
 
     /// Scores users from `state` on, and returns the best. Reads at least one page, so that every call makes progress.
     async fn scan_users(
-        &self,
+        self,
         item_id: &ItemId,
         size: u32,
         state: &mut AudienceScanState,
@@ -181,7 +187,7 @@ impl Gateway {
             let default_score = page.default_score;
             let scored: Vec<Option<ScoredUser>> = futures::stream::iter(page.candidates)
                 .map(|candidate| self.score_candidate(item_id, version, default_score, candidate))
-                .buffer_unordered(self.settings().audience_concurrency.clamp(1, USERS_PER_READ))
+                .buffer_unordered(self.gateway.settings().audience_concurrency.clamp(1, USERS_PER_READ))
                 .try_collect()
                 .await?;
             state.position = page.next;
@@ -201,16 +207,21 @@ impl Gateway {
         }
     }
 
-    async fn read_candidates(&self, item_id: &ItemId, state: &AudienceScanState) -> Result<AudienceScanPage> {
-        let shard = self.metadata_view()?.shard_for_slot(Keyspace::Users, state.position.slot)?;
+    async fn read_candidates(self, item_id: &ItemId, state: &AudienceScanState) -> Result<AudienceScanPage> {
+        let shard = self.gateway.metadata_view()?.shard_for_slot(Keyspace::Users, state.position.slot)?;
         let budget = PageBudget { entries: USERS_PER_READ, bytes: PAGE_BYTES };
         let request = ShardRequest::ScanAudience(AudienceScanRequest {
-            page: ListRequest { shard, tenant: self.tenant(), from: state.position.clone(), budget },
+            page: ListRequest { shard, tenant: self.gateway.tenant(), from: state.position.clone(), budget },
             item_id: item_id.clone(),
             version: state.version,
         });
         // The deadline of writes is long enough to wait for an election.
-        match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, self.write_deadline()).await? {
+        match self
+            .gateway
+            .router()
+            .call_leader(shard, &request, RetryPolicy::Read, self.gateway.write_deadline())
+            .await?
+        {
             ShardResponse::AudiencePage(page) => Ok(page),
             _ => Err(unexpected_shard_response(shard)),
         }
@@ -218,7 +229,7 @@ impl Gateway {
 
     /// Returns `None` if the model has no score of the item for this user.
     async fn score_candidate(
-        &self,
+        self,
         item_id: &ItemId,
         version: u64,
         default_score: Option<f32>,
@@ -226,7 +237,7 @@ impl Gateway {
     ) -> Result<Option<ScoredUser>> {
         // Searches of local shards may never wait, and other requests need this thread too.
         tokio::task::yield_now().await;
-        let deadline = self.write_deadline();
+        let deadline = self.gateway.write_deadline();
         let top_search = ModelSearch {
             version,
             query: &candidate.query,
@@ -236,17 +247,19 @@ impl Gateway {
         };
         let item_search = ModelSearch { limit: 1, single_item: Some(item_id), ..top_search };
 
-        let item_hits = retry_after_splits(|| self.run_model_search(item_search, deadline)).await?;
+        let item_hits =
+            retry_after_splits(|| ModelSearcher::new(self.gateway).run_model_search(item_search, deadline)).await?;
         let Some(item_hit) = item_hits.first() else { return Ok(None) };
-        let top_hits = retry_after_splits(|| self.run_model_search(top_search, deadline)).await?;
+        let top_hits =
+            retry_after_splits(|| ModelSearcher::new(self.gateway).run_model_search(top_search, deadline)).await?;
         let reference_score = reference_score(&top_hits, default_score).unwrap_or(item_hit.score);
         Ok(Some(ScoredUser { user_id: candidate.user_id, score: item_hit.score - reference_score }))
     }
 
     /// Returns those of `user_ids` who are eligible for the item's audience according to their shards' leaders.
-    async fn eligible_users(&self, item_id: &ItemId, user_ids: &[UserId]) -> Result<BTreeSet<UserId>> {
-        let view = self.metadata_view()?;
-        let tenant = self.tenant();
+    async fn eligible_users(self, item_id: &ItemId, user_ids: &[UserId]) -> Result<BTreeSet<UserId>> {
+        let view = self.gateway.metadata_view()?;
+        let tenant = self.gateway.tenant();
         let mut ids_by_shard: ShardMap<Vec<UserId>> = ShardMap::default();
         for user_id in user_ids {
             ids_by_shard.push(view.user_shard(&tenant, user_id)?, user_id.clone());
@@ -261,7 +274,12 @@ impl Gateway {
                     item_id: item_id.clone(),
                     user_ids: chunk.to_vec(),
                 };
-                match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, self.write_deadline()).await? {
+                match self
+                    .gateway
+                    .router()
+                    .call_leader(shard, &request, RetryPolicy::Read, self.gateway.write_deadline())
+                    .await?
+                {
                     ShardResponse::EligibleUsers(user_ids) => eligible_ids.extend(user_ids),
                     _ => return Err(unexpected_shard_response(shard)),
                 }
@@ -271,8 +289,8 @@ impl Gateway {
     }
 
     /// Tells the client whether a failed scan can be continued. Nodes keep the live version and the one before it.
-    fn describe_scan_error(&self, error: Error, version: u64) -> Error {
-        let live = self.routing_metadata().collection.live;
+    fn describe_scan_error(self, error: Error, version: u64) -> Error {
+        let live = self.gateway.routing_metadata().collection.live;
         if live.is_some_and(|live| live.version != version && live.previous != Some(version)) {
             let message = format!("model version {version} was unloaded during the scan; start again without a cursor");
             return Error::new(ErrorKind::Conflict, message);

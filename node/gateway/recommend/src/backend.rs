@@ -1,14 +1,14 @@
 //! Connects the recommendation pipeline to the gateway's router, memory budget and recommendation queue.
 
-use super::hydrate;
-use crate::admin::scenarios::find_scenario;
-use crate::data::items::no_such_item;
-use crate::data::recommendation_store::count_dropped;
-use crate::gateway::Gateway;
-use crate::routing::metadata_view::MetadataView;
-use crate::routing::router::RetryPolicy;
-use crate::routing::router::scatter::ScatterRequest;
-use crate::transport::memory_budget::MemoryReservation;
+use crate::{RecommendHandlers, hydrate};
+use docent_gateway::Gateway;
+use docent_gateway::admission::memory_budget::MemoryReservation;
+use docent_gateway::data::items::{ItemAccess, no_such_item};
+use docent_gateway::data::recommendation_store::count_dropped;
+use docent_gateway::gateway::metadata::find_scenario;
+use docent_gateway::routing::metadata_view::MetadataView;
+use docent_gateway::routing::router::RetryPolicy;
+use docent_gateway::routing::router::scatter::ScatterRequest;
 use docent_pipeline::PipelineBackend;
 use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardReply};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A gateway with the snapshot of the cluster metadata for one request or batch.
-pub(super) struct GatewayBackend<'a> {
+pub(crate) struct GatewayBackend<'a> {
     gateway: &'a Gateway,
     view: MetadataView,
     tenant: TenantId,
@@ -34,13 +34,13 @@ pub(super) struct GatewayBackend<'a> {
 }
 
 impl<'a> GatewayBackend<'a> {
-    pub(super) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
+    pub(crate) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
         GatewayBackend { gateway, view, tenant: gateway.tenant(), has_met_split: AtomicBool::new(false) }
     }
 
     /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request
     /// must then be run again with a new backend.
-    pub(super) fn has_met_split(&self) -> bool {
+    pub(crate) fn has_met_split(&self) -> bool {
         self.has_met_split.load(Ordering::Relaxed)
     }
 }
@@ -53,11 +53,11 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn follows_merges(&self) -> bool {
-        self.gateway.principal.follows_merges()
+        self.gateway.principal().follows_merges()
     }
 
     fn clock(&self) -> &dyn Clock {
-        &*self.gateway.inner.clock
+        self.gateway.clock()
     }
 
     fn reasons_per_item(&self) -> u32 {
@@ -65,7 +65,7 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn next_recommendation_id(&self, experiment: Option<ExperimentId>) -> String {
-        let id = self.gateway.inner.id_generator.next_id();
+        let id = self.gateway.id_generator().next_id();
         match experiment {
             Some(experiment) => self.view.experiment_hasher(experiment).mark(&id),
             None => id,
@@ -73,7 +73,7 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn next_seed(&self) -> u64 {
-        self.gateway.inner.id_generator.next_u64()
+        self.gateway.id_generator().next_u64()
     }
 
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {
@@ -106,7 +106,7 @@ impl PipelineBackend for GatewayBackend<'_> {
         request: &ShardRequest,
         deadline: Deadline,
     ) -> Result<ShardResponse> {
-        self.gateway.inner.router.call_leader(shard, request, RetryPolicy::Read, deadline).await
+        self.gateway.router().call_leader(shard, request, RetryPolicy::Read, deadline).await
     }
 
     async fn read_from_replicas<T: Send>(&self, read: ReplicaRead<'_, T>, deadline: Deadline) -> ShardReplies<T> {
@@ -117,7 +117,7 @@ impl PipelineBackend for GatewayBackend<'_> {
             extract_results,
             is_preferred: &|shard, node| model_version.is_none_or(|version| self.view.has_staged(version, shard, node)),
         };
-        let results = self.gateway.inner.router.scatter_gather(&self.view, &request, self.next_seed(), deadline).await;
+        let results = self.gateway.router().scatter_gather(&self.view, &request, self.next_seed(), deadline).await;
         if results.retired_error().is_some() {
             self.has_met_split.store(true, Ordering::Relaxed);
         }
@@ -130,12 +130,12 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     async fn read_blocks_from_quorum(&self, user_id: &UserId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
-        self.gateway.blocks_from_quorum(user_id, deadline).await
+        RecommendHandlers::new(self.gateway).blocks_from_quorum(user_id, deadline).await
     }
 
     async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
-        let state = self.gateway.find_item(item_id, deadline).await?;
-        if self.gateway.principal.is_browser() {
+        let state = ItemAccess::new(self.gateway).find_item(item_id, deadline).await?;
+        if self.gateway.principal().is_browser() {
             // An expired item is not hidden, because its page is where a shop most needs similar items.
             let now_ms = self.clock().now_ms();
             let is_unreleased = state.item.effective_available_from_ms().is_some_and(|from_ms| from_ms > now_ms);
@@ -161,7 +161,7 @@ impl PipelineBackend for GatewayBackend<'_> {
     async fn enroll(&self, shard: ShardId, user_id: UserId, enrollment: Enrollment, deadline: Deadline) -> Result<()> {
         let command = UserCommand::Enroll { tenant: self.tenant(), user_id, enrollment };
         let request = ShardRequest::WriteUsers { shard, command };
-        let result = self.gateway.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await;
+        let result = self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await;
         let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
         metrics::counter!("docent_experiment_enrollments_total", "outcome" => outcome).increment(1);
         result.map(drop)
@@ -172,7 +172,7 @@ impl PipelineBackend for GatewayBackend<'_> {
         if self.has_met_split() {
             return true;
         }
-        self.gateway.inner.recommendation_outbox.push((self.tenant(), shard), user_id, recommendation)
+        self.gateway.recommendation_outbox().push((self.tenant(), shard), user_id, recommendation)
     }
 
     fn count_dropped_recommendation(&self, reason: &'static str) {

@@ -4,13 +4,14 @@
 //! rules, and a response holds only what a page displays. [`Principal::authorize_user`] limits the users whom a request
 //! can name, and `data::events::browser` has the rules for events.
 
-use crate::gateway::Gateway;
-use crate::principal::Principal;
+use crate::RecommendHandlers;
+use docent_gateway::identity::browser::{check_browser_limit, permission_denied, redact_error, refuse_server_field};
+use docent_gateway::identity::principal::Principal;
 use docent_pipeline::session::SessionToken;
+use docent_types::Result;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::request_options::REQUEST_OPTIONS;
 use docent_types::rules::BusinessRules;
-use docent_types::{Error, ErrorKind, Result};
 
 /// The most items that a browser may request with `n`, or send as `candidates`.
 const MAX_BROWSER_ITEMS: usize = 100;
@@ -21,14 +22,14 @@ const MAX_BROWSER_QUERIES: usize = 10;
 /// The request options that a browser may set.
 const BROWSER_OPTIONS: [&str; 3] = ["n", "window", "shown"];
 
-impl Gateway {
+impl RecommendHandlers<'_> {
     /// Checks a request for a list, if the caller is a browser.
     ///
     /// # Errors
     /// `PermissionDenied` for another user, a scenario that the credential lacks, or a field that only servers may set.
     /// `Invalid` above a limit for browsers.
-    pub(crate) fn check_browser_request(&self, request: &RecommendRequest) -> Result<()> {
-        if !self.principal.is_browser() {
+    pub(crate) fn check_browser_request(self, request: &RecommendRequest) -> Result<()> {
+        if !self.gateway.principal().is_browser() {
             return Ok(());
         }
         // This names every field, so that a new one does not compile until someone decides whether browsers may set it.
@@ -49,9 +50,9 @@ impl Gateway {
         } = request;
 
         if let Some(user_id) = request.user_id() {
-            self.principal.authorize_user(user_id.as_str())?;
+            self.gateway.principal().authorize_user(user_id.as_str())?;
         }
-        check_scenario(&self.principal, scenario.as_deref())?;
+        check_scenario(self.gateway.principal(), scenario.as_deref())?;
         if let Some(rule) = first_business_rule(rules) {
             return Err(permission_denied(rule, format!("a browser may not set {rule}; put it into a scenario")));
         }
@@ -67,8 +68,8 @@ impl Gateway {
     }
 
     /// Checks a batch, if the caller is a browser. One refused entry fails all of it, so that the refusal is audited.
-    pub(crate) fn check_browser_batch(&self, requests: &[Result<RecommendRequest>]) -> Result<()> {
-        if !self.principal.is_browser() {
+    pub(crate) fn check_browser_batch(self, requests: &[Result<RecommendRequest>]) -> Result<()> {
+        if !self.gateway.principal().is_browser() {
             return Ok(());
         }
         check_browser_limit("queries", requests.len(), MAX_BROWSER_QUERIES)?;
@@ -81,8 +82,8 @@ impl Gateway {
     }
 
     /// Removes from the result of a request what a browser may not see, if the caller is one.
-    pub(crate) fn redact_for_browser(&self, result: Result<RecommendResponse>) -> Result<RecommendResponse> {
-        let Some(key) = self.principal.browser_key() else { return result };
+    pub(crate) fn redact_for_browser(self, result: Result<RecommendResponse>) -> Result<RecommendResponse> {
+        let Some(key) = self.gateway.principal().browser_key() else { return result };
         let mut response = result.map_err(redact_error)?;
         // Warnings name attributes, caps and the pinned items that were left out.
         response.warnings.clear();
@@ -122,40 +123,4 @@ fn first_business_rule(rules: &BusinessRules) -> Option<&'static str> {
         ("caps", rules.caps.is_some()),
     ];
     lists.into_iter().find(|(_, is_set)| *is_set).map(|(name, _)| name)
-}
-
-/// Refuses a field that only a secret key may set.
-pub(crate) fn refuse_server_field(field: &str, is_set: bool) -> Result<()> {
-    if is_set {
-        return Err(permission_denied(field, format!("a browser may not set {field}; leave it out")));
-    }
-    Ok(())
-}
-
-/// Checks a count or a length against its limit for browsers.
-pub(crate) fn check_browser_limit(field: &str, size: usize, max: usize) -> Result<()> {
-    if size > max {
-        return Err(Error::invalid(field, format!("the size of {field} is {size}; a browser may send at most {max}")));
-    }
-    Ok(())
-}
-
-pub(crate) fn permission_denied(field: &str, message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::PermissionDenied, message).with_field_prefix(field)
-}
-
-/// Replaces the message of an error that is not about the browser's own request. It may name members and their
-/// addresses, or quote a scenario's filter that no longer compiles.
-pub(crate) fn redact_error(error: Error) -> Error {
-    let field = error.field.as_deref().unwrap_or_default();
-    let is_about_scenario = ["filter", "boost", "reserve", "caps"].iter().any(|rule| field.starts_with(rule));
-    let message = match error.kind {
-        ErrorKind::Invalid if is_about_scenario => "the scenario is invalid; request it with a secret key to see why",
-        ErrorKind::Conflict if field == "event_types" => return error,
-        ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => {
-            return error;
-        }
-        _ => "the request could not be completed; send it again",
-    };
-    Error { retry_after_ms: error.retry_after_ms, ..Error::new(error.kind, message) }
 }

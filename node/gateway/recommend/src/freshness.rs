@@ -2,13 +2,14 @@
 //!
 //! Waiting for a client's next query would measure the client, so the gateway probes a sample of its own writes.
 
-use crate::gateway::Gateway;
+use crate::RecommendHandlers;
+use docent_gateway::data::items::ItemAccess;
+use docent_gateway::state::freshness::{FreshnessSamplers, WriteSampler};
 use docent_runtime::Deadline;
 use docent_types::traffic::{TRAFFIC_INTERVAL_COUNT, TRAFFIC_INTERVAL_MS};
-use docent_types::{LogPosition, NodeId, Result, UserId};
-use parking_lot::Mutex;
+use docent_types::{LogPosition, NodeId, Result};
+use futures::future::BoxFuture;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// Pause between two probes of one kind.
@@ -21,74 +22,37 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long writes are probed after a request for an overview: as long as its history is.
 const OVERVIEW_PROBING_PERIOD: Duration = Duration::from_millis((TRAFFIC_INTERVAL_COUNT * TRAFFIC_INTERVAL_MS) as u64);
 
-/// The samplers that select acknowledged writes for measuring how soon they become visible.
-#[derive(Default)]
-pub(crate) struct FreshnessSamplers {
-    pub(crate) events: WriteSampler<UserId>,
-    /// The log position of a write, and the nodes that may serve its items.
-    pub(crate) items: WriteSampler<(LogPosition, Vec<NodeId>)>,
-    /// When this node last reported its traffic for an overview.
-    overview_requested_at: watch::Sender<Option<Instant>>,
-}
-
-impl FreshnessSamplers {
-    /// Makes the probes run for [`OVERVIEW_PROBING_PERIOD`] from now.
-    pub(crate) fn record_overview_request(&self) {
-        self.overview_requested_at.send_replace(Some(Instant::now()));
-    }
-}
-
-/// Passes a write to the measuring task only if that task is idle, so that no sample's time includes queueing.
-pub(crate) struct WriteSampler<T>(Mutex<Option<oneshot::Sender<(T, Instant)>>>);
-
-impl<T> Default for WriteSampler<T> {
-    fn default() -> Self {
-        WriteSampler(Mutex::new(None))
-    }
-}
-
-impl<T> WriteSampler<T> {
-    pub(crate) fn offer(&self, write: T) {
-        if let Some(probe) = self.0.lock().take() {
-            // Sending fails only at shutdown, when the probe has stopped.
-            let _ = probe.send((write, Instant::now()));
-        }
-    }
-
-    fn next_sample(&self) -> oneshot::Receiver<(T, Instant)> {
-        let (sender, receiver) = oneshot::channel();
-        *self.0.lock() = Some(sender);
-        receiver
-    }
-}
-
-impl Gateway {
+impl<'a> RecommendHandlers<'a> {
     /// Runs the probes for the life of the node, whenever the recommendation store is on or somebody has recently
     /// requested an overview.
     ///
     /// An event counts as visible once a complete recommendation for its user has been computed. An item counts as
     /// visible once every serving replica has indexed it.
-    pub async fn probe_freshness(self) -> Result<()> {
-        let FreshnessSamplers { events, items, .. } = &self.inner.freshness;
-        tokio::join!(
-            self.run_freshness_probes("event", events, |user_id, _| Box::pin(self.run_probe_query(user_id))),
-            self.run_freshness_probes("item", items, |write, deadline| self.wait_until_indexed(write, deadline)),
-        );
-        Ok(())
+    pub fn probe_freshness(self) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let FreshnessSamplers { events, items, .. } = self.gateway.freshness();
+            tokio::join!(
+                self.run_freshness_probes("event", events, |user_id, _| Box::pin(self.run_probe_query(user_id))),
+                self.run_freshness_probes("item", items, |write, deadline| self.wait_until_indexed(write, deadline)),
+            );
+            Ok(())
+        })
     }
 
     async fn wait_until_indexed(
-        &self,
+        self,
         (position, holders): (LogPosition, Vec<NodeId>),
         deadline: Deadline,
     ) -> Result<()> {
-        self.wait_for_all_replicas(&self.metadata_view()?, position, holders, deadline).await
+        ItemAccess::new(self.gateway)
+            .wait_for_all_replicas(&self.gateway.metadata_view()?, position, holders, deadline)
+            .await
     }
 
     /// Waits until the recommendation store is on or an overview was requested recently. Returns false at shutdown.
-    async fn wait_until_freshness_is_needed(&self) -> bool {
-        let mut metadata = self.inner.router.cluster_metadata.clone();
-        let mut requested_at = self.inner.freshness.overview_requested_at.subscribe();
+    async fn wait_until_freshness_is_needed(self) -> bool {
+        let mut metadata = self.gateway.router().cluster_metadata.clone();
+        let mut requested_at = self.gateway.freshness().overview_requested_at.subscribe();
         let is_recent = |time: &Option<Instant>| time.is_some_and(|time| time.elapsed() < OVERVIEW_PROBING_PERIOD);
         tokio::select! {
             biased;
@@ -98,7 +62,7 @@ impl Gateway {
     }
 
     async fn run_freshness_probes<T: Clone, F: Future<Output = Result<()>>>(
-        &self,
+        self,
         write_kind: &'static str,
         sampler: &WriteSampler<T>,
         probe: impl Fn(T, Deadline) -> F,
@@ -111,7 +75,7 @@ impl Gateway {
             }
             let delay = acknowledged_at.elapsed();
             metrics::histogram!("docent_freshness_seconds", "write" => write_kind).record(delay);
-            self.inner.traffic.record_freshness(delay);
+            self.gateway.traffic().record_freshness(delay);
             tokio::time::sleep(PROBE_INTERVAL).await; // Limits the cost of probing.
         }
     }

@@ -1,12 +1,10 @@
 //! Reads item metadata from any replica, and accounts for it in the memory budget.
 
-use crate::gateway::Gateway;
-
-use crate::routing::router::scatter::{PerShardResults, ScatterRequest};
-use crate::routing::splits::retry_after_splits;
-use crate::transport::memory_budget::MemoryReservation;
+use docent_gateway::Gateway;
+use docent_gateway::admission::memory_budget::MemoryReservation;
+use docent_gateway::data::items::read_item_states;
+use docent_gateway::routing::splits::retry_after_splits;
 use docent_pipeline::backend::FetchedItems;
-use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_types::item::{Item, ItemState};
 use docent_types::query::RecommendedItem;
@@ -17,19 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The number of copies of an item in memory while a response is written: decoded, and encoded for the client.
 const ITEM_COPIES_IN_MEMORY: usize = 2;
 
-/// The items of one shard in the order in which they were requested, with `None` for one that does not exist.
-pub(crate) type ShardItemStates = Vec<Option<ItemState>>;
-
-/// Takes the result of each shard out of a response to [`ReadKind::Metadata`].
-pub(crate) fn extract_item_states(response: ShardResponse) -> Option<PerShardResults<ShardItemStates>> {
-    match response {
-        ShardResponse::Items(results) => Some(results),
-        _ => None,
-    }
-}
-
 /// Reserves memory for the items by their estimated size, and reads those whose shard responds in time.
-pub(super) async fn fetch_items(
+pub(crate) async fn fetch_items(
     gateway: &Gateway,
     item_ids: &BTreeSet<ItemId>,
     deadline: Deadline,
@@ -37,49 +24,12 @@ pub(super) async fn fetch_items(
     if item_ids.is_empty() {
         return Ok(FetchedItems { states: BTreeMap::new(), reservation: None });
     }
-    let inner = &gateway.inner;
-    let estimated_bytes = ITEM_COPIES_IN_MEMORY * item_ids.len() * inner.item_bytes_estimate.load(Relaxed);
-    let reservation = inner.memory_budget.reserve(estimated_bytes, deadline).await?;
+    let estimated_bytes = ITEM_COPIES_IN_MEMORY * item_ids.len() * gateway.item_bytes_estimate().load(Relaxed);
+    let reservation = gateway.memory_budget().reserve(estimated_bytes, deadline).await?;
 
     let states = retry_after_splits(|| read_item_states(gateway, item_ids, deadline)).await?;
     update_item_size_estimate(gateway, &states);
     Ok(FetchedItems { states, reservation: Some(reservation) })
-}
-
-/// Reads items from any replica. The result has no entry for an item whose shard did not respond.
-pub(crate) async fn read_item_states(
-    gateway: &Gateway,
-    item_ids: &BTreeSet<ItemId>,
-    deadline: Deadline,
-) -> Result<BTreeMap<ItemId, Option<ItemState>>> {
-    let inner = &gateway.inner;
-    let view = gateway.metadata_view()?;
-    let tenant = gateway.tenant();
-    let ids_by_shard = view.group_by_item_shard(&tenant, item_ids.iter().cloned(), |item_id| item_id)?;
-    let request = ScatterRequest {
-        shards: ids_by_shard.keys().copied().collect(),
-        build_request: &|shards| {
-            let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
-            ShardRequest::ReadItems(ItemReadRequest {
-                tenant: tenant.clone(),
-                kind: ReadKind::Metadata,
-                shards: shards.collect(),
-            })
-        },
-        extract_results: extract_item_states,
-        is_preferred: &|_, _| true,
-    };
-    let results = inner.router.scatter_gather(&view, &request, inner.id_generator.next_u64(), deadline).await;
-    if let Some(error) = results.retired_error() {
-        return Err(error.clone());
-    }
-
-    let states = results
-        .by_shard
-        .into_iter()
-        .flat_map(|(shard, result)| ids_by_shard.get(&shard).into_iter().flatten().cloned().zip(result.value))
-        .collect();
-    Ok(states)
 }
 
 /// Raises the estimate of an item's size immediately if these items are larger, and otherwise lowers it by at most a
@@ -89,13 +39,13 @@ fn update_item_size_estimate(gateway: &Gateway, states: &BTreeMap<ItemId, Option
     let total_bytes: usize = states.values().flatten().map(|state| item_text_bytes(&state.item)).sum();
     let mean_bytes = total_bytes / item_count.max(1);
 
-    let estimate = &gateway.inner.item_bytes_estimate;
+    let estimate = gateway.item_bytes_estimate();
     let previous_bytes = estimate.load(Relaxed);
     estimate.store(mean_bytes.max(previous_bytes - previous_bytes / 16), Relaxed);
 }
 
 /// Shrinks a reservation to what `items` need, and holds it until the response has been sent.
-pub(super) fn retain_reservation_for(reservation: MemoryReservation, items: &[RecommendedItem]) {
+pub(crate) fn retain_reservation_for(reservation: MemoryReservation, items: &[RecommendedItem]) {
     let item_bytes: usize = items.iter().flat_map(|item| &item.item).map(item_text_bytes).sum();
     reservation.shrink_to(ITEM_COPIES_IN_MEMORY * item_bytes);
     reservation.hold_until_response_is_sent();

@@ -6,24 +6,27 @@
 //! | `audience` | the users who should hear of an item |
 //! | `backend` | the gateway's implementation of the pipeline's interface to the cluster |
 //! | `hydrate` | reads of item metadata within the memory budget |
-//! | `model_search` | searches of a model version for the node's own use |
+//! | `browser` | the rules for lists that publishable keys and user tokens request |
+//! | `export` | the lists of all users |
+//! | `freshness` | measures the time until a write affects recommendations |
 //! | `preview` | lists from a chosen model version, which are not stored |
 //! | `quorum_blocks` | reads of a user's blocks while the shard has no leader |
 //! | `rows` | the rows of one page, without an item twice |
 
 mod audience;
 mod backend;
-pub(crate) mod hydrate;
-mod model_search;
+mod browser;
+pub mod export;
+mod freshness;
+mod hydrate;
 mod preview;
-mod product_buckets;
 mod quorum_blocks;
 mod rows;
 
-use crate::counters::count_list;
-use crate::gateway::Gateway;
-use backend::GatewayBackend;
+use crate::backend::GatewayBackend;
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::counters::count_list;
 use docent_pipeline::session::SessionToken;
 use docent_pipeline::{QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
@@ -33,6 +36,7 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::query::{ItemExplanation, QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::{Error, ErrorKind, ItemId, Result, UserId, limits};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -44,41 +48,54 @@ const MAX_SCENARIO_WAIT: Duration = Duration::from_millis(200);
 /// The number of requests of a batch that run concurrently.
 const BATCH_CONCURRENCY: usize = 8;
 
-impl Gateway {
+/// The operations that return lists, explanations and audiences.
+#[derive(Clone, Copy)]
+pub struct RecommendHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> RecommendHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns the list for a request's [subject](QuerySubject).
     ///
     /// # Errors
     /// `Invalid`, naming the field; `NotFound` for an unknown scenario or item; `Unavailable` if no item shard
     /// responds. Lesser failures degrade the response, and its coverage reports them.
-    pub async fn recommend(&self, request: RecommendRequest) -> Result<RecommendResponse> {
-        let operation = match &request.subject {
-            QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
-            QuerySubject::BoughtTogether(_) => Operation::BoughtTogether,
-            QuerySubject::BuyAgain(..) => Operation::BuyAgain,
-            QuerySubject::Similar(_) => Operation::Similar,
-            QuerySubject::Popular(scope) if scope.is_trending => Operation::Trending,
-            QuerySubject::Popular(_) => Operation::Popular,
-            QuerySubject::Onboarding(_) => Operation::Onboarding,
-        };
-        self.check_browser_request(&request)?;
-        self.authorize_reasons(&request)?;
-        let mut ids = self.id_translator();
-        let work = async {
-            let request = ids.identify_subject(request)?;
-            self.check_deadline_ms(request.deadline_ms)?;
-            let deadline = self.query_deadline(request.deadline_ms);
-            let backend = self.backend_for_requests(&[&request], deadline).await?;
-            let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
-            let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
-            let result = docent_pipeline::recommend(&context).await;
-            self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
-        };
-        let mut response = self.redact_for_browser(self.admit(operation, work).await)?;
-        ids.present_recommended_items(&mut response.items);
-        count_list(operation, &response);
-        traces::record(Attribute::ModelVersion(response.model.version));
-        traces::record(Attribute::MissingShards(response.coverage.asked - response.coverage.answered));
-        Ok(response)
+    pub fn recommend(self, request: RecommendRequest) -> BoxFuture<'a, Result<RecommendResponse>> {
+        Box::pin(async move {
+            let operation = match &request.subject {
+                QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
+                QuerySubject::BoughtTogether(_) => Operation::BoughtTogether,
+                QuerySubject::BuyAgain(..) => Operation::BuyAgain,
+                QuerySubject::Similar(_) => Operation::Similar,
+                QuerySubject::Popular(scope) if scope.is_trending => Operation::Trending,
+                QuerySubject::Popular(_) => Operation::Popular,
+                QuerySubject::Onboarding(_) => Operation::Onboarding,
+            };
+            self.check_browser_request(&request)?;
+            self.authorize_reasons(&request)?;
+            let mut ids = self.gateway.id_translator();
+            let work = async {
+                let request = ids.identify_subject(request)?;
+                self.gateway.check_deadline_ms(request.deadline_ms)?;
+                let deadline = self.gateway.query_deadline(request.deadline_ms);
+                let backend = self.backend_for_requests(&[&request], deadline).await?;
+                let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
+                let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
+                let result = docent_pipeline::recommend(&context).await;
+                self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
+            };
+            let mut response = self.redact_for_browser(self.gateway.admit(operation, work).await)?;
+            ids.present_recommended_items(&mut response.items);
+            count_list(operation, &response);
+            traces::record(Attribute::ModelVersion(response.model.version));
+            traces::record(Attribute::MissingShards(response.coverage.asked - response.coverage.answered));
+            Ok(response)
+        })
     }
 
     /// Serves several requests from one snapshot of the cluster metadata, and returns their results in the same order.
@@ -86,87 +103,92 @@ impl Gateway {
     ///
     /// # Errors
     /// `Invalid` for more than 100 requests, or for more than 10,000 items in total.
-    pub async fn recommend_batch(
-        &self,
+    pub fn recommend_batch(
+        self,
         requests: Vec<Result<RecommendRequest>>,
-    ) -> Result<Vec<Result<RecommendResponse>>> {
-        self.check_browser_batch(&requests)?;
-        for request in requests.iter().flatten() {
-            self.authorize_reasons(request)?;
-        }
-        let mut ids = self.id_translator();
-        let work = async {
-            check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
-            let requests: Vec<_> = requests.into_iter().map(|request| ids.identify_subject(request?)).collect();
-            let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
-            let longest_deadline_ms = decoded.iter().map(|request| request.deadline_ms).max().unwrap_or(0);
-            let deadline = self.query_deadline(longest_deadline_ms);
-            let backend = self.backend_for_requests(&decoded, deadline).await?;
+    ) -> BoxFuture<'a, Result<Vec<Result<RecommendResponse>>>> {
+        Box::pin(async move {
+            self.check_browser_batch(&requests)?;
+            for request in requests.iter().flatten() {
+                self.authorize_reasons(request)?;
+            }
+            let mut ids = self.gateway.id_translator();
+            let work = async {
+                check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
+                let requests: Vec<_> = requests.into_iter().map(|request| ids.identify_subject(request?)).collect();
+                let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
+                let longest_deadline_ms = decoded.iter().map(|request| request.deadline_ms).max().unwrap_or(0);
+                let deadline = self.gateway.query_deadline(longest_deadline_ms);
+                let backend = self.backend_for_requests(&decoded, deadline).await?;
 
-            // A request of a few bytes may name a scenario whose filters take a millisecond to compile.
-            let contexts: Vec<_> = block_in_place_if(requests.len() > BATCH_CONCURRENCY, || {
-                requests.iter().map(|request| self.batch_entry_context(&backend, request, deadline)).collect()
-            });
-            let item_count: u32 = contexts.iter().flatten().map(QueryContext::page_size).sum();
-            check_batch_size(item_count as usize, "items", limits::MAX_BATCH_SIZE)?;
-            let _permit = self.acquire_long_list_permit(item_count, deadline).await?;
+                // A request of a few bytes may name a scenario whose filters take a millisecond to compile.
+                let contexts: Vec<_> = block_in_place_if(requests.len() > BATCH_CONCURRENCY, || {
+                    requests.iter().map(|request| self.batch_entry_context(&backend, request, deadline)).collect()
+                });
+                let item_count: u32 = contexts.iter().flatten().map(QueryContext::page_size).sum();
+                check_batch_size(item_count as usize, "items", limits::MAX_BATCH_SIZE)?;
+                let _permit = self.gateway.acquire_long_list_permit(item_count, deadline).await?;
 
-            // Requests finish in any order, so that one that waits for a leader does not hold up those behind it.
-            let entries: Vec<_> = contexts
-                .into_iter()
-                .zip(&requests)
-                .enumerate()
-                .map(|(index, (context, request))| self.run_batch_entry(index, &backend, context, request))
-                .collect();
-            let results: BTreeMap<_, _> =
-                futures::stream::iter(entries).buffer_unordered(BATCH_CONCURRENCY).collect().await;
-            Ok(results.into_values().map(|result| self.redact_for_browser(result)).collect())
-        };
-        let mut results: Vec<Result<RecommendResponse>> = self.admit(Operation::RecommendBatch, work).await?;
-        for response in results.iter_mut().flatten() {
-            ids.present_recommended_items(&mut response.items);
-            count_list(Operation::RecommendBatch, response);
-        }
-        Ok(results)
+                // Requests finish in any order, so that one that waits for a leader does not hold up those behind it.
+                let entries: Vec<_> = contexts
+                    .into_iter()
+                    .zip(&requests)
+                    .enumerate()
+                    .map(|(index, (context, request))| self.run_batch_entry(index, &backend, context, request))
+                    .collect();
+                let results: BTreeMap<_, _> =
+                    futures::stream::iter(entries).buffer_unordered(BATCH_CONCURRENCY).collect().await;
+                Ok(results.into_values().map(|result| self.redact_for_browser(result)).collect())
+            };
+            let mut results: Vec<Result<RecommendResponse>> =
+                self.gateway.admit(Operation::RecommendBatch, work).await?;
+            for response in results.iter_mut().flatten() {
+                ids.present_recommended_items(&mut response.items);
+                count_list(Operation::RecommendBatch, response);
+            }
+            Ok(results)
+        })
     }
 
     /// Explains why an item is in the list that a request gives, or why it is not.
     ///
     /// # Errors
-    /// Those of [`Gateway::recommend`]; `NotFound` for an unknown item.
-    pub async fn explain(&self, request: RecommendRequest, item_id: ItemId) -> Result<ItemExplanation> {
-        let mut ids = self.id_translator();
-        let work = async {
-            let request = ids.identify_subject(request)?;
-            self.check_deadline_ms(request.deadline_ms)?;
-            let deadline = self.query_deadline(request.deadline_ms);
-            loop {
-                let backend = self.backend_for_requests(&[&request], deadline).await?;
-                let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
-                // Finding the item's rank may require a list of the maximum length.
-                let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
-                let result = docent_pipeline::explain_item(&context, &item_id).await;
-                if !backend.has_met_split() {
-                    return result;
+    /// Those of [`RecommendHandlers::recommend`]; `NotFound` for an unknown item.
+    pub fn explain(self, request: RecommendRequest, item_id: ItemId) -> BoxFuture<'a, Result<ItemExplanation>> {
+        Box::pin(async move {
+            let mut ids = self.gateway.id_translator();
+            let work = async {
+                let request = ids.identify_subject(request)?;
+                self.gateway.check_deadline_ms(request.deadline_ms)?;
+                let deadline = self.gateway.query_deadline(request.deadline_ms);
+                loop {
+                    let backend = self.backend_for_requests(&[&request], deadline).await?;
+                    let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
+                    // Finding the item's rank may require a list of the maximum length.
+                    let _permit = self.gateway.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+                    let result = docent_pipeline::explain_item(&context, &item_id).await;
+                    if !backend.has_met_split() {
+                        return result;
+                    }
                 }
-            }
-        };
-        let mut explanation = self.admit(Operation::Explain, work).await?;
-        ids.present_recommended_items(&mut explanation.scored);
-        Ok(explanation)
+            };
+            let mut explanation = self.gateway.admit(Operation::Explain, work).await?;
+            ids.present_recommended_items(&mut explanation.scored);
+            Ok(explanation)
+        })
     }
 
     /// Checks the permission for reasons, if the request asks for them and they come from a user's stored history.
-    fn authorize_reasons(&self, request: &RecommendRequest) -> Result<()> {
+    fn authorize_reasons(self, request: &RecommendRequest) -> Result<()> {
         if request.explain && matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..)) {
-            self.principal.authorize(Operation::GetReasons)?;
+            self.gateway.principal().authorize(Operation::GetReasons)?;
         }
         Ok(())
     }
 
     /// Returns a list without item metadata, for an export that has passed admission and has stored pseudonyms.
-    pub(crate) async fn recommend_ids(&self, request: &RecommendRequest) -> Result<RecommendResponse> {
-        let deadline = self.query_deadline(request.deadline_ms);
+    async fn recommend_ids(self, request: &RecommendRequest) -> Result<RecommendResponse> {
+        let deadline = self.gateway.query_deadline(request.deadline_ms);
         let backend = self.backend_for_requests(&[request], deadline).await?;
         let context = QueryContext::new(&backend, request, ResponseDetail::IdsOnly, deadline)?;
         let result = docent_pipeline::recommend(&context).await;
@@ -174,8 +196,8 @@ impl Gateway {
     }
 
     /// Compiles a request's rules without running it. Returns the revision of its scenario, if it names one.
-    pub(crate) async fn check_rules(&self, request: &RecommendRequest) -> Result<Option<u64>> {
-        let deadline = self.query_deadline(request.deadline_ms);
+    async fn check_rules(self, request: &RecommendRequest) -> Result<Option<u64>> {
+        let deadline = self.gateway.query_deadline(request.deadline_ms);
         let backend = self.backend_for_requests(&[request], deadline).await?;
         Ok(QueryContext::new(&backend, request, ResponseDetail::IdsOnly, deadline)?.scenario_revision())
     }
@@ -183,7 +205,7 @@ impl Gateway {
     /// Returns `result`, unless an item shard was split while `backend` computed it. The request is then run again on
     /// the new shards.
     async fn repeat_if_split(
-        &self,
+        self,
         backend: &GatewayBackend<'_>,
         mut result: Result<RecommendResponse>,
         request: &RecommendRequest,
@@ -192,7 +214,7 @@ impl Gateway {
     ) -> Result<RecommendResponse> {
         let mut has_met_split = backend.has_met_split();
         while has_met_split {
-            let backend = GatewayBackend::new(self, self.metadata_view()?);
+            let backend = GatewayBackend::new(self.gateway, self.gateway.metadata_view()?);
             let context = QueryContext::new(&backend, request, detail, deadline)?;
             // This is rare, so the future is boxed to keep that of every request small.
             result = Box::pin(docent_pipeline::recommend(&context)).await;
@@ -203,7 +225,7 @@ impl Gateway {
 
     /// Runs one request of a batch, and returns its result with its index.
     async fn run_batch_entry(
-        &self,
+        self,
         index: usize,
         backend: &GatewayBackend<'_>,
         context: Result<QueryContext<'_, GatewayBackend<'_>>>,
@@ -211,7 +233,7 @@ impl Gateway {
     ) -> (usize, Result<RecommendResponse>) {
         let result = match (context, request) {
             (Ok(context), Ok(request)) => {
-                let deadline = self.query_deadline(request.deadline_ms);
+                let deadline = self.gateway.query_deadline(request.deadline_ms);
                 let result = docent_pipeline::recommend(&context).await;
                 self.repeat_if_split(backend, result, request, ResponseDetail::Full, deadline).await
             }
@@ -222,27 +244,27 @@ impl Gateway {
     }
 
     /// Computes a user's list without returning or recording it. Fails unless every shard responds.
-    pub(crate) async fn run_probe_query(&self, user_id: UserId) -> Result<()> {
+    async fn run_probe_query(self, user_id: UserId) -> Result<()> {
         let request = RecommendRequest::new(QuerySubject::User(user_id));
-        let deadline = self.query_deadline(request.deadline_ms);
+        let deadline = self.gateway.query_deadline(request.deadline_ms);
         let backend = self.backend_for_requests(&[&request], deadline).await?;
         let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
         docent_pipeline::probe(&context).await
     }
 
-    fn batch_entry_context<'a, 'g>(
-        &self,
-        backend: &'a GatewayBackend<'g>,
-        request: &'a Result<RecommendRequest>,
+    fn batch_entry_context<'r>(
+        self,
+        backend: &'r GatewayBackend<'a>,
+        request: &'r Result<RecommendRequest>,
         batch_deadline: Deadline,
-    ) -> Result<QueryContext<'a, GatewayBackend<'g>>> {
+    ) -> Result<QueryContext<'r, GatewayBackend<'a>>> {
         let request = request.as_ref().map_err(Error::clone)?;
-        self.check_deadline_ms(request.deadline_ms)?;
+        self.gateway.check_deadline_ms(request.deadline_ms)?;
         if batch_deadline.has_passed() {
             let message = "the deadline passed before this query was started; send smaller batches";
             return Err(Error::new(ErrorKind::DeadlineExceeded, message));
         }
-        QueryContext::new(backend, request, ResponseDetail::Full, self.query_deadline(request.deadline_ms))
+        QueryContext::new(backend, request, ResponseDetail::Full, self.gateway.query_deadline(request.deadline_ms))
     }
 
     /// Takes the snapshot of the cluster metadata that fixes the requests' model version, scenarios and shard map.
@@ -250,11 +272,11 @@ impl Gateway {
     /// Waits briefly if this node has not yet learned of an activation or a scenario that a request refers to. It then
     /// goes on regardless, because without a quorum of coordinators it may never learn of them.
     async fn backend_for_requests(
-        &self,
+        self,
         requests: &[&RecommendRequest],
         deadline: Deadline,
-    ) -> Result<GatewayBackend<'_>> {
-        let view = self.metadata_view()?;
+    ) -> Result<GatewayBackend<'a>> {
+        let view = self.gateway.metadata_view()?;
 
         let session_epoch = requests
             .iter()
@@ -265,7 +287,7 @@ impl Gateway {
         if session_epoch > view.activation_epoch() {
             let has_activation =
                 |metadata: &ClusterMetadata| metadata.collection.live.is_some_and(|live| live.epoch >= session_epoch);
-            self.wait_for_metadata(session_wait(deadline), has_activation).await;
+            self.gateway.wait_for_metadata(session_wait(deadline), has_activation).await;
         }
 
         let has_scenarios = |metadata: &ClusterMetadata| {
@@ -275,10 +297,10 @@ impl Gateway {
                 .all(|name| metadata.collection.scenarios.contains_key(name))
         };
         if !has_scenarios(&view.cluster_metadata) {
-            self.wait_for_metadata(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;
+            self.gateway.wait_for_metadata(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;
         }
 
-        Ok(GatewayBackend::new(self, self.metadata_view()?))
+        Ok(GatewayBackend::new(self.gateway, self.gateway.metadata_view()?))
     }
 }
 

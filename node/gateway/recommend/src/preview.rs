@@ -2,75 +2,82 @@
 //!
 //! A preview is not stored and takes no part in experiments, so looking at a user's list does not count as showing it.
 
-use super::GatewayBackend;
-use crate::gateway::Gateway;
+use crate::RecommendHandlers;
+use crate::backend::GatewayBackend;
 use docent_api::operations::Operation;
 use docent_pipeline::{PipelineBackend, QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::query::{ItemExplanation, RecommendRequest, RecommendResponse};
 use docent_types::{Error, ErrorKind, ItemId, Result, limits};
+use futures::future::BoxFuture;
 
-impl Gateway {
+impl<'a> RecommendHandlers<'a> {
     /// Returns the list that model `version` gives for a request. The default is the live version.
     ///
     /// # Errors
-    /// Those of [`Gateway::recommend`]; `NotFound` for an unknown version; `Conflict` for one that is not loaded.
-    pub async fn preview(&self, request: RecommendRequest, version: Option<u64>) -> Result<RecommendResponse> {
-        self.authorize_reasons(&request)?;
-        let mut ids = self.id_translator();
-        let work = async {
-            let request = ids.identify_subject(request)?;
-            self.check_deadline_ms(request.deadline_ms)?;
-            let deadline = self.query_deadline(request.deadline_ms);
-            loop {
-                let backend = self.backend_for_requests(&[&request], deadline).await?;
-                let context = preview_context(&backend, &request, version, deadline)?;
-                let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
-                let result = docent_pipeline::recommend(&context).await;
-                if !backend.has_met_split() {
-                    return result;
+    /// Those of [`RecommendHandlers::recommend`]; `NotFound` for an unknown version; `Conflict` for one that is not
+    /// loaded.
+    pub fn preview(self, request: RecommendRequest, version: Option<u64>) -> BoxFuture<'a, Result<RecommendResponse>> {
+        Box::pin(async move {
+            self.authorize_reasons(&request)?;
+            let mut ids = self.gateway.id_translator();
+            let work = async {
+                let request = ids.identify_subject(request)?;
+                self.gateway.check_deadline_ms(request.deadline_ms)?;
+                let deadline = self.gateway.query_deadline(request.deadline_ms);
+                loop {
+                    let backend = self.backend_for_requests(&[&request], deadline).await?;
+                    let context = preview_context(&backend, &request, version, deadline)?;
+                    let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
+                    let result = docent_pipeline::recommend(&context).await;
+                    if !backend.has_met_split() {
+                        return result;
+                    }
                 }
-            }
-        };
-        let mut response = self.admit(Operation::PreviewRecommendations, work).await?;
-        ids.present_recommended_items(&mut response.items);
-        Ok(response)
+            };
+            let mut response = self.gateway.admit(Operation::PreviewRecommendations, work).await?;
+            ids.present_recommended_items(&mut response.items);
+            Ok(response)
+        })
     }
 
-    /// Explains why an item is or is not in the list that [`Gateway::preview`] returns for the same arguments.
+    /// Explains why an item is or is not in the list that [`RecommendHandlers::preview`] returns for the same
+    /// arguments.
     ///
     /// # Errors
-    /// Those of [`Gateway::preview`]; `NotFound` for an unknown item.
-    pub async fn explain_preview(
-        &self,
+    /// Those of [`RecommendHandlers::preview`]; `NotFound` for an unknown item.
+    pub fn explain_preview(
+        self,
         request: RecommendRequest,
         version: Option<u64>,
         item_id: ItemId,
-    ) -> Result<ItemExplanation> {
-        self.principal.authorize(Operation::Explain)?;
-        if version.is_some() {
-            self.principal.authorize(Operation::PreviewRecommendations)?;
-        }
-        let mut ids = self.id_translator();
-        let work = async {
-            let request = ids.identify_subject(request)?;
-            self.check_deadline_ms(request.deadline_ms)?;
-            let deadline = self.query_deadline(request.deadline_ms);
-            loop {
-                let backend = self.backend_for_requests(&[&request], deadline).await?;
-                let context = preview_context(&backend, &request, version, deadline)?;
-                // Finding the item's rank may require a list of the maximum length.
-                let _permit = self.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
-                let result = docent_pipeline::explain_item(&context, &item_id).await;
-                if !backend.has_met_split() {
-                    return result;
-                }
+    ) -> BoxFuture<'a, Result<ItemExplanation>> {
+        Box::pin(async move {
+            self.gateway.principal().authorize(Operation::Explain)?;
+            if version.is_some() {
+                self.gateway.principal().authorize(Operation::PreviewRecommendations)?;
             }
-        };
-        let mut explanation = self.admit(Operation::Explain, work).await?;
-        ids.present_recommended_items(&mut explanation.scored);
-        Ok(explanation)
+            let mut ids = self.gateway.id_translator();
+            let work = async {
+                let request = ids.identify_subject(request)?;
+                self.gateway.check_deadline_ms(request.deadline_ms)?;
+                let deadline = self.gateway.query_deadline(request.deadline_ms);
+                loop {
+                    let backend = self.backend_for_requests(&[&request], deadline).await?;
+                    let context = preview_context(&backend, &request, version, deadline)?;
+                    // Finding the item's rank may require a list of the maximum length.
+                    let _permit = self.gateway.acquire_long_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;
+                    let result = docent_pipeline::explain_item(&context, &item_id).await;
+                    if !backend.has_met_split() {
+                        return result;
+                    }
+                }
+            };
+            let mut explanation = self.gateway.admit(Operation::Explain, work).await?;
+            ids.present_recommended_items(&mut explanation.scored);
+            Ok(explanation)
+        })
     }
 }
 

@@ -3,25 +3,24 @@
 //! An acknowledged block is in the log of a majority of the voters. A single follower may be missing it, but a set of
 //! replicas that intersects every majority includes one that has it, so the union of their responses is complete.
 
-use crate::gateway::Gateway;
-use crate::routing::router::unexpected_shard_response;
-use crate::routing::splits::retry_after_splits;
+use crate::RecommendHandlers;
+use docent_gateway::routing::splits::retry_after_splits;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ReplicaBlocks, ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::metadata::ShardPlacement;
-use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, ShardId, UserId, codec};
+use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, ShardId, UserId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeSet;
 
-impl Gateway {
+impl RecommendHandlers<'_> {
     /// Returns every item that the user may have blocked, under this id or one that it was merged into.
     ///
     /// # Errors
     /// `Unavailable` if too few replicas respond in time.
-    pub(super) async fn blocks_from_quorum(&self, user_id: &UserId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
+    pub(crate) async fn blocks_from_quorum(self, user_id: &UserId, deadline: Deadline) -> Result<BTreeSet<ItemId>> {
         let mut blocks = BTreeSet::new();
         let mut visited = BTreeSet::from([user_id.clone()]);
         let mut unread = vec![user_id.clone()];
@@ -33,7 +32,7 @@ impl Gateway {
             merges_followed += 1;
             for reply in retry_after_splits(|| self.fetch_across_split(user_id.clone(), deadline)).await? {
                 blocks.extend(reply.items);
-                if self.principal.follows_merges() {
+                if self.gateway.principal().follows_merges() {
                     unread.extend(reply.merged_into.into_iter().filter(|target| visited.insert(target.clone())));
                 }
             }
@@ -42,10 +41,10 @@ impl Gateway {
     }
 
     /// Reads from a quorum of the user's shard. If that shard may have retired, also reads from the child for the user.
-    async fn fetch_across_split(&self, user_id: UserId, deadline: Deadline) -> Result<Vec<ReplicaBlocks>> {
-        let view = self.metadata_view()?;
+    async fn fetch_across_split(self, user_id: UserId, deadline: Deadline) -> Result<Vec<ReplicaBlocks>> {
+        let view = self.gateway.metadata_view()?;
         let metadata = &view.cluster_metadata;
-        let shard = view.user_shard(&self.tenant(), &user_id)?;
+        let shard = view.user_shard(&self.gateway.tenant(), &user_id)?;
         let unknown_split = || Error::new(ErrorKind::Unavailable, format!("shard {shard} is being split"));
         let placement = metadata.collection.shards.get(&shard).ok_or_else(unknown_split)?;
         let mut replies = self.fetch_from_read_quorum(placement, &user_id, deadline).await?;
@@ -57,7 +56,7 @@ impl Gateway {
 
         let split =
             metadata.collection.shard_splits.get(&shard).filter(|split| pending_splits == BTreeSet::from([split.id()]));
-        let slot = view.slot(&self.tenant(), user_id.as_str());
+        let slot = view.slot(&self.gateway.tenant(), user_id.as_str());
         let child = split.and_then(|split| split.children.iter().find(|child| child.slots.contains(slot)));
         let child_replies = self.fetch_from_read_quorum(child.ok_or_else(unknown_split)?, &user_id, deadline).await?;
         if child_replies.iter().any(|reply| !reply.pending_splits.is_empty()) {
@@ -69,13 +68,13 @@ impl Gateway {
 
     /// Queries all replicas of a shard concurrently, and returns as soon as a read quorum has responded.
     async fn fetch_from_read_quorum(
-        &self,
+        self,
         placement: &ShardPlacement,
         user_id: &UserId,
         deadline: Deadline,
     ) -> Result<Vec<ReplicaBlocks>> {
         let shard = placement.id;
-        let request = ShardRequest::ReplicaBlocks { shard, tenant: self.tenant(), user_id: user_id.clone() };
+        let request = ShardRequest::ReplicaBlocks { shard, tenant: self.gateway.tenant(), user_id: user_id.clone() };
         let mut calls = FuturesUnordered::new();
         // A replica that is being added by a move may become a voter before this node's cluster metadata lists it as
         // one.
@@ -87,7 +86,7 @@ impl Gateway {
             match outcome {
                 Ok(reply) => replies.push(reply),
                 Err(error) if error.is_shard_retired() => {
-                    self.inner.router.view_after_split(shard, deadline).await?;
+                    self.gateway.router().view_after_split(shard, deadline).await?;
                     return Err(error);
                 }
                 Err(error) => tracing::debug!(%shard, %error, "could not read a user's blocks from a replica"),
@@ -100,15 +99,15 @@ impl Gateway {
     }
 
     async fn fetch_replica_blocks(
-        &self,
+        self,
         shard: ShardId,
         node: NodeId,
         request: &ShardRequest,
         deadline: Deadline,
     ) -> Result<ReplicaBlocks> {
-        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, codec::encode(request), deadline);
+        let call = self.gateway.router().peer_client.call(node, ServiceId::Shard, request.encode(), deadline);
         let bytes = deadline.run_with_timeout("a replica's answer", call).await?;
-        match codec::decode("a replica's answer", &bytes)? {
+        match ShardResponse::decode(&bytes)? {
             ShardResponse::ReplicaBlocks(reply) => Ok(reply),
             _ => Err(unexpected_shard_response(shard)),
         }

@@ -2,71 +2,74 @@
 //!
 //! Rows run one after another on one snapshot of the cluster metadata, and each excludes the items of those before it.
 
-use super::backend::GatewayBackend;
-use crate::browser::refuse_server_field;
-use crate::counters::count_list;
-use crate::gateway::Gateway;
+use crate::RecommendHandlers;
+use crate::backend::GatewayBackend;
 use docent_api::operations::Operation;
+use docent_gateway::counters::count_list;
+use docent_gateway::identity::browser::refuse_server_field;
 use docent_pipeline::{PageModel, QueryContext, ResponseDetail};
 use docent_runtime::Deadline;
 use docent_types::limits::MAX_ROWS;
 use docent_types::query::{RecommendRequest, RecommendResponse, RowsRequest};
 use docent_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 
-impl Gateway {
+impl<'a> RecommendHandlers<'a> {
     /// Returns a result for each row, in order. A row that fails gives its error and does not affect the others.
     ///
     /// # Errors
     /// `Invalid` for no rows or more than 10, or for too long a deadline. `PermissionDenied` if the caller may not
     /// request one of the rows.
-    pub async fn recommend_rows(&self, mut page: RowsRequest) -> Result<Vec<Result<RecommendResponse>>> {
-        if !(1..=MAX_ROWS).contains(&page.rows.len()) {
-            let message = format!("the page has {} rows; it must have 1 to {MAX_ROWS}", page.rows.len());
-            return Err(Error::invalid("rows", message));
-        }
-        let rows: Vec<_> =
-            std::mem::take(&mut page.rows).into_iter().map(|row| with_page_fields(row?, &page)).collect();
-        refuse_server_field("deadline_ms", self.principal.is_browser() && page.deadline_ms != 0)?;
-        for (index, row) in rows.iter().enumerate() {
-            let Ok(row) = row else { continue };
-            self.check_browser_request(row).map_err(|error| error.with_field_prefix(&format!("rows[{index}]")))?;
-            self.authorize_reasons(row)?;
-        }
+    pub fn recommend_rows(self, mut page: RowsRequest) -> BoxFuture<'a, Result<Vec<Result<RecommendResponse>>>> {
+        Box::pin(async move {
+            if !(1..=MAX_ROWS).contains(&page.rows.len()) {
+                let message = format!("the page has {} rows; it must have 1 to {MAX_ROWS}", page.rows.len());
+                return Err(Error::invalid("rows", message));
+            }
+            let rows: Vec<_> =
+                std::mem::take(&mut page.rows).into_iter().map(|row| with_page_fields(row?, &page)).collect();
+            refuse_server_field("deadline_ms", self.gateway.principal().is_browser() && page.deadline_ms != 0)?;
+            for (index, row) in rows.iter().enumerate() {
+                let Ok(row) = row else { continue };
+                self.check_browser_request(row).map_err(|error| error.with_field_prefix(&format!("rows[{index}]")))?;
+                self.authorize_reasons(row)?;
+            }
 
-        let mut ids = self.id_translator();
-        let work = async {
-            self.check_deadline_ms(page.deadline_ms)?;
-            let deadline = self.query_deadline(page.deadline_ms);
-            let rows: Vec<_> = rows.into_iter().map(|row| ids.identify_subject(row?)).collect();
-            let valid_rows: Vec<&RecommendRequest> = rows.iter().flatten().collect();
-            let backend = self.backend_for_requests(&valid_rows, deadline).await?;
+            let mut ids = self.gateway.id_translator();
+            let work = async {
+                self.gateway.check_deadline_ms(page.deadline_ms)?;
+                let deadline = self.gateway.query_deadline(page.deadline_ms);
+                let rows: Vec<_> = rows.into_iter().map(|row| ids.identify_subject(row?)).collect();
+                let valid_rows: Vec<&RecommendRequest> = rows.iter().flatten().collect();
+                let backend = self.backend_for_requests(&valid_rows, deadline).await?;
 
-            let page_model = docent_pipeline::page_model(&backend, &valid_rows, deadline).await;
+                let page_model = docent_pipeline::page_model(&backend, &valid_rows, deadline).await;
 
-            let row_count = rows.len();
-            let mut results = Vec::with_capacity(row_count);
-            for row in rows {
-                // A row that waits for a shard must leave time for the rows after it.
-                let is_last = results.len() + 1 == row_count;
-                let row_deadline = if is_last { deadline } else { deadline.at_most(deadline.remaining() / 2) };
-                let result = match row {
-                    Ok(row) => self.run_row(&backend, row, page_model, &results, row_deadline).await,
-                    Err(error) => Err(error),
-                };
-                results.push(self.redact_for_browser(result));
+                let row_count = rows.len();
+                let mut results = Vec::with_capacity(row_count);
+                for row in rows {
+                    // A row that waits for a shard must leave time for the rows after it.
+                    let is_last = results.len() + 1 == row_count;
+                    let row_deadline = if is_last { deadline } else { deadline.at_most(deadline.remaining() / 2) };
+                    let result = match row {
+                        Ok(row) => self.run_row(&backend, row, page_model, &results, row_deadline).await,
+                        Err(error) => Err(error),
+                    };
+                    results.push(self.redact_for_browser(result));
+                }
+                Ok(results)
+            };
+            let mut results = self.gateway.admit(Operation::RecommendRows, work).await?;
+            for response in results.iter_mut().flatten() {
+                ids.present_recommended_items(&mut response.items);
+                count_list(Operation::RecommendRows, response);
             }
             Ok(results)
-        };
-        let mut results = self.admit(Operation::RecommendRows, work).await?;
-        for response in results.iter_mut().flatten() {
-            ids.present_recommended_items(&mut response.items);
-            count_list(Operation::RecommendRows, response);
-        }
-        Ok(results)
+        })
     }
 
     async fn run_row(
-        &self,
+        self,
         backend: &GatewayBackend<'_>,
         mut row: RecommendRequest,
         page_model: Option<PageModel>,
@@ -80,7 +83,7 @@ impl Gateway {
         if let Some(page_model) = page_model {
             context = context.on_page(page_model)?;
         }
-        let _permit = self.acquire_long_list_permit(context.page_size(), deadline).await?;
+        let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
         let result = docent_pipeline::recommend(&context).await;
         let response = self.repeat_if_split(backend, result, &row, ResponseDetail::Full, deadline).await?;
 

@@ -11,7 +11,7 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 /// The queue that all connections of a port share.
 #[derive(Clone, Debug)]
-pub(crate) struct LargeBodyQueue(Arc<Semaphore>);
+pub struct LargeBodyQueue(Arc<Semaphore>);
 
 impl Default for LargeBodyQueue {
     fn default() -> Self {
@@ -20,18 +20,18 @@ impl Default for LargeBodyQueue {
 }
 
 /// One body's place in the queue, which is served first in, first out.
-pub(crate) struct BodyQueueTicket {
+pub struct BodyQueueTicket {
     queue: LargeBodyQueue,
     pending_permit: Option<BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>>,
 }
 
 impl BodyQueueTicket {
-    pub(crate) fn new(queue: LargeBodyQueue) -> BodyQueueTicket {
+    pub fn new(queue: LargeBodyQueue) -> BodyQueueTicket {
         BodyQueueTicket { queue, pending_permit: None }
     }
 
     /// Polls for the permit to read the next chunk. The caller must drop it before waiting for anything else.
-    pub(crate) fn poll_permit(&mut self, context: &mut Context<'_>) -> Poll<Option<OwnedSemaphorePermit>> {
+    pub fn poll_permit(&mut self, context: &mut Context<'_>) -> Poll<Option<OwnedSemaphorePermit>> {
         let acquire = self.pending_permit.get_or_insert_with(|| self.queue.0.clone().acquire_owned().boxed());
         let permit = acquire.poll_unpin(context);
         if permit.is_ready() {

@@ -37,7 +37,7 @@ const NO_RESERVATION_ID: u64 = 0;
 
 /// The memory budget of a query port. Clones share it.
 #[derive(Clone)]
-pub(crate) struct MemoryBudget(Arc<MemoryBudgetInner>);
+pub struct MemoryBudget(Arc<MemoryBudgetInner>);
 
 struct MemoryBudgetInner {
     max_bytes: usize,
@@ -66,7 +66,7 @@ struct ReservationEntry {
 }
 
 /// Bytes of the budget that are reserved until this is dropped.
-pub(crate) struct MemoryReservation {
+pub struct MemoryReservation {
     budget: MemoryBudget,
     id: u64,
 }
@@ -76,7 +76,7 @@ pub(crate) struct MemoryReservation {
 /// It is held until the encoded response is charged in its place. Otherwise many responses could be built before the
 /// first is read.
 #[derive(Clone, Default)]
-pub(crate) struct ResponseReservation {
+pub struct ResponseReservation {
     reservations: Arc<Mutex<Vec<MemoryReservation>>>,
     /// The id of the reservation for the request's body.
     body_id: u64,
@@ -88,7 +88,7 @@ tokio::task_local! {
 
 impl ResponseReservation {
     /// Creates an empty set of reservations for the request whose body is charged to `body`.
-    pub(crate) fn for_request(body: &MemoryReservation) -> ResponseReservation {
+    pub fn for_request(body: &MemoryReservation) -> ResponseReservation {
         ResponseReservation { reservations: Arc::default(), body_id: body.id }
     }
 
@@ -98,14 +98,14 @@ impl ResponseReservation {
 
     /// Runs a request. Reservations on which it calls [`MemoryReservation::hold_until_response_is_sent`] are added to
     /// `self`.
-    pub(crate) async fn scope<T>(&self, request: impl Future<Output = T>) -> T {
+    pub async fn scope<T>(&self, request: impl Future<Output = T>) -> T {
         RESPONSE_RESERVATION.scope(self.clone(), request).await
     }
 
     /// Records that the response is ready, so that from now on the server is waiting for `client` to read it.
     ///
     /// `bytes` is the response's size, or 0 if that is unknown. A known size replaces the earlier reservations.
-    pub(crate) fn mark_response_ready(&self, budget: &MemoryBudget, bytes: usize, client: &ConnectionHandle) {
+    pub fn mark_response_ready(&self, budget: &MemoryBudget, bytes: usize, client: &ConnectionHandle) {
         let mut reservations = self.reservations();
         if bytes > 0 {
             reservations.clear();
@@ -151,13 +151,13 @@ impl MemoryBudget {
     }
 
     /// Creates an empty reservation for a body that `client` is starting to send.
-    pub(crate) fn reserve_for_request_body(&self, client: &ConnectionHandle) -> MemoryReservation {
+    pub fn reserve_for_request_body(&self, client: &ConnectionHandle) -> MemoryReservation {
         self.insert_reservation(0, Some(client.clone()))
     }
 
     /// Charges `bytes` of a response that `client` has yet to read. The bytes already exist, so this never fails, but
     /// it may evict stalled clients.
-    pub(crate) fn reserve_for_response_body(&self, bytes: usize, client: &ConnectionHandle) -> MemoryReservation {
+    pub fn reserve_for_response_body(&self, bytes: usize, client: &ConnectionHandle) -> MemoryReservation {
         self.lock_table().evict_until_fits(bytes, self.0.max_bytes, NO_RESERVATION_ID);
         self.insert_reservation(bytes, Some(client.clone()))
     }
@@ -170,7 +170,7 @@ impl MemoryBudget {
     /// # Errors
     /// `Overloaded` if the deadline passes or too many requests are waiting; `Invalid` if the request already holds all
     /// that it may have.
-    pub(crate) async fn reserve(&self, bytes: usize, deadline: Deadline) -> Result<MemoryReservation> {
+    pub async fn reserve(&self, bytes: usize, deadline: Deadline) -> Result<MemoryReservation> {
         let is_small = bytes <= self.0.max_bytes / SMALL_RESPONSE_BUDGET_DIVISOR;
         let max_bytes = self.limit_for_size(if is_small { 0 } else { usize::MAX });
         let mut bytes = bytes.min(max_bytes);
@@ -221,7 +221,7 @@ impl MemoryBudget {
     }
 
     /// Disconnects the clients that have kept the server waiting for too long.
-    pub(crate) fn evict_stalled_clients(&self) {
+    pub fn evict_stalled_clients(&self) {
         let mut table = self.lock_table();
         let stalled_ids: Vec<u64> = table
             .entries
@@ -274,10 +274,11 @@ impl ReservationTable {
         }
     }
 }
+
 impl MemoryReservation {
     /// Holds the reserved memory until the current request's response takes its place in the memory budget. Outside a
     /// client's request, the memory is released immediately.
-    pub(crate) fn hold_until_response_is_sent(self) {
+    pub fn hold_until_response_is_sent(self) {
         let _outside_of_request = RESPONSE_RESERVATION.try_with(|response| response.reservations().push(self));
     }
 
@@ -285,7 +286,7 @@ impl MemoryReservation {
     ///
     /// # Errors
     /// `Overloaded` if they do not fit into the budget.
-    pub(crate) fn grow(&self, bytes: usize) -> Result<()> {
+    pub fn grow(&self, bytes: usize) -> Result<()> {
         if self.try_grow(bytes, usize::MAX) { Ok(()) } else { Err(self.budget.exhausted_error()) }
     }
 
@@ -298,7 +299,7 @@ impl MemoryReservation {
     ///
     /// # Errors
     /// `Overloaded` after waiting for `gateway.stall_timeout_ms`.
-    pub(crate) async fn grow_for_decoding(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>> {
+    pub async fn grow_for_decoding(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>> {
         if bytes <= SMALL_DECODED_BYTES {
             self.try_grow(bytes, usize::MAX);
             return Ok(None);
@@ -341,7 +342,7 @@ impl MemoryReservation {
     }
 
     /// Releases whatever is reserved beyond `bytes`.
-    pub(crate) fn shrink_to(&self, bytes: usize) {
+    pub fn shrink_to(&self, bytes: usize) {
         let mut table = self.budget.lock_table();
         let Some(entry) = table.entries.get_mut(&self.id) else { return };
         let excess = entry.bytes.saturating_sub(bytes);
@@ -352,7 +353,7 @@ impl MemoryReservation {
     }
 
     /// Releases all bytes but keeps the entry, so that the client's stall timeout still applies.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         let mut table = self.budget.lock_table();
         let released_bytes = table.entries.get_mut(&self.id).map_or(0, |entry| std::mem::take(&mut entry.bytes));
         table.used_bytes -= released_bytes;
@@ -366,7 +367,7 @@ impl MemoryReservation {
     }
 
     /// Records that the client has sent its whole body, after which it can no longer be evicted as stalled.
-    pub(crate) fn mark_body_received(&self) {
+    pub fn mark_body_received(&self) {
         if let Some(entry) = self.budget.lock_table().entries.get_mut(&self.id) {
             entry.client = None;
         }

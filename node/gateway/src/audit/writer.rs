@@ -1,7 +1,6 @@
 //! Appends the audit log's queues to their files, and rotates the files.
 
 use super::AuditLog;
-use crate::gateway::Gateway;
 use docent_api::operations::AuditCategory;
 use docent_runtime::disk::{Disk, DiskFile};
 use docent_runtime::{BlockingExecutor, Platform};
@@ -70,7 +69,7 @@ impl AuditWriter {
     /// # Errors
     /// `Invalid` for the setting `audit.dir` if the directory cannot be created.
     pub fn open(
-        gateway: &Gateway,
+        log: Arc<AuditLog>,
         settings: &AuditSettings,
         data_dir: &Path,
         platform: &Platform,
@@ -84,7 +83,7 @@ impl AuditWriter {
         let dir = settings.dir.clone().unwrap_or_else(|| data_dir.join("audit"));
         let categories = AuditCategory::ALL;
         let files = categories.map(|category| AuditFile::new(platform.disk.clone(), &dir, category, settings));
-        let log = gateway.inner.audit_log.clone();
+
         Ok(AuditWriter { log, files: Arc::new(Mutex::new(files)), threads: platform.threads })
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 ///
 /// # Errors
 /// `Invalid`, naming the attribute, or the error of `read_stored`.
-pub(crate) async fn check_changed_attributes(
+pub async fn check_changed_attributes(
     types: &AttributeTypes,
     attributes: &BTreeMap<String, String>,
     read_stored: impl Future<Output = Result<BTreeMap<String, String>>>,
@@ -24,4 +24,9 @@ pub(crate) async fn check_changed_attributes(
         Err(error) if error.kind == ErrorKind::NotFound => Err(mismatch),
         Err(error) => Err(error),
     }
+}
+
+/// Returns the attributes that a partial update sets, skipping those that it removes.
+pub fn assigned_attributes(changes: &BTreeMap<String, Option<String>>) -> impl Iterator<Item = (&String, &String)> {
+    changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)))
 }

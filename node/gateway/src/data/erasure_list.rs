@@ -1,22 +1,17 @@
-//! Streams the encrypted list of all erasures and opt-outs, and stores one in the shards of a restore (decision 0068).
+//! Streams the encrypted list of all erasures and opt-outs (decision 0068).
 
-use super::backup::{placement_key_fingerprint, to_restore_status};
-use crate::data::export::ExportReadPoint;
+use crate::data::export::{ExportReadPoint, ShardExporter};
 use crate::gateway::Gateway;
-use crate::routing::concurrent::try_join_all;
-use crate::routing::router::{RetryPolicy, unexpected_shard_response};
-use crate::routing::shard_map::ShardMap;
 use docent_api::operations::Operation;
-use docent_proto::internal::shard::{ExportKind, ExportPage, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_runtime::entropy;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::erasure_list::{ErasureListHeader, ErasureListPart, ErasureListSummary, hash_page};
-use docent_types::backup::{ErasureListEntry, RestoreId};
-use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, codec};
+use docent_types::backup::ErasureListEntry;
+use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, codec};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use std::collections::BTreeMap;
 
 /// A page is sealed once its entries have this many bytes. Shards send at most 1 MiB at a time.
 const PAGE_BYTES: usize = 256 << 10;
@@ -98,98 +93,68 @@ async fn next_part(
     }
 }
 
-impl Gateway {
+/// Builds the erasure list, for a client or for a purge.
+#[derive(Clone, Copy)]
+pub struct ErasureListExporter<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> ErasureListExporter<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Streams the erasure list, as of a new snapshot in which no merge or erasure is half done. Its header comes last.
     ///
     /// # Errors
     /// `Overloaded` if too many exports are running; `Unavailable` if a user shard has no leader or is being restored.
     /// An error ends the stream.
-    pub async fn export_erasure_list(&self) -> Result<BoxStream<'static, Result<ErasureListPart>>> {
-        let created_ms = self.inner.clock.now_ms();
-        let operation = Operation::ExportErasureList;
-        let shard_pages =
-            self.export_keyspace(operation, Keyspace::Users, ExportKind::ErasureList, ExportReadPoint::OwnSnapshot);
-        let shard_pages = shard_pages.await?;
+    pub fn export_erasure_list(self) -> BoxFuture<'a, Result<BoxStream<'static, Result<ErasureListPart>>>> {
+        Box::pin(async move {
+            let created_ms = self.gateway.clock().now_ms();
+            let operation = Operation::ExportErasureList;
+            let shard_pages = ShardExporter::new(self.gateway).export_keyspace(
+                operation,
+                Keyspace::Users,
+                ExportKind::ErasureList,
+                ExportReadPoint::OwnSnapshot,
+            );
+            let shard_pages = shard_pages.await?;
 
-        let metadata = self.metadata_view()?.cluster_metadata;
-        let cluster = metadata.cluster.as_ref();
-        let cluster = cluster.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))?;
-        let id = entropy::bytes().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-        let summary = ErasureListSummary {
-            id: u64::from_be_bytes(id),
-            lineage: metadata.backups.lineage(cluster.id),
-            data_key_fingerprint: self.data_key().fingerprint().to_string(),
-            placement_key_fingerprint: placement_key_fingerprint(&cluster.placement_key),
-            created_ms,
-            log_position: 0,
-            erasures: 0,
-            opt_outs: 0,
-            entries_digest: 0,
-            pages: 0,
-            blake3: String::new(),
-        };
-        let digest_key = self.data_key().derive_key("docent 2026-12 digests of erasure lists");
-        let builder = ErasureListBuilder {
-            key: self.backup_key(),
-            shard_pages,
-            has_read_all: false,
-            summary,
-            pages_hasher: blake3::Hasher::new(),
-            entries_hasher: blake3::Hasher::new_keyed(&digest_key),
-            complete_slots: 0,
-        };
-        Ok(futures::stream::try_unfold(Some(builder), next_part).boxed())
-    }
-
-    /// Checks that a list's header was written under this cluster's data key. The header has the hash of the pages.
-    ///
-    /// # Errors
-    /// `Corrupt` if it was not, or if it is malformed.
-    pub async fn verify_erasure_list(&self, header: &[u8]) -> Result<()> {
-        let work = async { ErasureListHeader::parse(header)?.verify(&self.backup_key()) };
-        self.admit(Operation::VerifyErasureList, work).await
-    }
-
-    /// Stores one sealed page of a list in the user shards, which must be closed for `restore` and have none of its
-    /// records yet. The call can be repeated.
-    ///
-    /// # Errors
-    /// `Corrupt` if the page is not authentic; `Conflict` if a shard is in another state.
-    pub async fn restore_erasure_list(&self, restore: RestoreId, list_id: u64, page: u64, sealed: &[u8]) -> Result<()> {
-        let work = async {
-            let plain = self.backup_key().open(PageContext::ErasureList { list_id, page }, sealed)?;
-            let entries = self.group_entries_by_shard(codec::decode("a page of an erasure list", &plain)?)?;
-            let writes = entries.into_iter().map(|(shard, entries)| self.restore_entries(shard, restore, entries));
-            try_join_all(writes).await.map(drop)
-        };
-        self.admit(Operation::RestoreErasureList, work).await
-    }
-
-    fn group_entries_by_shard(&self, entries: Vec<ErasureListEntry>) -> Result<ShardMap<Vec<ErasureListEntry>>> {
-        let view = self.metadata_view()?;
-        let tenant = self.tenant();
-        let mut groups: ShardMap<Vec<ErasureListEntry>> = ShardMap::default();
-        for entry in entries {
-            let shards = match &entry {
-                ErasureListEntry::Erasure { slot, .. } => vec![view.shard_for_slot(Keyspace::Users, *slot)?],
-                ErasureListEntry::ImportedErasure(_) => view.shards(Keyspace::Users),
-                ErasureListEntry::OptOut { user_id, .. } => vec![view.user_shard(&tenant, user_id)?],
+            let metadata = self.gateway.metadata_view()?.cluster_metadata;
+            let cluster = metadata.cluster.as_ref();
+            let cluster = cluster.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))?;
+            let id = entropy::bytes().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+            let summary = ErasureListSummary {
+                id: u64::from_be_bytes(id),
+                lineage: metadata.backups.lineage(cluster.id),
+                data_key_fingerprint: self.gateway.data_key().fingerprint().to_string(),
+                placement_key_fingerprint: placement_key_fingerprint(&cluster.placement_key),
+                created_ms,
+                log_position: 0,
+                erasures: 0,
+                opt_outs: 0,
+                entries_digest: 0,
+                pages: 0,
+                blake3: String::new(),
             };
-            for shard in shards {
-                groups.push(shard, entry.clone());
-            }
-        }
-        Ok(groups)
+            let digest_key = self.gateway.data_key().derive_key("docent 2026-12 digests of erasure lists");
+            let builder = ErasureListBuilder {
+                key: self.gateway.backup_key(),
+                shard_pages,
+                has_read_all: false,
+                summary,
+                pages_hasher: blake3::Hasher::new(),
+                entries_hasher: blake3::Hasher::new_keyed(&digest_key),
+                complete_slots: 0,
+            };
+            Ok(futures::stream::try_unfold(Some(builder), next_part).boxed())
+        })
     }
+}
 
-    async fn restore_entries(&self, shard: ShardId, restore: RestoreId, entries: Vec<ErasureListEntry>) -> Result<()> {
-        let command = UserCommand::RestoreErasureList { restore, tenant: self.tenant(), entries };
-        let request = ShardRequest::WriteUsers { shard, command };
-        match self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, self.write_deadline()).await? {
-            ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. } => {
-                to_restore_status(shard, restore, outcome).map(drop)
-            }
-            _ => Err(unexpected_shard_response(shard)),
-        }
-    }
+/// Returns a hexadecimal hash that shows whether two clusters have the same placement key, without revealing the key.
+pub fn placement_key_fingerprint(placement_key: &[u8; 16]) -> String {
+    blake3::Hash::from(blake3::derive_key("docent 2026-11 proof of a placement key", placement_key)).to_string()
 }

@@ -5,18 +5,19 @@
 //! outcome, and a rejected event has no side effects.
 
 mod browser;
-pub(crate) mod collected;
+pub mod collected;
+mod json;
 
+use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
 use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
 use crate::id_generator::IdGenerator;
-use crate::pseudonyms::IdTranslator;
+use crate::identity::pseudonyms::IdTranslator;
 use crate::routing::batch;
-use crate::routing::shard_map::ShardMap;
-
 use crate::routing::concurrent::join_all;
 use crate::routing::router::RetryPolicy;
+use crate::routing::shard_map::ShardMap;
 use crate::routing::splits::WrittenProposal;
 use docent_api::operations::Operation;
 use docent_proto::convert::absent_if_empty;
@@ -29,6 +30,7 @@ use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,7 +154,7 @@ impl From<EventOutcome> for IngestOutcome {
             EventOutcome::Duplicate | EventOutcome::ValueDiffers => IngestOutcome::Duplicate,
             EventOutcome::NotCollected => IngestOutcome::NotCollected,
             EventOutcome::Erased => IngestOutcome::Erased,
-            // `Gateway::append_events` normally retries these, so they get here only if it has given up.
+            // `EventIngester::append_events` normally retries these, so they get here only if it has given up.
             EventOutcome::Alias(_) | EventOutcome::MergePending => IngestOutcome::Rejected(too_many_redirects()),
             EventOutcome::Rejected(error) => IngestOutcome::Rejected(error),
         }
@@ -194,7 +196,7 @@ impl EventConverter<'_> {
     fn new(gateway: &Gateway, now_ms: i64) -> EventConverter<'_> {
         EventConverter {
             ids: gateway.id_translator(),
-            id_generator: &gateway.inner.id_generator,
+            id_generator: gateway.id_generator(),
             now_ms,
             previous_user: LastConversion(None),
             previous_session: LastConversion(None),
@@ -316,7 +318,18 @@ impl AppendRoundResult {
     }
 }
 
-impl Gateway {
+/// Validates and stores events, whether a client, an upload or the collector sent them.
+#[derive(Clone, Copy)]
+pub struct EventIngester<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> EventIngester<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Ingests a batch of events.
     ///
     /// An event whose id is already stored is a duplicate. With `should_replace`, it replaces the stored event if its
@@ -325,34 +338,38 @@ impl Gateway {
     /// # Errors
     /// `Invalid` for more than 10,000 events. `Overloaded` or `Unavailable` if every event failed that way, in which
     /// case nothing was stored.
-    pub async fn ingest_events(&self, inputs: Vec<EventInput>, should_replace: bool) -> Result<IngestResponse> {
-        let mode = if should_replace { IngestMode::Replace } else { IngestMode::Append };
-        if self.principal.is_browser() {
-            return self.admit(Operation::IngestEvents, self.ingest_from_browser(inputs, mode)).await;
-        }
-        self.admit(Operation::IngestEvents, self.ingest_admitted(inputs, mode)).await
+    pub fn ingest_events(self, inputs: Vec<EventInput>, should_replace: bool) -> BoxFuture<'a, Result<IngestResponse>> {
+        Box::pin(async move {
+            let mode = if should_replace { IngestMode::Replace } else { IngestMode::Append };
+            if self.gateway.principal().is_browser() {
+                return self.gateway.admit(Operation::IngestEvents, self.ingest_from_browser(inputs, mode)).await;
+            }
+            self.gateway.admit(Operation::IngestEvents, self.ingest_admitted(inputs, mode)).await
+        })
     }
 
     /// Ingests the events of an export. The export's users and items must have been imported first.
     ///
     /// # Errors
-    /// The same as [`Gateway::ingest_events`].
-    pub async fn import_events(&self, inputs: Vec<EventInput>) -> Result<IngestResponse> {
-        self.principal.authorize(Operation::OverrideConsent)?;
-        self.admit(Operation::ImportEvents, self.ingest_admitted(inputs, IngestMode::FromExport)).await
+    /// The same as [`EventIngester::ingest_events`].
+    pub fn import_events(self, inputs: Vec<EventInput>) -> BoxFuture<'a, Result<IngestResponse>> {
+        Box::pin(async move {
+            self.gateway.principal().authorize(Operation::OverrideConsent)?;
+            self.gateway.admit(Operation::ImportEvents, self.ingest_admitted(inputs, IngestMode::FromExport)).await
+        })
     }
 
-    async fn ingest_admitted(&self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
+    async fn ingest_admitted(self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
         batch::check_size("events", inputs.len())?;
-        let view = self.metadata_view()?;
+        let view = self.gateway.metadata_view()?;
         let schema = &view.cluster_metadata.collection.schema;
-        let deadline = self.write_deadline();
-        let now_ms = self.inner.clock.now_ms();
+        let deadline = self.gateway.write_deadline();
+        let now_ms = self.gateway.clock().now_ms();
 
         let mut results: Vec<Option<EventResult>> = vec![None; inputs.len()];
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());
         let retention = EventRetention::from_schema(schema);
-        let mut converter = EventConverter::new(self, now_ms);
+        let mut converter = EventConverter::new(self.gateway, now_ms);
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match converter.convert(input) {
                 Ok(event) if retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) => {
@@ -365,7 +382,7 @@ impl Gateway {
 
         let flagged_events = FlaggedEvents::from_events(schema, &valid_events);
         for event_type in flagged_events.undeclared_types() {
-            self.inner.recent_alerts.record_undeclared_type(event_type);
+            self.gateway.recent_alerts().record_undeclared_type(event_type);
         }
 
         let unknown_items = self.find_new_items(&valid_events);
@@ -397,11 +414,11 @@ impl Gateway {
             metrics::counter!("docent_events_total", "outcome" => run[0].outcome.name()).increment(run.len() as u64);
         }
         let stored_count = results.iter().filter(|result| result.outcome == IngestOutcome::Accepted).count();
-        self.inner.traffic.record_stored_events(stored_count);
+        self.gateway.traffic().record_stored_events(stored_count);
         if let Some((batch_index, user_id)) = freshness_sample
             && results[batch_index].outcome == IngestOutcome::Accepted
         {
-            self.inner.freshness.events.offer(user_id);
+            self.gateway.freshness().events.offer(user_id);
         }
 
         if let Some(error) = whole_batch_error(&results) {
@@ -412,8 +429,8 @@ impl Gateway {
     }
 
     /// Returns the items that are not in this node's cache of known items, keyed by the batch index of their events.
-    fn find_new_items(&self, events: &IndexedEvents) -> BTreeMap<usize, ItemId> {
-        let is_known = self.inner.known_items.contains_each(events.iter().map(|(_, event)| &event.item_id));
+    fn find_new_items(self, events: &IndexedEvents) -> BTreeMap<usize, ItemId> {
+        let is_known = self.gateway.known_items().contains_each(events.iter().map(|(_, event)| &event.item_id));
         events
             .iter()
             .zip(is_known)
@@ -426,7 +443,7 @@ impl Gateway {
     ///
     /// A failure is only logged, because events must not fail when an item shard has no leader. The item then gets its
     /// stub when its events are first counted.
-    async fn create_stubs(&self, item_ids: BTreeSet<ItemId>, deadline: Deadline) {
+    async fn create_stubs(self, item_ids: BTreeSet<ItemId>, deadline: Deadline) {
         let create_stubs = |tenant, item_ids| ItemCommand::CreateStubs { tenant, item_ids };
         if let Err(error) = self.register_items(item_ids, deadline, create_stubs).await {
             tracing::debug!(%error, "could not create stubs for new items; they will be created when their events are counted");
@@ -435,24 +452,28 @@ impl Gateway {
 
     /// Sends each item shard the command that `build_command` makes for its items, and caches the items as known.
     async fn register_items(
-        &self,
+        self,
         item_ids: BTreeSet<ItemId>,
         deadline: Deadline,
         build_command: fn(TenantId, Vec<ItemId>) -> ItemCommand,
     ) -> Result<()> {
         let write = |shard, item_ids: Vec<ItemId>| async move {
-            let request = ShardRequest::WriteItems { shard, command: build_command(self.tenant(), item_ids.clone()) };
-            self.inner.router.call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
-            self.inner.known_items.insert(&item_ids);
+            let request =
+                ShardRequest::WriteItems { shard, command: build_command(self.gateway.tenant(), item_ids.clone()) };
+            self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
+            self.gateway.known_items().insert(&item_ids);
             Ok(WrittenProposal::whole(()))
         };
-        self.write_in_proposals(Keyspace::Items, item_ids.into_iter().collect(), ItemId::as_str, write).await.map(drop)
+        self.gateway
+            .write_in_proposals(Keyspace::Items, item_ids.into_iter().collect(), ItemId::as_str, write)
+            .await
+            .map(drop)
     }
 
     /// Writes events to their users' shards. Most events need one round. Those of aliases, of users who are being
     /// merged or whose shard is split, and those that correct a stored value need more.
     async fn append_events(
-        &self,
+        self,
         events: IndexedEvents,
         params: IngestParams,
         deadline: Deadline,
@@ -485,7 +506,7 @@ impl Gateway {
     }
 
     /// Finishes the merges and erasures that events wait for. Returns the users for whom that failed.
-    async fn finish_blocking_merges(&self, events: &[PendingEvent], deadline: Deadline) -> BTreeMap<UserId, Error> {
+    async fn finish_blocking_merges(self, events: &[PendingEvent], deadline: Deadline) -> BTreeMap<UserId, Error> {
         let mut waiting: BTreeMap<&UserId, Option<&MergeLink>> = BTreeMap::new();
         for pending in events {
             match &pending.route {
@@ -511,12 +532,12 @@ impl Gateway {
     }
 
     async fn finish_blocking_merge(
-        &self,
+        self,
         user_id: &UserId,
         ended_link: Option<&MergeLink>,
         deadline: Deadline,
     ) -> Result<()> {
-        let shards = self.user_shards(deadline);
+        let shards = ClusterUserShards::new(self.gateway, deadline);
         match ended_link {
             Some(link) => protocol::end_link(&shards, link).await.map_err(waiting_for_merge),
             None => protocol::resolve_alias(&shards, user_id).await.map(drop),
@@ -525,15 +546,15 @@ impl Gateway {
 
     /// Sends each event to its shard once, writing to all shards concurrently.
     async fn append_round(
-        &self,
+        self,
         direct: IndexedEvents,
         forwarded: Vec<PendingEvent>,
         params: IngestParams,
         round: usize,
         deadline: Deadline,
     ) -> Result<AppendRoundResult> {
-        let tenant = self.tenant();
-        let view = self.metadata_view()?;
+        let tenant = self.gateway.tenant();
+        let view = self.gateway.metadata_view()?;
         let mut direct_by_shard: ShardMap<IndexedEvents> = ShardMap::default();
         for (batch_index, event) in direct {
             direct_by_shard.push(view.user_shard(&tenant, &event.user_id)?, (batch_index, event));
@@ -541,7 +562,8 @@ impl Gateway {
         let mut forwarded_by_shard: ShardMap<Vec<ForwardedEvent>> = ShardMap::default();
         for PendingEvent { batch_index, event, route } in forwarded {
             let EventRoute::Forwarded(link) = route else { continue };
-            let moved = protocol::moved_event(&self.user_shards(deadline), event.clone(), &link.account)?;
+            let moved =
+                protocol::moved_event(&ClusterUserShards::new(self.gateway, deadline), event.clone(), &link.account)?;
             let shard = view.user_shard(&tenant, &link.account)?;
             forwarded_by_shard.push(shard, ForwardedEvent { batch_index, original: event, moved, link });
         }
@@ -563,7 +585,7 @@ impl Gateway {
     /// Writes events under their own user ids. If they need several proposals, these are sent sequentially, so that a
     /// user's events keep their order and the first of two events with the same id wins.
     async fn append_direct(
-        &self,
+        self,
         shard: ShardId,
         events: IndexedEvents,
         params: IngestParams,
@@ -601,7 +623,7 @@ impl Gateway {
             };
             for ((&batch_index, event), outcome) in batch_indexes.iter().zip(proposed_events(&request)).zip(outcomes) {
                 let route = match outcome {
-                    EventOutcome::Alias(_) if !self.principal.follows_merges() => {
+                    EventOutcome::Alias(_) if !self.gateway.principal().follows_merges() => {
                         result.finished.push(to_indexed_result(batch_index, EventOutcome::NotCollected, position));
                         continue;
                     }
@@ -621,7 +643,7 @@ impl Gateway {
 
     /// Writes events that came under aliases to the accounts on one shard.
     async fn append_forwarded(
-        &self,
+        self,
         shard: ShardId,
         events: Vec<ForwardedEvent>,
         params: IngestParams,
@@ -679,13 +701,13 @@ impl Gateway {
     /// A batch that may replace events is first sent as a plain append, because few of its events need the more
     /// expensive command.
     fn append_command(
-        &self,
+        self,
         params: IngestParams,
         is_first_round: bool,
         events: Vec<Event>,
         links: Vec<MergeLink>,
     ) -> UserCommand {
-        let tenant = self.tenant();
+        let tenant = self.gateway.tenant();
         let is_correction = params.mode == IngestMode::Replace && !is_first_round;
         let mut command = if is_correction {
             UserCommand::ReplaceEvents { tenant, events }
@@ -695,11 +717,11 @@ impl Gateway {
             UserCommand::Append { tenant, events, received_ms: params.received_ms }
         };
         if !links.is_empty() {
-            command = UserCommand::Forwarded { tenant: self.tenant(), links, command: Box::new(command) };
+            command = UserCommand::Forwarded { tenant: self.gateway.tenant(), links, command: Box::new(command) };
         }
         if is_correction {
             command = UserCommand::Idempotent {
-                idempotency_key: self.inner.id_generator.next_u64(),
+                idempotency_key: self.gateway.id_generator().next_u64(),
                 command: Box::new(command),
             };
         }
@@ -707,8 +729,8 @@ impl Gateway {
     }
 
     /// Sends one proposal of events. It is safe to retry, because shards deduplicate events by id.
-    async fn write_events(&self, shard: ShardId, request: &ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
-        self.inner.router.call_leader(shard, request, RetryPolicy::Deduplicated, deadline).await
+    async fn write_events(self, shard: ShardId, request: &ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
+        self.gateway.router().call_leader(shard, request, RetryPolicy::Deduplicated, deadline).await
     }
 }
 

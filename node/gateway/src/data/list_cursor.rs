@@ -18,16 +18,16 @@ const CODE_BYTES: usize = 12;
 const MAX_CURSOR_BYTES: usize = 640;
 
 /// Encodes and decodes the cursors of one listing for one tenant.
-pub(crate) struct ListCursorCodec {
+pub struct ListCursorCodec {
     key: [u8; 32],
     max_cursor_bytes: usize,
 }
 
 impl ListCursorCodec {
     /// Creates the codec for the listing that `operation` performs for the gateway's caller.
-    pub(crate) fn new(gateway: &Gateway, operation: Operation) -> ListCursorCodec {
+    pub fn new(gateway: &Gateway, operation: Operation) -> ListCursorCodec {
         let placement_key =
-            gateway.inner.router.cluster_metadata.borrow().cluster.as_ref().map(|cluster| cluster.placement_key);
+            gateway.router().cluster_metadata.borrow().cluster.as_ref().map(|cluster| cluster.placement_key);
         let key_material = codec::encode(&(placement_key, operation.name(), gateway.tenant()));
         ListCursorCodec {
             key: blake3::derive_key("docent list cursor", &key_material),
@@ -36,17 +36,17 @@ impl ListCursorCodec {
     }
 
     /// Returns a codec whose cursors are valid only for the same `scope`, such as a filter of the listing.
-    pub(crate) fn with_scope(self, scope: &str) -> ListCursorCodec {
+    pub fn with_scope(self, scope: &str) -> ListCursorCodec {
         let key = blake3::derive_key("docent list cursor scope", &[&self.key, scope.as_bytes()].concat());
         ListCursorCodec { key, ..self }
     }
 
     /// Raises the limit on the length of a cursor, for one that holds more than a position.
-    pub(crate) fn with_max_cursor_bytes(self, max_cursor_bytes: usize) -> ListCursorCodec {
+    pub fn with_max_cursor_bytes(self, max_cursor_bytes: usize) -> ListCursorCodec {
         ListCursorCodec { max_cursor_bytes, ..self }
     }
 
-    pub(crate) fn encode(&self, position: &impl Serialize) -> String {
+    pub fn encode(&self, position: &impl Serialize) -> String {
         let payload = codec::encode(position);
         let code = blake3::keyed_hash(&self.key, &payload);
         URL_SAFE_NO_PAD.encode([&code.as_bytes()[..CODE_BYTES], &payload].concat())
@@ -56,7 +56,7 @@ impl ListCursorCodec {
     ///
     /// # Errors
     /// `Invalid` for any text that [`ListCursorCodec::encode`] did not produce for the same listing.
-    pub(crate) fn decode<P: DeserializeOwned>(&self, cursor: &str) -> Result<P> {
+    pub fn decode<P: DeserializeOwned>(&self, cursor: &str) -> Result<P> {
         self.try_decode(cursor).ok_or_else(|| {
             let message = "cursor is damaged, or belongs to another listing or cluster; pass next_cursor of the \
                            previous page unchanged, or leave cursor out to get the first page";
@@ -65,7 +65,7 @@ impl ListCursorCodec {
     }
 
     /// Like [`ListCursorCodec::decode`], for a caller that has an error message of its own.
-    pub(crate) fn try_decode<P: DeserializeOwned>(&self, cursor: &str) -> Option<P> {
+    pub fn try_decode<P: DeserializeOwned>(&self, cursor: &str) -> Option<P> {
         if cursor.len() > self.max_cursor_bytes {
             return None;
         }

@@ -11,20 +11,32 @@ use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
 use docent_types::query::{ScoredItem, compare_by_rank};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, SlotRange};
+use futures::future::BoxFuture;
 
 /// A search of one model version.
 #[derive(Clone, Copy)]
-pub(super) struct ModelSearch<'a> {
-    pub(super) version: u64,
-    pub(super) query: &'a EncodedQuery,
+pub struct ModelSearch<'a> {
+    pub version: u64,
+    pub query: &'a EncodedQuery,
     /// For ranges of slots, the items to leave out.
-    pub(super) excluded: &'a [(SlotRange, Fingerprints)],
-    pub(super) limit: u32,
+    pub excluded: &'a [(SlotRange, Fingerprints)],
+    pub limit: u32,
     /// If set, only this item is scored, and only its shard is called.
-    pub(super) single_item: Option<&'a ItemId>,
+    pub single_item: Option<&'a ItemId>,
 }
 
-impl Gateway {
+/// Searches the item shards with the query of a model version.
+#[derive(Clone, Copy)]
+pub struct ModelSearcher<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> ModelSearcher<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns the best `limit` items of all item shards for a query that model `version` built, best first. `excluded`
     /// holds, for ranges of slots, the items to leave out.
     ///
@@ -32,78 +44,88 @@ impl Gateway {
     ///
     /// # Errors
     /// `Unavailable` unless every shard responds, because a partial list would misrepresent the version.
-    pub async fn search_model_version(
-        &self,
+    pub fn search_model_version(
+        self,
         version: u64,
-        query: &EncodedQuery,
-        excluded: &[(SlotRange, Fingerprints)],
+        query: &'a EncodedQuery,
+        excluded: &'a [(SlotRange, Fingerprints)],
         limit: u32,
         deadline: Deadline,
-    ) -> Result<Vec<ScoredItem>> {
-        let search = ModelSearch { version, query, excluded, limit, single_item: None };
-        retry_after_splits(|| self.run_model_search(search, deadline)).await
+    ) -> BoxFuture<'a, Result<Vec<ScoredItem>>> {
+        Box::pin(async move {
+            let search = ModelSearch { version, query, excluded, limit, single_item: None };
+            retry_after_splits(|| self.run_model_search(search, deadline)).await
+        })
     }
 
-    /// Runs a search like [`Gateway::search_model_version`]. Fails with [`Error::shard_retired`] if it meets a split.
-    pub(super) async fn run_model_search(
-        &self,
-        search: ModelSearch<'_>,
+    /// Runs a search like [`ModelSearcher::search_model_version`]. Fails with [`Error::shard_retired`] if it meets a
+    /// split.
+    pub fn run_model_search(
+        self,
+        search: ModelSearch<'a>,
         deadline: Deadline,
-    ) -> Result<Vec<ScoredItem>> {
-        let ModelSearch { version, query, excluded, limit, single_item } = search;
-        let view = self.metadata_view()?;
-        let shards = match single_item {
-            Some(item_id) => vec![view.item_shard(&self.tenant(), item_id)?],
-            None => view.shards(Keyspace::Items),
-        };
-        // A follower may not have applied the creation of an item that has just been acknowledged.
-        let preferred_leader = single_item.and_then(|_| self.inner.router.leaders.get(shards[0]));
-        let scan_filter = single_item.map(|item_id| {
-            EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids([item_id])))
-        });
-        let all_excluded = || Fingerprints::for_slots(excluded, SlotRange { first: 0, end: SLOTS });
-        let products = ProductGrouping::for_search(&view.cluster_metadata, Some(version), all_excluded);
-        let request = ScatterRequest {
-            shards,
-            build_request: &|shards| {
-                let shards = shards.iter().map(|&shard| ShardExclusions {
-                    shard,
-                    exclude: Vec::new(),
-                    seen: Fingerprints::for_slots(excluded, view.cluster_metadata.collection.shards[&shard].slots),
-                });
-                ShardRequest::Search(SearchRequest {
-                    tenant: self.tenant(),
-                    source: RetrievalSource::Model { version, query: query.clone() },
-                    n: limit,
-                    products: products.clone(),
-                    shards: shards.collect(),
-                    scan_filter: scan_filter.clone(),
-                })
-            },
-            extract_results: |response| match response {
-                ShardResponse::Hits(results) => Some(results),
-                _ => None,
-            },
-            is_preferred: &|shard, node| {
-                view.has_staged(version, shard, node) && preferred_leader.is_none_or(|leader| leader == node)
-            },
-        };
-        let salt = self.inner.id_generator.next_u64();
-        let results = self.inner.router.scatter_gather(&view, &request, salt, deadline).await;
-        if let Some(error) = results.retired_error() {
-            return Err(error.clone());
-        }
-        if let Some((shard, error)) = results.missing.first_key_value() {
-            let message = format!("no replica of shard {shard} searched model version {version}: {}", error.message);
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
+    ) -> BoxFuture<'a, Result<Vec<ScoredItem>>> {
+        Box::pin(async move {
+            let ModelSearch { version, query, excluded, limit, single_item } = search;
+            let view = self.gateway.metadata_view()?;
+            let shards = match single_item {
+                Some(item_id) => vec![view.item_shard(&self.gateway.tenant(), item_id)?],
+                None => view.shards(Keyspace::Items),
+            };
+            // A follower may not have applied the creation of an item that has just been acknowledged.
+            let preferred_leader = single_item.and_then(|_| self.gateway.router().leaders.get(shards[0]));
+            let scan_filter = single_item.map(|item_id| {
+                EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids([item_id])))
+            });
+            let all_excluded = || Fingerprints::for_slots(excluded, SlotRange { first: 0, end: SLOTS });
+            let products = ProductGrouping::for_search(&view.cluster_metadata, Some(version), all_excluded);
+            let request = ScatterRequest {
+                shards,
+                build_request: &|shards| {
+                    let shards = shards.iter().map(|&shard| ShardExclusions {
+                        shard,
+                        exclude: Vec::new(),
+                        seen: Fingerprints::for_slots(excluded, view.cluster_metadata.collection.shards[&shard].slots),
+                    });
+                    ShardRequest::Search(SearchRequest {
+                        tenant: self.gateway.tenant(),
+                        source: RetrievalSource::Model { version, query: query.clone() },
+                        n: limit,
+                        products: products.clone(),
+                        shards: shards.collect(),
+                        scan_filter: scan_filter.clone(),
+                    })
+                },
+                extract_results: |response| match response {
+                    ShardResponse::Hits(results) => Some(results),
+                    _ => None,
+                },
+                is_preferred: &|shard, node| {
+                    view.has_staged(version, shard, node) && preferred_leader.is_none_or(|leader| leader == node)
+                },
+            };
+            let salt = self.gateway.id_generator().next_u64();
+            let results = self.gateway.router().scatter_gather(&view, &request, salt, deadline).await;
+            if let Some(error) = results.retired_error() {
+                return Err(error.clone());
+            }
+            if let Some((shard, error)) = results.missing.first_key_value() {
+                let message =
+                    format!("no replica of shard {shard} searched model version {version}: {}", error.message);
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            }
 
-        if products.is_some() {
-            return Ok(merge_product_hits(results.by_shard.into_values().map(|result| result.value), limit as usize));
-        }
-        let mut hits: Vec<ScoredItem> = results.by_shard.into_values().flat_map(|result| result.value.hits).collect();
-        hits.sort_by(compare_by_rank);
-        hits.truncate(limit as usize);
-        Ok(hits)
+            if products.is_some() {
+                return Ok(merge_product_hits(
+                    results.by_shard.into_values().map(|result| result.value),
+                    limit as usize,
+                ));
+            }
+            let mut hits: Vec<ScoredItem> =
+                results.by_shard.into_values().flat_map(|result| result.value.hits).collect();
+            hits.sort_by(compare_by_rank);
+            hits.truncate(limit as usize);
+            Ok(hits)
+        })
     }
 }

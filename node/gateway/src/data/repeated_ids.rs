@@ -8,14 +8,14 @@ use docent_types::user::{User, UserProfile};
 use std::collections::BTreeMap;
 
 /// Keeps only the last profile of each user, since it replaces the others.
-pub(crate) fn last_profiles(profiles: Vec<UserProfile>) -> Vec<UserProfile> {
+pub fn last_profiles(profiles: Vec<UserProfile>) -> Vec<UserProfile> {
     let by_user: BTreeMap<UserId, UserProfile> =
         profiles.into_iter().map(|profile| (profile.user_id.clone(), profile)).collect();
     by_user.into_values().collect()
 }
 
 /// Combines imported users into one entry for each id, with the effect of importing them in order.
-pub(crate) fn combined_users(users: Vec<User>) -> Vec<User> {
+pub fn combined_users(users: Vec<User>) -> Vec<User> {
     let mut combined: Vec<User> = Vec::with_capacity(users.len());
     let mut positions: BTreeMap<UserId, usize> = BTreeMap::new();
     for user in users {

@@ -1,8 +1,8 @@
 //! Confirms the time and the schema before expired events are deleted, so that one member with a wrong clock or an
 //! outdated schema cannot destroy data.
 
-use crate::admin::cluster::unexpected_coordinator_response;
 use crate::gateway::Gateway;
+use crate::gateway::metadata::unexpected_coordinator_response;
 use crate::routing::concurrent::join_all;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
@@ -10,54 +10,71 @@ use docent_runtime::Deadline;
 use docent_types::event::Event;
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, Result, ShardId};
+use futures::future::BoxFuture;
 use std::time::Duration;
 
 /// The time that the coordinators and the replicas get to respond.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Gateway {
+/// Confirms that events have expired.
+#[derive(Clone, Copy)]
+pub struct RetentionCheck<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> RetentionCheck<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
     /// Returns a time, in milliseconds since 1970, that has been reached by the clock of the leading coordinator and by
     /// those of a majority of the shard's replicas. The coordinator alone would not do, because it may share its
     /// machine with this node.
     ///
     /// # Errors
     /// `Unavailable` if the coordinators or a majority of the replicas do not respond.
-    pub async fn agreed_time_ms(&self, shard: ShardId) -> Result<i64> {
-        let view = self.metadata_view()?;
-        let replicas =
-            view.cluster_metadata.collection.shards.get(&shard).map_or(&[][..], |placement| &placement.replicas);
-        let deadline = Deadline::after(CONFIRMATION_TIMEOUT);
-        let calls = replicas.iter().map(|replica| self.call_node(replica.node, &ShardRequest::GetTime, deadline));
-        let (responses, coordinator) = futures::join!(join_all(calls), self.read_coordinator_status(deadline));
+    pub fn agreed_time_ms(self, shard: ShardId) -> BoxFuture<'a, Result<i64>> {
+        Box::pin(async move {
+            let view = self.gateway.metadata_view()?;
+            let replicas =
+                view.cluster_metadata.collection.shards.get(&shard).map_or(&[][..], |placement| &placement.replicas);
+            let deadline = Deadline::after(CONFIRMATION_TIMEOUT);
+            let calls =
+                replicas.iter().map(|replica| self.gateway.call_node(replica.node, &ShardRequest::GetTime, deadline));
+            let (responses, coordinator) = futures::join!(join_all(calls), self.read_coordinator_status(deadline));
 
-        let mut times_ms = Vec::new();
-        for response in responses {
-            if let Ok(ShardResponse::Time(time_ms)) = response {
-                times_ms.push(time_ms);
+            let mut times_ms = Vec::new();
+            for response in responses {
+                if let Ok(ShardResponse::Time(time_ms)) = response {
+                    times_ms.push(time_ms);
+                }
             }
-        }
-        let Some(majority_ms) = reached_by_majority(times_ms, replicas.len()) else {
-            let message = format!("too few replicas of shard {shard} reported their time");
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        };
-        Ok(majority_ms.min(coordinator?.now_ms))
+            let Some(majority_ms) = reached_by_majority(times_ms, replicas.len()) else {
+                let message = format!("too few replicas of shard {shard} reported their time");
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            };
+            Ok(majority_ms.min(coordinator?.now_ms))
+        })
     }
 
     /// Checks with the coordinators that `revision` is still the newest schema.
     ///
     /// # Errors
     /// `Conflict` if it is not; `Unavailable` if they do not respond.
-    pub async fn ensure_newest_schema(&self, revision: u64) -> Result<()> {
-        let newest = self.read_coordinator_status(Deadline::after(CONFIRMATION_TIMEOUT)).await?.schema_revision;
-        if newest != revision {
-            let message = format!("this node has schema revision {revision}, but the coordinators have {newest}");
-            return Err(Error::new(ErrorKind::Conflict, message));
-        }
-        Ok(())
+    pub fn ensure_newest_schema(self, revision: u64) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let newest = self.read_coordinator_status(Deadline::after(CONFIRMATION_TIMEOUT)).await?.schema_revision;
+            if newest != revision {
+                let message = format!("this node has schema revision {revision}, but the coordinators have {newest}");
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+            Ok(())
+        })
     }
 
-    async fn read_coordinator_status(&self, deadline: Deadline) -> Result<CoordinatorStatus> {
-        match self.inner.coordinators.call(CoordinatorRequest::GetTimeAndSchemaRevision, deadline).await? {
+    async fn read_coordinator_status(self, deadline: Deadline) -> Result<CoordinatorStatus> {
+        match self.gateway.coordinators().call(CoordinatorRequest::GetTimeAndSchemaRevision, deadline).await? {
             CoordinatorResponse::TimeAndSchemaRevision { now_ms, schema_revision } => {
                 Ok(CoordinatorStatus { now_ms, schema_revision })
             }
@@ -68,10 +85,10 @@ impl Gateway {
     /// Drops the expired events from a page that a merge is about to copy. They could otherwise move into a part of a
     /// shard that the current pass has already scanned. If their expiry cannot be confirmed, they stay for a later
     /// pass.
-    pub(crate) async fn drop_expired_events(&self, shard: ShardId, events: &mut Vec<Event>) {
-        let schema = self.current_schema();
+    pub(super) async fn drop_expired_events(self, shard: ShardId, events: &mut Vec<Event>) {
+        let schema = self.gateway.current_schema();
         let retention = EventRetention::from_schema(&schema);
-        let own_time_ms = self.inner.clock.now_ms();
+        let own_time_ms = self.gateway.clock().now_ms();
         if !events.iter().any(|event| retention.is_expired(&event.event_type, event.timestamp_ms, own_time_ms)) {
             return;
         }

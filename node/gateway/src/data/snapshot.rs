@@ -4,16 +4,17 @@
 //! data or see it twice. A snapshot pins every user shard's state at a moment when no merge or erasure is half done.
 //! Taking one writes nothing, so it also works when the disks are full.
 
+use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, UserShards};
 use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::retry_after_splits;
-use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ExportKind, ExportShardRequest, ShardRequest, ShardSnapshot, SnapshotStep};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, codec};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,24 +32,16 @@ pub struct UserSnapshot {
     pub merge_versions: BTreeMap<ShardId, u64>,
 }
 
-impl Gateway {
-    /// Takes a snapshot. It lasts until it is released, and at most `export_deadline_ms`.
-    ///
-    /// # Errors
-    /// `Overloaded` when too many exports are running; `Unavailable` if a user shard has no leader.
-    pub async fn create_snapshot(&self) -> Result<UserSnapshot> {
-        let (snapshot, _permit) = self.admit_export(Operation::CreateSnapshot, self.take_snapshot()).await?;
-        Ok(snapshot)
-    }
+/// Takes, reads and releases snapshots of all user shards.
+#[derive(Clone, Copy)]
+pub struct SnapshotAccess<'a> {
+    gateway: &'a Gateway,
+}
 
-    /// Frees the disk space and memory that a snapshot holds. Shards that do not respond free theirs when it expires.
-    ///
-    /// # Errors
-    /// `PermissionDenied` without the permission to export.
-    pub async fn release_snapshot(&self, snapshot_id: u64) -> Result<()> {
-        self.principal.authorize(Operation::ReleaseSnapshot)?;
-        self.clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
-        Ok(())
+impl<'a> SnapshotAccess<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
     }
 
     /// Runs `capture` at a time when no merge or erasure is half done. Training uses this to pin its own snapshot.
@@ -57,10 +50,10 @@ impl Gateway {
     /// # Errors
     /// Any error of `capture`; `Unavailable` if a user shard has no leader.
     pub async fn between_merges<T, Capture: Future<Output = Result<T>>>(
-        &self,
+        self,
         capture: impl Fn() -> Capture,
     ) -> Result<T> {
-        let shards = self.user_shards(Deadline::after(TRAINING_SNAPSHOT_TIMEOUT));
+        let shards = ClusterUserShards::new(self.gateway, Deadline::after(TRAINING_SNAPSHOT_TIMEOUT));
         let snapshot_id = shards.unique_number();
         let result = retry_after_splits(|| protocol::between_merges(&shards, snapshot_id, &capture)).await;
         self.clean_up_snapshot(snapshot_id, SnapshotStep::ResumeMerges).await;
@@ -68,46 +61,50 @@ impl Gateway {
         Ok(captured)
     }
 
-    pub(crate) async fn take_snapshot(&self) -> Result<UserSnapshot> {
-        let shards = self.user_shards(self.write_deadline());
-        let id = shards.unique_number();
-        let pin = SnapshotStep::Pin { lifetime_ms: self.settings().export_deadline_ms };
-        let pin_all_shards = || protocol::on_all_shards(&shards, id, pin);
-        match retry_after_splits(|| protocol::between_merges(&shards, id, pin_all_shards)).await {
-            Ok((_, merge_versions)) => {
-                self.clean_up_snapshot(id, SnapshotStep::ResumeMerges).await;
-                Ok(UserSnapshot { id, merge_versions })
+    pub fn take_snapshot(self) -> BoxFuture<'a, Result<UserSnapshot>> {
+        Box::pin(async move {
+            let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
+            let id = shards.unique_number();
+            let pin = SnapshotStep::Pin { lifetime_ms: self.gateway.settings().export_deadline_ms };
+            let pin_all_shards = || protocol::on_all_shards(&shards, id, pin);
+            match retry_after_splits(|| protocol::between_merges(&shards, id, pin_all_shards)).await {
+                Ok((_, merge_versions)) => {
+                    self.clean_up_snapshot(id, SnapshotStep::ResumeMerges).await;
+                    Ok(UserSnapshot { id, merge_versions })
+                }
+                Err(error) => {
+                    self.clean_up_snapshot(id, SnapshotStep::Release).await;
+                    Err(error)
+                }
             }
-            Err(error) => {
-                self.clean_up_snapshot(id, SnapshotStep::Release).await;
-                Err(error)
-            }
-        }
+        })
     }
 
-    pub(crate) async fn clean_up_snapshot(&self, snapshot_id: u64, step: SnapshotStep) {
-        let shards = self.user_shards(Deadline::after(CLEAN_UP_TIMEOUT));
-        if let Err(error) = protocol::on_all_shards(&shards, snapshot_id, step).await {
-            tracing::debug!(%error, ?step, "could not release a shard's snapshot; it will be released when it times out");
-        }
+    pub fn clean_up_snapshot(self, snapshot_id: u64, step: SnapshotStep) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let shards = ClusterUserShards::new(self.gateway, Deadline::after(CLEAN_UP_TIMEOUT));
+            if let Err(error) = protocol::on_all_shards(&shards, snapshot_id, step).await {
+                tracing::debug!(%error, ?step, "could not release a shard's snapshot; it will be released when it times out");
+            }
+        })
     }
 
     /// Returns the merge version that a user shard must have to be read as of `snapshot`. The children of a shard that
     /// was split after the snapshot have inherited its version.
     async fn merge_version_in_snapshot(
-        &self,
+        self,
         snapshot: &UserSnapshot,
         shard: ShardId,
         deadline: Deadline,
     ) -> Result<u64> {
-        let mut lineage = self.routing_metadata().ancestors(shard);
+        let mut lineage = self.gateway.routing_metadata().ancestors(shard);
         lineage.push(shard);
         if let Some(version) = lineage.iter().find_map(|shard| snapshot.merge_versions.get(shard)) {
             return Ok(*version);
         }
         // The snapshot may have the shard's children instead. Any read then fails with the error that says so.
         let request = ShardRequest::GetRestoreStatus { shard };
-        self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
+        self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
         Err(Error::invalid("snapshot", format!("the snapshot does not include shard {shard}")))
     }
 
@@ -116,40 +113,42 @@ impl Gateway {
     /// # Errors
     /// `NotFound` if no replica can provide the shard as of the snapshot any more; [`Error::shard_retired`] if
     /// the shard has been split.
-    pub(crate) async fn open_export(
-        &self,
+    pub fn open_export(
+        self,
         shard: ShardId,
         kind: ExportKind,
-        snapshot: Option<&UserSnapshot>,
+        snapshot: Option<&'a UserSnapshot>,
         deadline: Deadline,
-    ) -> Result<ChunkStream> {
-        let snapshot = match snapshot {
-            Some(snapshot) if shard.keyspace == Keyspace::Users => {
-                let merge_version = self.merge_version_in_snapshot(snapshot, shard, deadline).await?;
-                Some(ShardSnapshot { id: snapshot.id, merge_version })
-            }
-            _ => None,
-        };
-        let body = codec::encode(&ExportShardRequest { shard, tenant: self.tenant(), kind, snapshot });
-        let router = &self.inner.router;
-        let leader_error = match router.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
-            Err(error) if error.kind == ErrorKind::NotFound && snapshot.is_some() => error,
-            result => return result,
-        };
-
-        // The leader has changed since the snapshot. The former leader may still be alive and hold it.
-        let replicas = self.metadata_view()?.replica_nodes(shard);
-        for node in &replicas {
-            let timeout = deadline.at_most(deadline.remaining() / 2);
-            let open = async {
-                let mut chunks = router.peer_client.fetch(*node, ServiceId::Export, body.clone(), timeout).await?;
-                let first = chunks.try_next().await?;
-                Ok(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
+    ) -> BoxFuture<'a, Result<ChunkStream>> {
+        Box::pin(async move {
+            let snapshot = match snapshot {
+                Some(snapshot) if shard.keyspace == Keyspace::Users => {
+                    let merge_version = self.merge_version_in_snapshot(snapshot, shard, deadline).await?;
+                    Some(ShardSnapshot { id: snapshot.id, merge_version })
+                }
+                _ => None,
             };
-            if let Ok(chunks) = timeout.run_with_timeout("opening a snapshot", open).await {
-                return Ok(chunks);
+            let body = codec::encode(&ExportShardRequest { shard, tenant: self.gateway.tenant(), kind, snapshot });
+            let router = self.gateway.router();
+            let leader_error = match router.stream_from_leader(shard, ServiceId::Export, body.clone(), deadline).await {
+                Err(error) if error.kind == ErrorKind::NotFound && snapshot.is_some() => error,
+                result => return result,
+            };
+
+            // The leader has changed since the snapshot. The former leader may still be alive and hold it.
+            let replicas = self.gateway.metadata_view()?.replica_nodes(shard);
+            for node in &replicas {
+                let timeout = deadline.at_most(deadline.remaining() / 2);
+                let open = async {
+                    let mut chunks = router.peer_client.fetch(*node, ServiceId::Export, body.clone(), timeout).await?;
+                    let first = chunks.try_next().await?;
+                    Ok(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
+                };
+                if let Ok(chunks) = timeout.run_with_timeout("opening a snapshot", open).await {
+                    return Ok(chunks);
+                }
             }
-        }
-        Err(leader_error)
+            Err(leader_error)
+        })
     }
 }

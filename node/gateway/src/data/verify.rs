@@ -5,22 +5,15 @@
 
 use crate::gateway::Gateway;
 use crate::routing::concurrent::join_all;
-use crate::routing::router::{RetryPolicy, unexpected_shard_response};
-use docent_api::operations::Operation;
+use crate::routing::router::RetryPolicy;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse, StateDigest};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, StateDigest, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::{Error, Keyspace, Result, ShardId, codec};
-use futures::StreamExt;
-use futures::stream::BoxStream;
+use docent_types::{Error, Keyspace, Result, ShardId};
+use futures::future::BoxFuture;
 use std::time::Duration;
-
-/// Default timeout for verifying one shard.
-const DEFAULT_VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of shards that are verified concurrently. More would not help, because a node hashes one replica at a time.
-const MAX_CONCURRENT_SHARDS: usize = 2;
 
 /// The state digests of a shard's replicas at one log index.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,95 +82,63 @@ impl ShardVerification {
     }
 }
 
-impl Gateway {
-    /// Verifies `shards`, or all shards if the list is empty, and streams one result for each. `deadline_ms` applies to
-    /// each shard, and 0 selects the default.
-    ///
-    /// # Errors
-    /// `Invalid` for an unknown shard; `Overloaded` if too many exports are running. Each result in the stream can fail
-    /// like [`Gateway::verify_shard`].
-    pub async fn verify_shards(
-        &self,
-        shards: Vec<ShardId>,
-        deadline_ms: u32,
-    ) -> Result<BoxStream<'static, (ShardId, Result<ShardVerification>)>> {
-        let timeout = if deadline_ms == 0 { DEFAULT_VERIFY_TIMEOUT } else { Duration::from_millis(deadline_ms.into()) };
-        let open = async {
-            let view = self.metadata_view()?;
-            if let Some(unknown) =
-                shards.iter().find(|shard| !view.cluster_metadata.collection.shards.contains_key(*shard))
-            {
-                return Err(Error::invalid("shards", format!("there is no shard {unknown}")));
-            }
-            Ok(if shards.is_empty() {
-                view.cluster_metadata.collection.shards.keys().copied().collect()
-            } else {
-                shards
-            })
-        };
-        let (shards, permit) = self.admit_export(Operation::VerifyShards, open).await?;
-        let gateway = self.clone();
-        let verifications =
-            futures::stream::iter(shards).map(move |shard| gateway.clone().verify_slots_of(shard, timeout));
-        let stream =
-            verifications.buffered(MAX_CONCURRENT_SHARDS).flat_map(futures::stream::iter).map(move |verification| {
-                let _permit = &permit;
-                verification
-            });
-        Ok(stream.boxed())
-    }
+/// Compares the replicas of a shard.
+#[derive(Clone, Copy)]
+pub struct ShardVerifier<'a> {
+    gateway: &'a Gateway,
+}
 
-    /// Verifies a shard or, if it has been split in the meantime, its children.
-    async fn verify_slots_of(self, shard: ShardId, timeout: Duration) -> Vec<(ShardId, Result<ShardVerification>)> {
-        let mut results = Vec::new();
-        let mut unverified = vec![shard];
-        while let Some(shard) = unverified.pop() {
-            match self.verify_shard(shard, Deadline::after(timeout)).await {
-                Err(error) if error.is_shard_retired() => unverified.extend(self.routing_metadata().successors(shard)),
-                result => results.push((shard, result)),
-            }
-        }
-        results
+impl<'a> ShardVerifier<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
     }
 
     /// Verifies one shard. A divergence is always logged and counted in the metrics.
     ///
     /// # Errors
     /// `Unavailable` if the shard has no leader.
-    pub async fn verify_shard(&self, shard: ShardId, deadline: Deadline) -> Result<ShardVerification> {
-        let mut verification = self.compare_replicas(shard, deadline).await?;
-        if verification.has_missing_digests() && verification.divergence().is_none() && !deadline.has_passed() {
-            // A replica that skipped the index by installing a Raft snapshot has no digest, but will compute the next.
-            verification = self.compare_replicas(shard, deadline).await?;
-        }
-        let outcome = match (verification.divergence(), verification.is_consistent()) {
-            (Some(_), _) => "divergent",
-            (None, true) => "consistent",
-            (None, false) => "incomplete",
-        };
-        metrics::counter!("docent_digest_comparisons_total", "outcome" => outcome).increment(1);
-        if let Some(divergence) = verification.divergence() {
-            let nodes: Vec<u64> = divergence.replicas.iter().map(|replica| replica.node.0).collect();
-            tracing::error!(
-                shard = %shard, index = divergence.log_index, ?nodes, has_majority = divergence.majority.is_some(),
-                "replicas have different states at the same log index: drain the named nodes' replicas of this shard and let them \
-                 be rebuilt"
-            );
-        }
-        Ok(verification)
+    pub fn verify_shard(self, shard: ShardId, deadline: Deadline) -> BoxFuture<'a, Result<ShardVerification>> {
+        Box::pin(async move {
+            let mut verification = self.compare_replicas(shard, deadline).await?;
+            if verification.has_missing_digests() && verification.divergence().is_none() && !deadline.has_passed() {
+                // A replica that skipped the index by installing a Raft snapshot has no digest, but will compute the
+                // next.
+                verification = self.compare_replicas(shard, deadline).await?;
+            }
+            let outcome = match (verification.divergence(), verification.is_consistent()) {
+                (Some(_), _) => "divergent",
+                (None, true) => "consistent",
+                (None, false) => "incomplete",
+            };
+            metrics::counter!("docent_digest_comparisons_total", "outcome" => outcome).increment(1);
+            if let Some(divergence) = verification.divergence() {
+                let nodes: Vec<u64> = divergence.replicas.iter().map(|replica| replica.node.0).collect();
+                tracing::error!(
+                    shard = %shard, index = divergence.log_index, ?nodes, has_majority = divergence.majority.is_some(),
+                    "replicas have different states at the same log index: drain the named nodes' replicas of this shard and let them \
+                     be rebuilt"
+                );
+            }
+            Ok(verification)
+        })
     }
 
-    async fn compare_replicas(&self, shard: ShardId, deadline: Deadline) -> Result<ShardVerification> {
+    async fn compare_replicas(self, shard: ShardId, deadline: Deadline) -> Result<ShardVerification> {
         let request = match shard.keyspace {
             Keyspace::Users => ShardRequest::WriteUsers { shard, command: UserCommand::Digest },
             Keyspace::Items => ShardRequest::WriteItems { shard, command: ItemCommand::Digest },
         };
-        let proposal_deadline = deadline.at_most(Duration::from_millis(self.settings().write_deadline_ms));
-        let index = match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, proposal_deadline).await? {
-            ShardResponse::WroteUsers { position, .. } | ShardResponse::WroteItems { position, .. } => position.index,
-            _ => return Err(unexpected_shard_response(shard)),
-        };
+        let proposal_deadline = deadline.at_most(Duration::from_millis(self.gateway.settings().write_deadline_ms));
+        let index =
+            match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, proposal_deadline).await? {
+                ShardResponse::WroteUsers { position, .. } | ShardResponse::WroteItems { position, .. } => {
+                    position.index
+                }
+                _ => return Err(unexpected_shard_response(shard)),
+            };
         let replicas = self
+            .gateway
             .metadata_view()?
             .cluster_metadata
             .hosted_shard(shard)
@@ -191,16 +152,16 @@ impl Gateway {
     }
 
     async fn fetch_digest(
-        &self,
+        self,
         shard: ShardId,
         replica: ReplicaPlacement,
         index: u64,
         deadline: Deadline,
     ) -> Result<StateDigest> {
-        let body = codec::encode(&ShardRequest::Digest { shard, index });
-        let call = self.inner.router.peer_client.call(replica.node, ServiceId::Shard, body, deadline);
+        let body = ShardRequest::Digest { shard, index }.encode();
+        let call = self.gateway.router().peer_client.call(replica.node, ServiceId::Shard, body, deadline);
         let response = deadline.run_with_timeout("the digest of a replica", call).await?;
-        match codec::decode::<ShardResponse>("the call to the shard", &response)? {
+        match ShardResponse::decode(&response)? {
             ShardResponse::Digest(digest) => Ok(digest),
             _ => Err(unexpected_shard_response(shard)),
         }

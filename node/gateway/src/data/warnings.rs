@@ -17,11 +17,11 @@ pub struct EventWarning {
 }
 
 /// Maximum number of warnings in one response. Without it, each event of a batch could cause its own warning.
-pub(super) const MAX_WARNINGS: usize = 50;
+pub const MAX_WARNINGS: usize = 50;
 
 /// A reason why an event carries less signal than its client may expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum EventWarningKind {
+pub enum EventWarningKind {
     UndeclaredType,
     MissingValue,
     OutsideScale,
@@ -77,7 +77,7 @@ impl FlaggedEvents {
 }
 
 /// Returns the first problem of an event, if it has any.
-pub(super) fn check_event(
+pub fn check_event(
     schema: &Schema,
     type_name: &str,
     value: Option<f32>,

@@ -2,8 +2,8 @@
 //!
 //! Nothing here calls a coordinator, and nothing is cached: a key stops working as soon as the copy says so.
 
-use crate::principal::Principal;
-use crate::rate_limiter::RateLimiter;
+use super::principal::Principal;
+use super::rate_limiter::RateLimiter;
 use docent_runtime::Clock;
 use docent_security::api_key::{self, KeyRejection};
 use docent_security::data_key::DataKey;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Authenticates the clients of one node.
-pub(crate) struct KeyAuthenticator {
+pub struct KeyAuthenticator {
     cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     clock: Arc<dyn Clock>,
     signing_root_key: SigningRootKey,
@@ -47,7 +47,7 @@ impl KeyAuthenticator {
     }
 
     /// Returns the caller whom the value of an `Authorization` header proves.
-    pub(crate) fn authenticate(
+    pub fn authenticate(
         self: &Arc<Self>,
         tenant: TenantId,
         authorization: Option<&[u8]>,
@@ -84,7 +84,7 @@ impl KeyAuthenticator {
     ///
     /// # Errors
     /// `Overloaded`, with the time after which the next request is admitted.
-    pub(crate) fn record_request(&self, key: &ApiKey) -> Result<()> {
+    pub fn record_request(&self, key: &ApiKey) -> Result<()> {
         let now_ms = self.clock.now_ms();
         let mut usage_by_key = self.usage.lock();
         let usage = usage_by_key.entry(key.id).or_default();

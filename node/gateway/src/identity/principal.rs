@@ -1,12 +1,11 @@
 //! The caller of a request. Every method of a [`Gateway`](crate::Gateway) acts for the principal of its handle.
 
-use crate::authenticator::KeyAuthenticator;
-use crate::browser::{check_browser_limit, permission_denied};
+use super::authenticator::KeyAuthenticator;
+use super::browser::{check_browser_limit, permission_denied};
 use docent_api::operations::Operation;
 use docent_security::api_key::KeyRejection;
 use docent_security::user_token::UserToken;
-use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, VISITOR_ID_PREFIX};
-pub use docent_types::api_key::{Role, RoleSet};
+use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, Role, RoleSet, VISITOR_ID_PREFIX};
 use docent_types::limits::MAX_ID_BYTES;
 use docent_types::{Error, ErrorKind, Result, TenantId};
 use std::borrow::Cow;
@@ -70,17 +69,17 @@ impl Principal {
     }
 
     /// Returns true if the caller presented a publishable key or a user token.
-    pub(crate) fn is_browser(&self) -> bool {
+    pub fn is_browser(&self) -> bool {
         self.browser_key().is_some()
     }
 
     /// Returns the caller's publishable key, or the key that signed its token.
-    pub(crate) fn browser_key(&self) -> Option<&Arc<ApiKey>> {
+    pub fn browser_key(&self) -> Option<&Arc<ApiKey>> {
         self.key().filter(|key| key.kind != ApiKeyKind::Secret)
     }
 
     /// Returns the token that the caller presented.
-    pub(crate) fn user_token(&self) -> Option<&UserToken> {
+    pub fn user_token(&self) -> Option<&UserToken> {
         match &self.credential {
             Credential::UserToken(_, token, _) => Some(token),
             _ => None,
@@ -89,7 +88,7 @@ impl Principal {
 
     /// Returns true if the caller reaches an account through its aliases. A publishable key does not, because a
     /// visitor's id stays in the browser after the person has logged out.
-    pub(crate) fn follows_merges(&self) -> bool {
+    pub fn follows_merges(&self) -> bool {
         !self.has_publishable_key()
     }
 
@@ -107,7 +106,7 @@ impl Principal {
     ///
     /// # Errors
     /// `PermissionDenied` if the caller has a token for another user, and `Invalid` for the length of a visitor's id.
-    pub(crate) fn authorize_user<'a>(&self, named: &'a str) -> Result<Cow<'a, str>> {
+    pub fn authorize_user<'a>(&self, named: &'a str) -> Result<Cow<'a, str>> {
         if self.has_publishable_key() {
             if named.is_empty() {
                 return Err(Error::invalid("user_id", "user_id is empty; send a random id for each visitor"));
@@ -122,7 +121,7 @@ impl Principal {
     }
 
     /// Returns the key that the caller presented, or that signed its token.
-    pub(crate) fn key(&self) -> Option<&Arc<ApiKey>> {
+    pub fn key(&self) -> Option<&Arc<ApiKey>> {
         match &self.credential {
             Credential::None => None,
             Credential::ApiKey(key, _) | Credential::UserToken(key, ..) => Some(key),
@@ -134,7 +133,7 @@ impl Principal {
     ///
     /// # Errors
     /// `Unauthenticated` if the key is no longer active, and `PermissionDenied` without a role of the operation.
-    pub(crate) fn authorize(&self, operation: Operation) -> Result<()> {
+    pub fn authorize(&self, operation: Operation) -> Result<()> {
         self.check_credential()?;
         let result = self.check_roles(operation);
         if result.is_err() || operation.permission().audit.is_some() {
@@ -144,7 +143,7 @@ impl Principal {
     }
 
     /// Checks that the caller's key has not been revoked or replaced, and has not expired, since it was presented.
-    pub(crate) fn check_credential(&self) -> Result<(), KeyRejection> {
+    pub fn check_credential(&self) -> Result<(), KeyRejection> {
         match &self.credential {
             Credential::None => Ok(()),
             Credential::ApiKey(key, authenticator) => authenticator.check_still_active(key),
@@ -154,7 +153,7 @@ impl Principal {
 
     /// Checks that the caller has one of the roles that the table of operations lists for `operation`, or that the
     /// table opens it to browsers.
-    pub(crate) fn check_roles(&self, operation: Operation) -> Result<()> {
+    pub fn check_roles(&self, operation: Operation) -> Result<()> {
         let permission = operation.permission();
         if permission.allows(self.roles) {
             return Ok(());
@@ -179,23 +178,23 @@ impl Principal {
     }
 
     /// Returns the first operation of the request that was refused or is audited.
-    pub(crate) fn audited_operation(&self) -> Option<Operation> {
+    pub fn audited_operation(&self) -> Option<Operation> {
         self.audited_operation.get().copied()
     }
 
     /// Records the id of the API key that this request creates or revokes, so that the audit log can name it.
-    pub(crate) fn set_audited_target_key(&self, id: ApiKeyId) {
+    pub fn set_audited_target_key(&self, id: ApiKeyId) {
         self.audited_target_key.get_or_init(|| id);
     }
 
     /// Returns the key that the request created or revoked.
-    pub(crate) fn audited_target_key(&self) -> Option<ApiKeyId> {
+    pub fn audited_target_key(&self) -> Option<ApiKeyId> {
         self.audited_target_key.get().copied()
     }
 }
 
 /// Returns the error for a call that no credential of a browser allows.
-pub(crate) fn closed_to_browsers_error() -> Error {
+pub fn closed_to_browsers_error() -> Error {
     let message = "a publishable key or a user token may only send events and request lists; make this call from your \
                    own server with a secret key";
     Error::new(ErrorKind::PermissionDenied, message)

@@ -6,9 +6,7 @@
 //! Whether a response holds plain ids depends only on the caller, never on how the data was written. A caller who may
 //! not read personal data therefore learns nothing by storing a pseudonym and reading it back.
 
-use crate::gateway::Gateway;
-use crate::principal::Principal;
-use docent_security::data_key::DataKey;
+use super::principal::Principal;
 use docent_security::pseudonym::{IdCipher, IdKind};
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
@@ -21,42 +19,8 @@ use docent_types::user::User;
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
 use std::sync::Arc;
 
-impl Gateway {
-    /// Returns a handle for the same caller. With `is_pseudonymous`, its responses hold pseudonyms even if the caller
-    /// may read personal data.
-    #[must_use]
-    pub fn with_pseudonyms(&self, is_pseudonymous: bool) -> Gateway {
-        Gateway { has_requested_pseudonyms: is_pseudonymous, ..self.clone() }
-    }
-
-    /// Returns true if this handle's responses hold pseudonyms instead of plain ids.
-    pub fn is_pseudonymous(&self) -> bool {
-        self.has_requested_pseudonyms || !self.principal.may_read_personal_data()
-    }
-
-    /// Returns the node's data key.
-    pub fn data_key(&self) -> &DataKey {
-        &self.inner.data_key
-    }
-
-    /// Returns a translator for this handle's caller. A batch should use one for all of its entries.
-    pub(crate) fn id_translator(&self) -> IdTranslator {
-        IdTranslator {
-            cipher: Box::new(self.inner.pseudonym_key.cipher()),
-            fingerprint: self.inner.data_key.fingerprint(),
-            principal: self.principal.clone(),
-            is_pseudonymous: self.is_pseudonymous(),
-        }
-    }
-
-    /// Calls [`IdTranslator::identify_user`] for a single user.
-    pub(crate) fn identify_user(&self, named: &UserId) -> Result<UserId> {
-        self.id_translator().identify_user(named.as_str())
-    }
-}
-
 /// Translates the ids in one caller's requests to stored pseudonyms, and those in the responses back.
-pub(crate) struct IdTranslator {
+pub struct IdTranslator {
     /// The expanded key is boxed, because it would add a kilobyte to every future that holds a translator.
     cipher: Box<IdCipher>,
     fingerprint: DataKeyFingerprint,
@@ -65,17 +29,26 @@ pub(crate) struct IdTranslator {
 }
 
 impl IdTranslator {
+    pub(crate) fn new(
+        cipher: IdCipher,
+        fingerprint: DataKeyFingerprint,
+        principal: Arc<Principal>,
+        is_pseudonymous: bool,
+    ) -> IdTranslator {
+        IdTranslator { cipher: Box::new(cipher), fingerprint, principal, is_pseudonymous }
+    }
+
     /// Returns the stored pseudonym of a user whom the caller has named by a plain id or by an exported pseudonym.
     ///
     /// # Errors
     /// `Invalid` for the field `user_id`, or the error of [`Principal::authorize_user`].
-    pub(crate) fn identify_user(&mut self, named: &str) -> Result<UserId> {
+    pub fn identify_user(&mut self, named: &str) -> Result<UserId> {
         let user_id = self.principal.authorize_user(named)?;
         UserId::new(self.cipher.pseudonymize(IdKind::User, &user_id)?)
     }
 
     /// Identifies the user of a recommendation request, if it has one.
-    pub(crate) fn identify_subject(&mut self, mut request: RecommendRequest) -> Result<RecommendRequest> {
+    pub fn identify_subject(&mut self, mut request: RecommendRequest) -> Result<RecommendRequest> {
         if let Some(user_id) = request.user_id_mut() {
             *user_id = self.identify_user(user_id.as_str())?;
         }
@@ -83,7 +56,7 @@ impl IdTranslator {
     }
 
     /// Identifies an imported user and their account. The list of aliases is dropped, because imports ignore it.
-    pub(crate) fn identify_imported_user(&mut self, user: &mut User) -> Result<()> {
+    pub fn identify_imported_user(&mut self, user: &mut User) -> Result<()> {
         user.user_id = self.identify_user(user.user_id.as_str())?;
         if let Some(account) = &mut user.merged_into {
             *account = self.identify_user(account.as_str()).map_err(|error| for_field(error, "merged_into"))?;
@@ -92,17 +65,17 @@ impl IdTranslator {
         Ok(())
     }
 
-    pub(crate) fn pseudonymize_event_id(&mut self, named: &str) -> Result<EventId> {
+    pub fn pseudonymize_event_id(&mut self, named: &str) -> Result<EventId> {
         EventId::new(self.cipher.pseudonymize(IdKind::Event, named)?)
     }
 
-    pub(crate) fn pseudonymize_session_id(&mut self, named: &str) -> Result<Arc<str>> {
+    pub fn pseudonymize_session_id(&mut self, named: &str) -> Result<Arc<str>> {
         Ok(self.cipher.pseudonymize(IdKind::Session, named)?.into())
     }
 
     /// Returns the stored pseudonym for a value of an item attribute of the type `user`. Such a value gives no access
     /// to the user, so any caller may name it. An empty value means that there is no user, and stays empty.
-    pub(crate) fn pseudonymize_owner(&mut self, named: &str) -> Result<String> {
+    pub fn pseudonymize_owner(&mut self, named: &str) -> Result<String> {
         if named.is_empty() {
             return Ok(String::new());
         }
@@ -110,12 +83,12 @@ impl IdTranslator {
     }
 
     /// Replaces the values of an item's attributes of the type `user`.
-    pub(crate) fn pseudonymize_item(&mut self, item: &mut Item, types: &AttributeTypes) -> Result<()> {
+    pub fn pseudonymize_item(&mut self, item: &mut Item, types: &AttributeTypes) -> Result<()> {
         item.attributes.iter_mut().try_for_each(|(name, value)| self.pseudonymize_attribute(name, value, types))
     }
 
     /// Like [`IdTranslator::pseudonymize_item`], for the attributes that a change sets.
-    pub(crate) fn pseudonymize_item_change(&mut self, change: &mut ItemChange, types: &AttributeTypes) -> Result<()> {
+    pub fn pseudonymize_item_change(&mut self, change: &mut ItemChange, types: &AttributeTypes) -> Result<()> {
         for (name, value) in &mut change.attributes {
             if let Some(value) = value {
                 self.pseudonymize_attribute(name, value, types)?;
@@ -136,7 +109,7 @@ impl IdTranslator {
     ///
     /// # Errors
     /// `Corrupt` if `stored` is not a pseudonym of this node's data key.
-    pub(crate) fn present(&mut self, kind: IdKind, stored: &str) -> Result<String> {
+    pub fn present(&mut self, kind: IdKind, stored: &str) -> Result<String> {
         if self.is_pseudonymous {
             let ciphertext = parse_stored(stored).ok_or_else(foreign_pseudonym_error)?;
             return Ok(format_exported(self.fingerprint, ciphertext));
@@ -145,19 +118,19 @@ impl IdTranslator {
     }
 
     /// Returns the plain id of a stored pseudonym, whoever the caller is. It must not reach the caller.
-    pub(crate) fn reveal(&mut self, kind: IdKind, stored: &str) -> Result<String> {
+    pub fn reveal(&mut self, kind: IdKind, stored: &str) -> Result<String> {
         self.cipher.reveal(kind, stored).map(str::to_owned).ok_or_else(foreign_pseudonym_error)
     }
 
-    pub(crate) fn present_user_id(&mut self, stored: &UserId) -> Result<UserId> {
+    pub fn present_user_id(&mut self, stored: &UserId) -> Result<UserId> {
         UserId::new(self.present(IdKind::User, stored.as_str())?)
     }
 
-    pub(crate) fn present_event_id(&mut self, stored: &EventId) -> Result<EventId> {
+    pub fn present_event_id(&mut self, stored: &EventId) -> Result<EventId> {
         EventId::new(self.present(IdKind::Event, stored.as_str())?)
     }
 
-    pub(crate) fn present_user(&mut self, mut user: User) -> Result<User> {
+    pub fn present_user(&mut self, mut user: User) -> Result<User> {
         for user_id in std::iter::once(&mut user.user_id).chain(&mut user.merged_into).chain(&mut user.merged) {
             *user_id = self.present_user_id(user_id)?;
         }
@@ -165,11 +138,11 @@ impl IdTranslator {
         Ok(user)
     }
 
-    pub(crate) fn present_users(&mut self, users: Vec<User>) -> Result<Vec<User>> {
+    pub fn present_users(&mut self, users: Vec<User>) -> Result<Vec<User>> {
         users.into_iter().map(|user| self.present_user(user)).collect()
     }
 
-    pub(crate) fn present_events(&mut self, mut events: Vec<Event>) -> Result<Vec<Event>> {
+    pub fn present_events(&mut self, mut events: Vec<Event>) -> Result<Vec<Event>> {
         for events_of_user in events.chunk_by_mut(|a, b| a.user_id == b.user_id) {
             let user_id = self.present_user_id(&events_of_user[0].user_id)?;
             for event in events_of_user {
@@ -183,7 +156,7 @@ impl IdTranslator {
         Ok(events)
     }
 
-    pub(crate) fn present_attributed_events(&mut self, recommendations: &mut [RecommendationWithEvents]) -> Result<()> {
+    pub fn present_attributed_events(&mut self, recommendations: &mut [RecommendationWithEvents]) -> Result<()> {
         for event in recommendations.iter_mut().flat_map(|entry| &mut entry.attributed_events).flatten() {
             event.event_id = self.present_event_id(&event.event_id)?;
         }
@@ -192,7 +165,7 @@ impl IdTranslator {
 
     /// Presents the pseudonyms in an item's attributes. They are recognized by authentication and not by the schema,
     /// which may have changed since the item was written.
-    pub(crate) fn present_item(&mut self, item: &mut Item) {
+    pub fn present_item(&mut self, item: &mut Item) {
         for value in item.attributes.values_mut() {
             if self.cipher.reveal(IdKind::User, value).is_some()
                 && let Ok(presented) = self.present(IdKind::User, value)
@@ -202,7 +175,7 @@ impl IdTranslator {
         }
     }
 
-    pub(crate) fn present_recommended_items<'a>(&mut self, items: impl IntoIterator<Item = &'a mut RecommendedItem>) {
+    pub fn present_recommended_items<'a>(&mut self, items: impl IntoIterator<Item = &'a mut RecommendedItem>) {
         for item in items.into_iter().flat_map(|recommended| &mut recommended.item) {
             self.present_item(item);
         }
@@ -210,7 +183,7 @@ impl IdTranslator {
 }
 
 /// Makes an error about a user id name the field that held the id.
-pub(crate) fn for_field(error: Error, field: &str) -> Error {
+pub fn for_field(error: Error, field: &str) -> Error {
     Error { field: Some(field.to_owned()), ..error }
 }
 

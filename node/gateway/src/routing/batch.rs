@@ -11,7 +11,7 @@ pub(crate) const MAX_PROPOSAL_BYTES: usize = 2 << 20;
 const COMMAND_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// Rejects a batch of more than [`limits::MAX_BATCH_SIZE`] entries. `field` is the name of the list, such as `events`.
-pub(crate) fn check_size(field: &str, count: usize) -> Result<()> {
+pub fn check_size(field: &str, count: usize) -> Result<()> {
     if count > limits::MAX_BATCH_SIZE {
         let message = format!("{count} {field} in one batch; at most {}", limits::MAX_BATCH_SIZE);
         return Err(Error::invalid(field, message));
@@ -22,7 +22,7 @@ pub(crate) fn check_size(field: &str, count: usize) -> Result<()> {
 /// Splits `values` into chunks that each fit into one proposal, keeping their order.
 ///
 /// A value that is too large by itself gets a chunk of its own. No value that has passed validation is that large.
-pub(crate) fn split_into_proposals<T: Serialize>(values: Vec<T>) -> Vec<Vec<T>> {
+pub fn split_into_proposals<T: Serialize>(values: Vec<T>) -> Vec<Vec<T>> {
     let max_bytes = MAX_PROPOSAL_BYTES - COMMAND_OVERHEAD_BYTES;
     if values.is_empty() {
         return Vec::new();
@@ -50,7 +50,7 @@ pub(crate) fn split_into_proposals<T: Serialize>(values: Vec<T>) -> Vec<Vec<T>> 
 
 /// Returns the `values` at `indexes`, by which a shard's outcome refers to the entries of its command. Indexes that are
 /// out of range are ignored.
-pub(crate) fn select_by_index<T: Clone>(values: &[T], indexes: &[u32]) -> Vec<T> {
+pub fn select_by_index<T: Clone>(values: &[T], indexes: &[u32]) -> Vec<T> {
     indexes.iter().filter_map(|index| values.get(*index as usize).cloned()).collect()
 }
 

@@ -7,14 +7,14 @@ use docent_types::Result;
 use futures::future::BoxFuture;
 
 /// Waits for all `calls`, and returns their outputs in order.
-pub(crate) fn join_all<'a, T: Send + 'a>(
+pub fn join_all<'a, T: Send + 'a>(
     calls: impl IntoIterator<Item = impl Future<Output = T> + Send + 'a>,
 ) -> BoxFuture<'a, Vec<T>> {
     join_boxed(box_each(calls))
 }
 
 /// Like [`join_all`], but the first error cancels the other calls.
-pub(crate) fn try_join_all<'a, T: Send + 'a>(
+pub fn try_join_all<'a, T: Send + 'a>(
     calls: impl IntoIterator<Item = impl Future<Output = Result<T>> + Send + 'a>,
 ) -> BoxFuture<'a, Result<Vec<T>>> {
     collect_outputs(box_each(calls), |result| result)

@@ -11,8 +11,8 @@ use std::sync::Arc;
 /// A fixed state of the cluster metadata. A request uses one view throughout, so that its model version and its
 /// placement are consistent.
 #[derive(Clone, Debug)]
-pub(crate) struct MetadataView {
-    pub(crate) cluster_metadata: Arc<ClusterMetadata>,
+pub struct MetadataView {
+    pub cluster_metadata: Arc<ClusterMetadata>,
     hasher: SlotHasher,
 }
 
@@ -30,17 +30,17 @@ impl MetadataView {
     }
 
     /// Returns the shard that owns a user.
-    pub(crate) fn user_shard(&self, tenant: &TenantId, user_id: &UserId) -> Result<ShardId> {
+    pub fn user_shard(&self, tenant: &TenantId, user_id: &UserId) -> Result<ShardId> {
         self.shard_for_id(Keyspace::Users, tenant, user_id.as_str())
     }
 
     /// Returns the slot of a user id or an item id.
-    pub(crate) fn slot(&self, tenant: &TenantId, id: &str) -> Slot {
+    pub fn slot(&self, tenant: &TenantId, id: &str) -> Slot {
         self.hasher.slot(tenant, id)
     }
 
     /// Returns the shard that owns an item.
-    pub(crate) fn item_shard(&self, tenant: &TenantId, item_id: &ItemId) -> Result<ShardId> {
+    pub fn item_shard(&self, tenant: &TenantId, item_id: &ItemId) -> Result<ShardId> {
         self.shard_for_id(Keyspace::Items, tenant, item_id.as_str())
     }
 
@@ -54,7 +54,7 @@ impl MetadataView {
     }
 
     /// Returns the shard that owns a slot.
-    pub(crate) fn shard_for_slot(&self, keyspace: Keyspace, slot: Slot) -> Result<ShardId> {
+    pub fn shard_for_slot(&self, keyspace: Keyspace, slot: Slot) -> Result<ShardId> {
         let shard = self.cluster_metadata.shard_for_slot(keyspace, slot).map(|shard| shard.id);
         shard.ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, format!("slot {} has no shard in the cluster metadata", slot.0))
@@ -76,12 +76,12 @@ impl MetadataView {
     }
 
     /// Returns all shards of a keyspace.
-    pub(crate) fn shards(&self, keyspace: Keyspace) -> Vec<ShardId> {
+    pub fn shards(&self, keyspace: Keyspace) -> Vec<ShardId> {
         self.cluster_metadata.shards_in_keyspace(keyspace).map(|shard| shard.id).collect()
     }
 
     /// Returns true if a split has replaced the shard.
-    pub(crate) fn is_retired(&self, shard: ShardId) -> bool {
+    pub fn is_retired(&self, shard: ShardId) -> bool {
         self.cluster_metadata.collection.retired_shards.contains_key(&shard)
     }
 
@@ -98,7 +98,7 @@ impl MetadataView {
     }
 
     /// Returns the keyed hashes of an experiment.
-    pub(crate) fn experiment_hasher(&self, experiment: ExperimentId) -> ExperimentHasher {
+    pub fn experiment_hasher(&self, experiment: ExperimentId) -> ExperimentHasher {
         ExperimentHasher::new(&self.hasher, experiment)
     }
 
@@ -108,12 +108,12 @@ impl MetadataView {
     }
 
     /// Returns the epoch of the current activation, or 0 if no model is live.
-    pub(crate) fn activation_epoch(&self) -> u64 {
+    pub fn activation_epoch(&self) -> u64 {
         self.cluster_metadata.collection.live.map_or(0, |live| live.epoch)
     }
 
     /// Returns whether the replica is known to have loaded the version.
-    pub(crate) fn has_staged(&self, version: u64, shard: ShardId, node: NodeId) -> bool {
+    pub fn has_staged(&self, version: u64, shard: ShardId, node: NodeId) -> bool {
         self.cluster_metadata.collection.models.get(&version).is_some_and(|model| model.staged.contains(&(shard, node)))
     }
 }

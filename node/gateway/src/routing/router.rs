@@ -8,10 +8,10 @@
 //! | `plan` | the choice of a node for each shard of a scatter |
 //! | [`scatter`] | reads of many shards, with retries and hedging |
 
-pub(crate) mod leader_cache;
+pub mod leader_cache;
 pub(crate) mod peer_health;
 mod plan;
-pub(crate) mod scatter;
+pub mod scatter;
 
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::splits::{self, RetiredShards};
@@ -23,7 +23,7 @@ use docent_rpc::PeerClient;
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::{Clock, Deadline};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{Error, ErrorKind, NodeId, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use leader_cache::LeaderCache;
@@ -33,11 +33,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-pub(crate) use docent_pipeline::backend::unexpected_shard_response;
-
 /// The retry policy for a request whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RetryPolicy {
+pub enum RetryPolicy {
     /// A read, which can always be retried.
     Read,
     /// A write that the state machine deduplicates: events by their id, and other commands by their idempotency key.
@@ -57,13 +55,13 @@ const MAX_LEADER_LOOKUP_WAIT: Duration = Duration::from_millis(500);
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Routes requests to nodes.
-pub(crate) struct ShardRouter {
-    pub(crate) peer_client: Arc<dyn PeerClient>,
-    pub(crate) local_node_id: NodeId,
-    pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+pub struct ShardRouter {
+    pub peer_client: Arc<dyn PeerClient>,
+    pub local_node_id: NodeId,
+    pub cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<GatewaySettings>,
-    pub(crate) leaders: LeaderCache,
+    pub settings: Arc<GatewaySettings>,
+    pub leaders: LeaderCache,
     pub(crate) peer_health: PeerHealth,
     pub(crate) retired_shards: RetiredShards,
 }
@@ -83,12 +81,12 @@ struct LeaderSearch {
 
 impl ShardRouter {
     /// Returns a view of this node's current copy of the cluster metadata.
-    pub(crate) fn metadata_view(&self) -> Result<MetadataView> {
+    pub fn metadata_view(&self) -> Result<MetadataView> {
         MetadataView::new(self.routing_metadata())
     }
 
     /// Returns this node's copy of the cluster metadata, with the splits applied that have completed since.
-    pub(crate) fn routing_metadata(&self) -> Arc<ClusterMetadata> {
+    pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
         let metadata = self.cluster_metadata.borrow().clone();
         self.retired_shards.apply_to(metadata)
     }
@@ -100,43 +98,47 @@ impl ShardRouter {
     /// The leader's own error; `Unavailable` if no leader was found, in which case nothing was applied; `Unknown` if a
     /// write may have been applied; `DeadlineExceeded` if a read timed out. [`Error::shard_retired`] if the shard
     /// has been split and no single child can take the request, in which case nothing was applied.
-    pub(crate) async fn call_leader(
-        &self,
+    pub fn call_leader<'a>(
+        &'a self,
         shard: ShardId,
-        request: &ShardRequest,
+        request: &'a ShardRequest,
         retry_policy: RetryPolicy,
         deadline: Deadline,
-    ) -> Result<ShardResponse> {
-        let mut search = LeaderSearch::new(shard, retry_policy);
-        let mut body = codec::encode(request);
-        self.cluster_metadata.borrow().require_format_of(&body)?;
-        loop {
-            let call = |node: NodeId, attempt_deadline: Deadline| {
-                self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
-            };
-            let error = match self.call_with_leader_search(&mut search, deadline, call).await {
-                Err(error) if error.is_shard_retired() => error,
-                result => return codec::decode("the call to the shard", &result?),
-            };
+    ) -> BoxFuture<'a, Result<ShardResponse>> {
+        Box::pin(async move {
+            let mut search = LeaderSearch::new(shard, retry_policy);
+            let mut body = request.encode();
+            self.cluster_metadata.borrow().require_format_of(&body)?;
+            loop {
+                let call = |node: NodeId, attempt_deadline: Deadline| {
+                    self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
+                };
+                let error = match self.call_with_leader_search(&mut search, deadline, call).await {
+                    Err(error) if error.is_shard_retired() => error,
+                    result => return ShardResponse::decode(&result?),
+                };
 
-            // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a
-            // duplicate, so the caller must not divide it among the children.
-            let may_be_applied = search.is_outcome_unknown && retry_policy != RetryPolicy::Read;
-            let view = self.view_after_split(search.shard, deadline).await;
-            match view.map(|view| splits::reroute(&view, request)) {
-                Ok(Some((child, rerouted))) => {
-                    body = codec::encode(&rerouted);
-                    search =
-                        LeaderSearch { is_outcome_unknown: may_be_applied, ..LeaderSearch::new(child, retry_policy) };
+                // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a
+                // duplicate, so the caller must not divide it among the children.
+                let may_be_applied = search.is_outcome_unknown && retry_policy != RetryPolicy::Read;
+                let view = self.view_after_split(search.shard, deadline).await;
+                match view.map(|view| splits::reroute(&view, request)) {
+                    Ok(Some((child, rerouted))) => {
+                        body = rerouted.encode();
+                        search = LeaderSearch {
+                            is_outcome_unknown: may_be_applied,
+                            ..LeaderSearch::new(child, retry_policy)
+                        };
+                    }
+                    _ if may_be_applied => {
+                        search.last_error = Some(error);
+                        return Err(search.final_error());
+                    }
+                    Ok(None) => return Err(error),
+                    Err(unavailable) => return Err(unavailable),
                 }
-                _ if may_be_applied => {
-                    search.last_error = Some(error);
-                    return Err(search.final_error());
-                }
-                Ok(None) => return Err(error),
-                Err(unavailable) => return Err(unavailable),
             }
-        }
+        })
     }
 
     /// Opens a stream from the leader of `shard`. A failure before the first chunk is retried like a read.

@@ -5,7 +5,7 @@ use docent_types::ShardId;
 /// Values in the order of their shards. A request touches few shards, so a sorted vector is as fast as a `BTreeMap`,
 /// whose code would be compiled again for each type of value.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardMap<T> {
+pub struct ShardMap<T> {
     shards: Vec<ShardId>,
     values: Vec<T>,
 }
@@ -30,18 +30,18 @@ impl<T> ShardMap<T> {
         &mut self.values[index]
     }
 
-    pub(crate) fn get(&self, shard: &ShardId) -> Option<&T> {
+    pub fn get(&self, shard: &ShardId) -> Option<&T> {
         Some(&self.values[self.shards.binary_search(shard).ok()?])
     }
 
-    pub(crate) fn into_values(self) -> std::vec::IntoIter<T> {
+    pub fn into_values(self) -> std::vec::IntoIter<T> {
         self.values.into_iter()
     }
 }
 
 impl<T> ShardMap<Vec<T>> {
     /// Appends `entry` to the shard's list.
-    pub(crate) fn push(&mut self, shard: ShardId, entry: T) {
+    pub fn push(&mut self, shard: ShardId, entry: T) {
         self.get_or_insert(shard, Vec::new()).push(entry);
     }
 }

@@ -4,23 +4,16 @@
 //! in its own view, without waiting for the coordinators. The router passes that error on only when the next
 //! [`MetadataView`] no longer has the shard, so a caller that retries always makes progress.
 
-use crate::gateway::Gateway;
-use crate::routing::batch;
-use crate::routing::concurrent::join_all;
 use crate::routing::metadata_view::MetadataView;
-use crate::routing::router::{RetryPolicy, ShardRouter, unexpected_shard_response};
-use crate::routing::shard_map::ShardMap;
-use docent_proto::internal::ServiceId;
+use crate::routing::router::ShardRouter;
 use docent_proto::internal::audience::AudienceScanRequest;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
-use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
+use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::metadata::ClusterMetadata;
-use docent_types::split::{SplitCommand, SplitCommandOutcome};
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, UserId, codec};
+use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, UserId};
 use parking_lot::Mutex;
-use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The shards that have told this gateway that they are retired.
@@ -67,7 +60,7 @@ impl ShardRouter {
     ///
     /// # Errors
     /// `Unavailable` if this node has not learned of the children by the deadline.
-    pub(crate) async fn view_after_split(&self, retired: ShardId, deadline: Deadline) -> Result<MetadataView> {
+    pub async fn view_after_split(&self, retired: ShardId, deadline: Deadline) -> Result<MetadataView> {
         self.retired_shards.insert(retired);
         let mut updates = self.cluster_metadata.clone();
         loop {
@@ -195,7 +188,7 @@ fn sole_owner(owners: impl Iterator<Item = Result<ShardId>>) -> Option<ShardId> 
 
 /// Runs `work` again for as long as it fails because a shard was split. `work` must take a new view of the metadata
 /// each time, and must be safe to repeat.
-pub(crate) async fn retry_after_splits<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
+pub async fn retry_after_splits<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
     loop {
         match work().await {
             Err(error) if error.is_shard_retired() => {}
@@ -205,128 +198,15 @@ pub(crate) async fn retry_after_splits<T, F: Future<Output = Result<T>>>(work: i
 }
 
 /// The result of writing one proposal of a batch.
-pub(crate) struct WrittenProposal<R> {
-    pub(crate) result: R,
+pub struct WrittenProposal<R> {
+    pub result: R,
     /// How many of the proposal's first entries were dealt with, at least 1. The others are sent again.
-    pub(crate) entry_count: usize,
+    pub entry_count: usize,
 }
 
 impl<R> WrittenProposal<R> {
     /// Returns the result of a proposal all of whose entries were dealt with.
-    pub(crate) fn whole(result: R) -> WrittenProposal<R> {
+    pub fn whole(result: R) -> WrittenProposal<R> {
         WrittenProposal { result, entry_count: usize::MAX }
     }
-}
-
-/// The result of writing one shard's entries of a batch.
-struct WrittenShard<T, R> {
-    results: Vec<R>,
-    /// The entries that were not written, because the shard was split.
-    unwritten: Vec<T>,
-}
-
-impl Gateway {
-    /// Groups the entries of a batch by shard and into proposals, and calls `write` for each proposal. Returns the
-    /// results of all calls.
-    ///
-    /// Shards are written concurrently, and the proposals of one shard in order, so the last of two entries with the
-    /// same id wins. If a shard is split, its remaining entries are grouped again.
-    ///
-    /// # Errors
-    /// The error of the first shard that failed. Other entries may have been written.
-    pub(crate) async fn write_in_proposals<
-        T: Clone + Serialize + Send,
-        R: Send,
-        F: Future<Output = Result<WrittenProposal<R>>> + Send,
-    >(
-        &self,
-        keyspace: Keyspace,
-        mut entries: Vec<T>,
-        id: fn(&T) -> &str,
-        write: impl Fn(ShardId, Vec<T>) -> F + Sync,
-    ) -> Result<Vec<R>> {
-        let tenant = self.tenant();
-        let mut results = Vec::new();
-        while !entries.is_empty() {
-            let view = self.metadata_view()?;
-            let mut entries_by_shard: ShardMap<Vec<T>> = ShardMap::default();
-            for entry in std::mem::take(&mut entries) {
-                entries_by_shard.push(view.shard_for_id(keyspace, &tenant, id(&entry))?, entry);
-            }
-            let mut writes = Vec::new();
-            for (shard, shard_entries) in entries_by_shard {
-                writes.push(write_shard(shard, shard_entries, &write));
-            }
-            for written in join_all(writes).await {
-                let written = written?;
-                results.extend(written.results);
-                entries.extend(written.unwritten);
-            }
-        }
-        Ok(results)
-    }
-
-    /// Returns the cluster metadata by which this gateway routes. Unlike the coordinators' copy, it reflects every
-    /// split that this gateway has met.
-    pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
-        self.inner.router.routing_metadata()
-    }
-
-    /// Commits a split command in the log of a child. The parent's leader calls this.
-    ///
-    /// # Errors
-    /// `Unavailable` if the child has no leader; `Unknown` if the step may have been applied. Steps are safe to repeat.
-    pub async fn send_split_command(
-        &self,
-        child: ShardId,
-        step: SplitCommand,
-        deadline: Deadline,
-    ) -> Result<SplitCommandOutcome> {
-        let request = match child.keyspace {
-            Keyspace::Users => ShardRequest::WriteUsers { shard: child, command: UserCommand::Split(step) },
-            Keyspace::Items => ShardRequest::WriteItems { shard: child, command: ItemCommand::Split(step) },
-        };
-        match self.inner.router.call_leader(child, &request, RetryPolicy::Deduplicated, deadline).await? {
-            ShardResponse::WroteUsers { outcome: UserOutcome::Split(outcome), .. }
-            | ShardResponse::WroteItems { outcome: ItemOutcome::Split(outcome), .. } => Ok(outcome),
-            _ => Err(unexpected_shard_response(child)),
-        }
-    }
-
-    /// Returns true if `node` confirms in time that its replica of a child could serve these model versions.
-    pub async fn is_child_replica_ready(
-        &self,
-        child: ShardId,
-        node: NodeId,
-        versions: Vec<u64>,
-        deadline: Deadline,
-    ) -> bool {
-        let body = codec::encode(&ShardRequest::IsReadyToServe { shard: child, versions });
-        let call = self.inner.router.peer_client.call(node, ServiceId::Shard, body, deadline);
-        let response = deadline.run_with_timeout("the readiness of a replica", call).await;
-        let response = response.and_then(|bytes| codec::decode("the readiness of a replica", &bytes));
-        matches!(response, Ok(ShardResponse::IsReadyToServe(true)))
-    }
-}
-
-async fn write_shard<T: Clone + Serialize, R, F: Future<Output = Result<WrittenProposal<R>>>>(
-    shard: ShardId,
-    entries: Vec<T>,
-    write: &impl Fn(ShardId, Vec<T>) -> F,
-) -> Result<WrittenShard<T, R>> {
-    let mut results = Vec::new();
-    let mut proposals = VecDeque::from(batch::split_into_proposals(entries));
-    while let Some(proposal) = proposals.front_mut() {
-        let written = match write(shard, proposal.clone()).await {
-            Err(error) if error.is_shard_retired() => break,
-            result => result?,
-        };
-        results.push(written.result);
-        if written.entry_count < proposal.len() {
-            proposal.drain(..written.entry_count);
-        } else {
-            proposals.pop_front();
-        }
-    }
-    Ok(WrittenShard { results, unwritten: proposals.into_iter().flatten().collect() })
 }

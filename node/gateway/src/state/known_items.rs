@@ -15,7 +15,7 @@ type IdHashSet = HashSet<u64, BuildHasherDefault<DefaultHasher>>;
 
 /// A set of item ids in two generations. When the young generation is full, it replaces the old one.
 #[derive(Debug)]
-pub(crate) struct KnownItems {
+pub struct KnownItems {
     max_ids: usize,
     state: Mutex<KnownItemGenerations>,
 }
@@ -47,7 +47,7 @@ impl KnownItems {
     }
 
     /// Records that these items need no stub.
-    pub(crate) fn insert<'a>(&self, ids: impl IntoIterator<Item = &'a ItemId>) {
+    pub fn insert<'a>(&self, ids: impl IntoIterator<Item = &'a ItemId>) {
         let mut state = self.lock();
         for id in ids {
             if state.young.len() >= self.max_ids / 2 {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Counts queries, writes and events by interval. Other reads are left out, so that looking at the figures does not
 /// change them.
-pub(crate) struct TrafficRecorder {
+pub struct TrafficRecorder {
     clock: Arc<dyn Clock>,
     history: Mutex<TrafficHistory>,
 }
@@ -22,7 +22,7 @@ impl TrafficRecorder {
     }
 
     /// Records a request that has ended after `duration`, with the kind of its error if it failed.
-    pub(crate) fn record_request(&self, operation: Operation, duration: Duration, error: Option<ErrorKind>) {
+    pub fn record_request(&self, operation: Operation, duration: Duration, error: Option<ErrorKind>) {
         let permission = operation.permission();
         // The reads that are open to browsers are exactly the requests for lists of items.
         let is_query = permission.kind == AccessKind::Read && permission.is_open_to_browsers;
@@ -47,7 +47,7 @@ impl TrafficRecorder {
     }
 
     /// Records the time from the acknowledgement of a write until queries reflected it.
-    pub(crate) fn record_freshness(&self, delay: Duration) {
+    pub fn record_freshness(&self, delay: Duration) {
         self.update_current_interval(|counts| counts.freshness.record(delay));
     }
 

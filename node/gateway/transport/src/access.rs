@@ -1,30 +1,31 @@
 //! Access control for everything on the query port: authenticates the caller, applies its rate limit, checks its roles
 //! and writes the audit record.
 //!
-//! This happens before a request's body is read, unless [`super::collector`] had to look for the key there, and also
+//! This happens before a request's body is read, unless `super::collector` had to look for the key there, and also
 //! for unknown paths and methods. The HTTP handlers and the gRPC service hold no [`Gateway`] of their own. They get a
 //! handle that acts for the caller from [`take_caller_gateway`], so a request that has not passed [`control_access`]
 //! cannot be served.
 
-use crate::audit::AuditRecord;
-use crate::browser::permission_denied;
-use crate::gateway::Gateway;
-use crate::principal::{Principal, RoleSet, closed_to_browsers_error};
-use crate::transport::connection_handler::RequestResources;
-use crate::transport::http::error::HttpError;
-use crate::transport::http::path_without_action;
-use crate::transport::origin::is_grpc;
-use crate::transport::{request_count, request_span};
+use crate::connection_handler::RequestResources;
+use crate::http::error::HttpError;
+use crate::http::path_without_action;
+use crate::origin::is_grpc;
+use crate::{request_count, request_span};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use docent_api::operations::{AccessKind, AuditCategory, Operation, Route};
+use docent_gateway::Gateway;
+use docent_gateway::admission::request_count::count_request;
+use docent_gateway::audit::AuditRecord;
+use docent_gateway::identity::browser::permission_denied;
+use docent_gateway::identity::principal::{Principal, closed_to_browsers_error};
 use docent_proto::convert::error::to_status;
 use docent_proto::server::SERVICE_NAME;
 use docent_security::api_key::KeyRejection;
-use docent_types::api_key::ApiKey;
+use docent_types::api_key::{ApiKey, RoleSet};
 use docent_types::{Error, ErrorKind, Result};
 use hyper::body::Frame;
 use std::collections::BTreeMap;
@@ -111,7 +112,7 @@ impl AccessPolicy {
 
     /// Identifies the caller, and decides whether it may use `operation` now.
     fn admit_caller(&self, headers: &HeaderMap, operation: Option<Operation>) -> Result<Principal, Refusal> {
-        let authenticator = &self.gateway.inner.authenticator;
+        let authenticator = self.gateway.authenticator();
         let tenant = self.gateway.tenant();
         let is_public = operation.is_some_and(|operation| operation.permission().roles.is_none());
         let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
@@ -119,7 +120,7 @@ impl AccessPolicy {
         let principal = match authenticator.authenticate(tenant.clone(), authorization) {
             Ok(principal) => principal,
             Err(KeyRejection::Missing) if !self.are_keys_required => {
-                Principal::new(tenant, self.gateway.principal.roles)
+                Principal::new(tenant, self.gateway.principal().roles)
             }
             // A health check must not fail because the key of its client has expired.
             Err(_) if is_public => Principal::new(tenant, RoleSet::default()),
@@ -198,9 +199,9 @@ pub(crate) async fn control_access(
         Ok(principal) => principal,
         Err(Refusal { error, result, key }) => {
             let record = AuditRecord { key, operation, result, peer, target_key: None };
-            policy.gateway.inner.audit_log.record(AuditCategory::Refusals, record);
+            policy.gateway.audit_log().record(AuditCategory::Refusals, record);
             if let Some(operation) = operation {
-                request_count::count_request(operation.name(), error.kind.name());
+                count_request(operation.name(), error.kind.name());
             }
             return refusal_response(&request, error);
         }
@@ -219,7 +220,7 @@ pub(crate) async fn control_access(
     call.outcome = request_count::error_kind(&response).map_or(CallOutcome::Succeeded, CallOutcome::Failed);
     drop(call);
 
-    if is_stream && caller.principal.key().is_some() && is_grpc(response.headers()) {
+    if is_stream && caller.principal().key().is_some() && is_grpc(response.headers()) {
         let mut idle_checks = tokio::time::interval(IDLE_STREAM_CHECK_INTERVAL);
         idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         return response.map(|body| Body::new(KeyCheckedStream { body, caller, operation, peer, idle_checks }));
@@ -260,7 +261,7 @@ struct AuditedCall<'a> {
 
 impl Drop for AuditedCall<'_> {
     fn drop(&mut self) {
-        let principal = &self.caller.principal;
+        let principal = self.caller.principal();
         let operation = principal.audited_operation().or(self.operation);
         let category = match self.outcome {
             CallOutcome::Failed(ErrorKind::Unauthenticated | ErrorKind::PermissionDenied) => {
@@ -282,7 +283,7 @@ impl Drop for AuditedCall<'_> {
             peer: self.peer,
             target_key: principal.audited_target_key(),
         };
-        self.caller.inner.audit_log.record(category, record);
+        self.caller.audit_log().record(category, record);
     }
 }
 
@@ -301,7 +302,7 @@ impl KeyCheckedStream {
     fn end_with_refusal(&mut self, Refusal { error, result, key }: Refusal) -> Result<Frame<Bytes>, axum::Error> {
         self.body = Body::empty();
         let record = AuditRecord { key, operation: self.operation, result, peer: self.peer, target_key: None };
-        self.caller.inner.audit_log.record(AuditCategory::Refusals, record);
+        self.caller.audit_log().record(AuditCategory::Refusals, record);
 
         let mut trailers = HeaderMap::new();
         to_status(error).add_header(&mut trailers).map_err(axum::Error::new)?;
@@ -327,7 +328,7 @@ impl HttpBody for KeyCheckedStream {
                 true
             }
         };
-        if will_continue && let Err(rejection) = self.caller.principal.check_credential() {
+        if will_continue && let Err(rejection) = self.caller.principal().check_credential() {
             return Poll::Ready(Some(self.end_with_refusal(rejection.into())));
         }
         polled

@@ -6,9 +6,8 @@
 //! - Whatever may succeed later is refused with 429, because not every SDK obeys `Retry-After` on 503.
 //! - An error has `code` and `message` at its top.
 
-use crate::collector::find_write_key;
-use crate::transport::http::body::{MAX_INLINE_DECODE_BYTES, read_plain_body};
-use crate::transport::http::error::HttpError;
+use crate::http::body::read_plain_body;
+use crate::http::error::HttpError;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -19,6 +18,8 @@ use base64::engine::general_purpose::STANDARD;
 use docent_api::collector::CollectorErrorResponse;
 use docent_api::errors::ErrorResponse;
 use docent_api::operations::{Operation, Route};
+use docent_gateway::admission::decoded_size::MAX_INLINE_DECODE_BYTES;
+use docent_handlers::collector::body::find_write_key;
 use docent_runtime::threads::block_in_place_if;
 use docent_security::api_key::{API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX, bearer_token};
 use docent_security::user_token::SIGNING_KEY_PREFIX;

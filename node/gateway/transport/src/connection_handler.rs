@@ -1,13 +1,13 @@
 //! Serves the requests of one connection, and charges their bodies and responses to the [`MemoryBudget`].
 
-use crate::transport::gzip::ResponseCompression;
-use crate::transport::http::error::HttpError;
-use crate::transport::large_body_queue::{BodyQueueTicket, LargeBodyQueue};
-use crate::transport::memory_budget::{MemoryBudget, MemoryReservation, ResponseReservation};
-use crate::transport::origin::is_grpc;
+use crate::gzip::ResponseCompression;
+use crate::http::error::HttpError;
+use crate::origin::is_grpc;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderMap, Request, Response};
 use axum::response::IntoResponse;
+use docent_gateway::admission::large_body_queue::{BodyQueueTicket, LargeBodyQueue};
+use docent_gateway::admission::memory_budget::{MemoryBudget, MemoryReservation, ResponseReservation};
 use docent_proto::convert::error::to_status;
 use docent_runtime::ConnectionHandle;
 use docent_runtime::listener::BusyGuard;

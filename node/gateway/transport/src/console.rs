@@ -4,13 +4,13 @@
 //! with its viewer's key. It shows text that anybody may have written, such as item titles, so its content security
 //! policy allows no inline code and no connection to another origin.
 
-use crate::gateway::Gateway;
-use crate::transport::gzip::accepts_gzip;
+use crate::gzip::accepts_gzip;
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use docent_gateway::Gateway;
 use docent_runtime::threads::block_in_place_if;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -33,18 +33,10 @@ const PROTECTIVE_HEADERS: [(&str, &str); 5] = [
     ("permissions-policy", "camera=(), geolocation=(), microphone=()"),
 ];
 
-impl Gateway {
-    /// Sets the files of the web console. It must be called before [`serve`](crate::serve), and only the first call
-    /// counts. Without files, the port serves only the API.
-    pub fn set_console_files(&self, files: ConsoleFiles) {
-        self.inner.console_files.get_or_init(|| files);
-    }
-}
-
 /// Adds a route for each of the console's files. No layer that `router` already has applies to them.
-pub(crate) fn add_routes(mut router: Router, gateway: &Gateway) -> Router {
+pub fn add_routes(mut router: Router, gateway: &Gateway, files: &ConsoleFiles) -> Router {
     let policy = content_security_policy(&gateway.settings().console_image_origins);
-    for (path, contents) in gateway.inner.console_files.get().into_iter().flatten() {
+    for (path, contents) in files {
         let file = Arc::new(StaticFile::new(path, contents, policy.clone()));
         let url_path = if *path == "index.html" { "/".to_owned() } else { format!("/{path}") };
         router = router.route(&url_path, get(move |headers: HeaderMap| async move { file.respond(&headers) }));

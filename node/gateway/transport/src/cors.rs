@@ -4,9 +4,9 @@
 //! credential and compares the origin with its key's, and the page can read a refusal. Without a credential, pages from
 //! the origins in `gateway.cors_origins` may request lists from a port that needs no key.
 //!
-//! `tower-http` answers preflights and adds the response headers. It responds to every `OPTIONS` request with 200, but a
-//! browser proceeds only if that response names its origin. [`CorsPolicy`] decides whether it does, and the same
-//! decision exempts a request from the cross-site check in [`super::origin`].
+//! `tower-http` answers preflights and adds the response headers. It responds to every `OPTIONS` request with 200, but
+//! a browser proceeds only if that response names its origin. [`CorsPolicy`] decides whether it does, and the same
+//! decision exempts a request from the cross-site check in `super::origin`.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, Method, Uri, header};
@@ -15,7 +15,6 @@ use axum::response::Response;
 use docent_api::operations::{AccessKind, Operation, Route, RouteSpec};
 use docent_security::api_key::presented_kind;
 use docent_types::api_key::ApiKeyKind;
-use docent_types::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tower::{Layer, ServiceExt};
@@ -126,28 +125,4 @@ fn path_matches(template: &str, path: &str) -> bool {
         }
     }
     segments.next().is_none()
-}
-
-/// Formats an origin as browsers send it: in lower case, without a path and without a default port.
-fn canonical_origin(origin: &str) -> Option<String> {
-    let uri: Uri = origin.parse().ok()?;
-    let scheme = uri.scheme_str()?;
-    let host = uri.host()?.to_ascii_lowercase();
-    Some(match (scheme, uri.port_u16()) {
-        (_, None) | ("http", Some(80)) | ("https", Some(443)) => format!("{scheme}://{host}"),
-        (_, Some(port)) => format!("{scheme}://{host}:{port}"),
-    })
-}
-
-/// Rejects a configured origin that no browser would send, and also `*` and `null`, which could be any page.
-/// Separators are rejected too, because an origin may become part of a content security policy.
-pub(crate) fn validate_origin(field: &str, origin: &str) -> Result<()> {
-    if canonical_origin(origin).as_deref() == Some(origin) && !origin.contains(['*', ';', ',']) {
-        return Ok(());
-    }
-    let message = format!(
-        "{field} has {origin:?}; write an origin as browsers send it, such as \"https://shop.example\": \
-         in lower case, without a path, a default port or a wildcard"
-    );
-    Err(Error::invalid(field, message))
 }

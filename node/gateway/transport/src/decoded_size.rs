@@ -4,8 +4,8 @@
 //! about a hundred in a map. Counting only the bytes that arrive would let a few small compressed requests take
 //! gigabytes. The fuzz target `request` checks these estimates against what decoding really allocates.
 
-use crate::transport::connection_handler::RequestResources;
-use crate::transport::gzip::messages::{PREFIX_BYTES, message_bytes};
+use crate::connection_handler::RequestResources;
+use crate::gzip::messages::{PREFIX_BYTES, message_bytes};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
@@ -19,75 +19,11 @@ use docent_types::{Error, Result};
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 
-/// The memory of a `String` and its smallest allocation.
-const STRING_BYTES: usize = 32;
-/// The memory of the value of a map entry, and the entry's share of half-empty B-tree nodes.
-const ENTRY_BYTES: usize = 40;
-/// The memory of a struct such as an event or a query, or of the first node of a map.
-const OBJECT_BYTES: usize = 512;
-/// The extra bytes that a number takes in a list of `f64`, compared with its text.
-const COMMA_BYTES: usize = 6;
-/// The decoder's error may quote one string in full, with up to six bytes for each byte of the string, and the message
-/// is copied once.
-const QUOTED_STRING_FACTOR: usize = 12;
-/// The digits that a number such as `1e15` gains when it is stored as text.
-const EXPONENT_BYTES: usize = 12;
-
 /// The largest decoded gRPC request. 10,000 items with 64 attributes and 64 categories each take about 90 MiB. JSON
 /// needs no such limit, because its lists are cut off while they are read.
 const MAX_GRPC_DECODED_BYTES: usize = 128 << 20;
 /// Messages above this size are scanned off the async threads, because scanning them would delay other requests.
 const LONG_MESSAGE_BYTES: usize = 256 << 10;
-
-/// Estimates the bytes that a JSON body takes once it is decoded, in one pass and without allocating.
-pub fn estimate_json(body: &[u8]) -> usize {
-    let mut bytes = body.len();
-    let mut longest_string = 0;
-    let mut rest = body;
-    while let [byte, after @ ..] = rest {
-        rest = after;
-        match byte {
-            b'"' => {
-                let length = string_length(rest);
-                rest = rest.get(length + 1..).unwrap_or_default();
-                longest_string = longest_string.max(length);
-                bytes += STRING_BYTES;
-            }
-            b'0'..=b'9' => {
-                let length = rest.iter().take_while(|byte| b"0123456789.eE+-".contains(byte)).count();
-                bytes += number_bytes(&rest[..length]);
-                rest = &rest[length..];
-            }
-            b':' => bytes += ENTRY_BYTES,
-            b',' => bytes += COMMA_BYTES,
-            b'{' => bytes += OBJECT_BYTES,
-            b'e' | b'E' => bytes += EXPONENT_BYTES,
-            _ => {}
-        }
-    }
-    bytes + QUOTED_STRING_FACTOR * longest_string
-}
-
-/// Returns the memory that a number adds to its text, given the text after its first digit.
-fn number_bytes(text: &[u8]) -> usize {
-    if text.iter().all(u8::is_ascii_digit) {
-        // An integer may be an id, which is decoded into a string.
-        STRING_BYTES
-    } else if text.iter().any(|byte| matches!(byte, b'e' | b'E')) {
-        EXPONENT_BYTES
-    } else {
-        0
-    }
-}
-
-/// Returns the bytes before the quote that closes a JSON string, or all of them if there is none.
-fn string_length(text: &[u8]) -> usize {
-    let mut length = 0;
-    while length < text.len() && text[length] != b'"' {
-        length += if text[length] == b'\\' { 2 } else { 1 };
-    }
-    length.min(text.len())
-}
 
 /// Middleware that holds back a call of `docent.v1` until there is memory to decode its request.
 pub(crate) async fn reserve_for_grpc(request: Request, next: Next) -> Response {
@@ -144,22 +80,4 @@ async fn reserve_for_messages(resources: &RequestResources, layout: RequestLayou
         return Err(Error::invalid("message", message));
     }
     resources.reserve_for_decoding(decoded_bytes).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_integer_is_estimated_like_the_id_that_it_may_become() {
-        assert_eq!(estimate_json(b"[123]"), 5 + STRING_BYTES);
-        assert_eq!(estimate_json(b"[1.5]"), 5);
-    }
-
-    #[test]
-    fn only_structure_outside_of_strings_adds_to_the_estimate() {
-        let body = br#"{"a\":{e":1e9}"#;
-        let structure = OBJECT_BYTES + STRING_BYTES + ENTRY_BYTES + EXPONENT_BYTES;
-        assert_eq!(estimate_json(body), body.len() + structure + 6 * QUOTED_STRING_FACTOR);
-    }
 }

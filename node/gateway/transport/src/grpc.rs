@@ -3,20 +3,19 @@
 mod audience;
 mod backup;
 mod convert;
-mod error_kind_header;
+pub(crate) mod error_kind_header;
 mod experiments;
 mod keys;
 mod purges;
 mod serving_state;
 
-pub(crate) use error_kind_header::add_error_kind;
-
-use crate::data::export::PageStream;
-use crate::gateway::Gateway;
+use crate::groups::HandlerGroups;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use convert::{decode_list, encode_list, parse_item_id, parse_user_id};
+use docent_gateway::Gateway;
+use docent_gateway::data::export::PageStream;
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::query::with_list;
 use docent_proto::convert::{absent_if_empty, metadata, parse_item_ids, parse_keyspace, study};
@@ -68,7 +67,7 @@ impl GrpcService {
         message: impl TryInto<RecommendRequest, Error = Error>,
     ) -> GrpcResult<v1::RecommendResponse> {
         let request = message.try_into().map_err(to_status)?;
-        to_grpc_response(self.gateway.recommend(request).await, Into::into)
+        to_grpc_response(self.gateway.recommendations().recommend(request).await, Into::into)
     }
 }
 
@@ -81,25 +80,25 @@ fn join_token(status: docent_types::admission::JoinTokenStatus) -> v1::JoinToken
 impl Docent for GrpcService {
     async fn ingest_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
         let events = request.events.into_iter().map(Into::into).collect();
-        let result = self.gateway.ingest_events(events, request.replace).await;
+        let result = self.gateway.events().ingest_events(events, request.replace).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
     async fn import_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
         let events = request.events.into_iter().map(Into::into).collect();
-        let result = self.gateway.import_events(events).await;
+        let result = self.gateway.events().import_events(events).await;
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
     async fn import_users(&self, request: v1::ImportUsersRequest) -> GrpcResult<v1::ImportUsersResponse> {
         let users = decode_list("users", request.users)?;
-        let result = self.gateway.import_users(users, request.restore_deleted).await;
+        let result = self.gateway.imports().import_users(users, request.restore_deleted).await;
         to_grpc_response(result, |skipped| v1::ImportUsersResponse { left_out: encode_list(skipped) })
     }
 
     async fn import_items(&self, request: v1::ImportItemsRequest) -> GrpcResult<v1::ImportItemsResponse> {
         let items = decode_list("items", request.items)?;
-        let result = self.gateway.import_items(items, request.restore_deleted).await;
+        let result = self.gateway.imports().import_items(items, request.restore_deleted).await;
         to_grpc_response(result, |skipped| v1::ImportItemsResponse { left_out: encode_list(skipped) })
     }
 
@@ -111,7 +110,7 @@ impl Docent for GrpcService {
         let updates = decode_list("updates", updates)?;
         let options = UpdateOptions { replace, restore_deleted };
         let import = (import != 0).then_some(import);
-        let result = self.gateway.import_item_updates(updates, options, import).await;
+        let result = self.gateway.imports().import_item_updates(updates, options, import).await;
         to_grpc_response(result, Into::into)
     }
 
@@ -121,29 +120,36 @@ impl Docent for GrpcService {
     ) -> GrpcResult<v1::ImportUpdatesResponse> {
         let v1::ImportUserUpdatesRequest { updates, replace, restore_deleted } = request;
         let options = UpdateOptions { replace, restore_deleted };
-        to_grpc_response(self.gateway.import_user_updates(decode_list("updates", updates)?, options).await, Into::into)
+        to_grpc_response(
+            self.gateway.imports().import_user_updates(decode_list("updates", updates)?, options).await,
+            Into::into,
+        )
     }
 
     async fn undo_item_import(&self, request: v1::UndoItemImportRequest) -> GrpcResult<v1::UndoItemImportResponse> {
         let v1::UndoItemImportRequest { import, first_slot, dry_run } = request;
-        to_grpc_response(self.gateway.undo_item_import(import, first_slot, dry_run).await, Into::into)
+        to_grpc_response(self.gateway.imports().undo_item_import(import, first_slot, dry_run).await, Into::into)
     }
 
     async fn put_users(&self, request: v1::PutUsersRequest) -> GrpcResult<v1::PutUsersResponse> {
         let profiles = decode_list("users", request.users)?;
-        let result = self.gateway.put_users(profiles).await;
+        let result = self.gateway.users().put_users(profiles).await;
         to_grpc_response(result, |()| v1::PutUsersResponse {})
     }
 
     async fn get_user(&self, request: v1::GetUserRequest) -> GrpcResult<v1::User> {
         let user_id = parse_user_id(request.user_id)?;
-        to_grpc_response(self.gateway.get_user(user_id).await, Into::into)
+        to_grpc_response(self.gateway.users().get_user(user_id).await, Into::into)
     }
 
     async fn list_users(&self, request: v1::ListUsersRequest) -> GrpcResult<v1::ListUsersResponse> {
         let v1::ListUsersRequest { limit, cursor, pseudonymous } = request;
-        let result =
-            self.gateway.with_pseudonyms(pseudonymous).list_users(convert::decode_page_request(limit, cursor)).await;
+        let result = self
+            .gateway
+            .with_pseudonyms(pseudonymous)
+            .users()
+            .list_users(convert::decode_page_request(limit, cursor))
+            .await;
         to_grpc_response(result, |page| v1::ListUsersResponse {
             users: encode_list(page.entries),
             next_cursor: page.next_cursor.unwrap_or_default(),
@@ -152,7 +158,7 @@ impl Docent for GrpcService {
 
     async fn delete_user(&self, request: v1::DeleteUserRequest) -> GrpcResult<v1::DeleteUserResponse> {
         let user_id = parse_user_id(request.user_id)?;
-        to_grpc_response(self.gateway.delete_user(user_id).await, |response| v1::DeleteUserResponse {
+        to_grpc_response(self.gateway.users().delete_user(user_id).await, |response| v1::DeleteUserResponse {
             receipt_id: response.receipt_id,
             was_stored: response.was_stored,
         })
@@ -160,35 +166,35 @@ impl Docent for GrpcService {
 
     async fn get_erasure_receipt(&self, request: v1::GetErasureReceiptRequest) -> GrpcResult<v1::ErasureReceipt> {
         let receipt_id = request.receipt_id;
-        to_grpc_response(self.gateway.get_erasure_receipt(&receipt_id).await, purges::encode_receipt)
+        to_grpc_response(self.gateway.users().get_erasure_receipt(&receipt_id).await, purges::encode_receipt)
     }
 
     async fn get_purge(&self, _: v1::GetPurgeRequest) -> GrpcResult<v1::PurgeStatus> {
-        to_grpc_response(self.gateway.get_purge().await, purges::encode_purge_status)
+        to_grpc_response(self.gateway.users().get_purge().await, purges::encode_purge_status)
     }
 
     async fn start_purge(&self, _: v1::StartPurgeRequest) -> GrpcResult<v1::PurgeStatus> {
-        to_grpc_response(self.gateway.start_purge().await, purges::encode_purge_status)
+        to_grpc_response(self.gateway.users().start_purge().await, purges::encode_purge_status)
     }
 
     async fn set_consent(&self, request: v1::SetConsentRequest) -> GrpcResult<v1::SetConsentResponse> {
         let consent = request.consent.ok_or_else(|| to_status(Error::invalid("consent", "consent is missing")))?;
         let user_id = parse_user_id(request.user_id)?;
-        let result = self.gateway.set_consent(user_id, consent.into()).await;
+        let result = self.gateway.users().set_consent(user_id, consent.into()).await;
         to_grpc_response(result, |()| v1::SetConsentResponse {})
     }
 
     async fn set_blocks(&self, request: v1::SetBlocksRequest) -> GrpcResult<v1::SetBlocksResponse> {
         let blocks = parse_item_ids("item_ids", request.item_ids).map_err(to_status)?;
         let user_id = parse_user_id(request.user_id)?;
-        let result = self.gateway.set_blocks(user_id, blocks).await;
+        let result = self.gateway.users().set_blocks(user_id, blocks).await;
         to_grpc_response(result, |()| v1::SetBlocksResponse {})
     }
 
     async fn change_user(&self, request: v1::ChangeUserRequest) -> GrpcResult<v1::ChangeUserResponse> {
         let user_id = parse_user_id(request.user_id.clone())?;
         let change = UserChange::try_from(request).map_err(to_status)?;
-        let result = self.gateway.change_user(user_id, change).await;
+        let result = self.gateway.users().change_user(user_id, change).await;
         to_grpc_response(result, |()| v1::ChangeUserResponse {})
     }
 
@@ -196,7 +202,7 @@ impl Docent for GrpcService {
         let after = absent_if_empty(request.after).map(EventId::new).transpose().map_err(to_status)?;
         let user_id = parse_user_id(request.user_id)?;
         let page_size = if request.n == 0 { DEFAULT_EVENTS_PAGE_SIZE } else { request.n };
-        let result = self.gateway.list_user_events(user_id, after, page_size).await;
+        let result = self.gateway.users().list_user_events(user_id, after, page_size).await;
         to_grpc_response(result, |(events, next)| v1::ListUserEventsResponse {
             events: encode_list(events),
             next: next.map(Into::into).unwrap_or_default(),
@@ -204,7 +210,8 @@ impl Docent for GrpcService {
     }
 
     async fn export_user(&self, request: v1::ExportUserRequest) -> GrpcResult<v1::UserExport> {
-        let result = self.gateway.export_user(parse_user_id(request.user_id)?, absent_if_empty(request.cursor)).await;
+        let result =
+            self.gateway.users().export_user(parse_user_id(request.user_id)?, absent_if_empty(request.cursor)).await;
         to_grpc_response(result, Into::into)
     }
 
@@ -213,7 +220,7 @@ impl Docent for GrpcService {
         request: v1::GetRecommendationHistoryRequest,
     ) -> GrpcResult<v1::RecommendationHistory> {
         let user_id = parse_user_id(request.user_id)?;
-        let result = self.gateway.recommendation_history(user_id, request.n).await;
+        let result = self.gateway.users().recommendation_history(user_id, request.n).await;
         to_grpc_response(result, |history| v1::RecommendationHistory { recommendations: encode_list(history) })
     }
 
@@ -227,14 +234,14 @@ impl Docent for GrpcService {
             (true, false) => EventSelector::Item(parse_item_id(item_id)?),
             _ => return Err(to_status(Error::invalid("event_ids", "give either event_ids or item_id"))),
         };
-        let result = self.gateway.delete_events(parse_user_id(user_id)?, selector).await;
+        let result = self.gateway.users().delete_events(parse_user_id(user_id)?, selector).await;
         to_grpc_response(result, |events| v1::DeleteUserEventsResponse { events })
     }
 
     async fn merge_user(&self, request: v1::MergeUserRequest) -> GrpcResult<v1::MergeUserResponse> {
         let visitor = parse_user_id(request.from)?;
         let account = parse_user_id(request.user_id)?;
-        let result = self.gateway.merge_user(visitor, account).await;
+        let result = self.gateway.users().merge_user(visitor, account).await;
         to_grpc_response(result, |counts| v1::MergeUserResponse {
             events: counts.events,
             not_collected: counts.not_collected,
@@ -244,12 +251,12 @@ impl Docent for GrpcService {
 
     async fn put_items(&self, request: v1::PutItemsRequest) -> GrpcResult<v1::PutItemsResponse> {
         let items = decode_list("items", request.items)?;
-        to_grpc_response(self.gateway.put_items(items).await, |()| v1::PutItemsResponse {})
+        to_grpc_response(self.gateway.items().put_items(items).await, |()| v1::PutItemsResponse {})
     }
 
     async fn get_item(&self, request: v1::GetItemRequest) -> GrpcResult<v1::Item> {
         let item_id = parse_item_id(request.item_id)?;
-        let result = self.gateway.get_item(item_id).await;
+        let result = self.gateway.items().get_item(item_id).await;
         to_grpc_response(result, |state| v1::Item { taken_down_ms: state.taken_down_ms, ..state.into() })
     }
 
@@ -257,9 +264,9 @@ impl Docent for GrpcService {
         let v1::ListItemsRequest { limit, cursor, prefix } = request;
         let page_request = convert::decode_page_request(limit, cursor);
         let result = if prefix.is_empty() {
-            self.gateway.list_items(page_request).await
+            self.gateway.items().list_items(page_request).await
         } else {
-            self.gateway.list_items_with_prefix(&prefix, page_request).await
+            self.gateway.items().list_items_with_prefix(&prefix, page_request).await
         };
         to_grpc_response(result, |page| v1::ListItemsResponse {
             items: encode_list(page.entries),
@@ -269,11 +276,11 @@ impl Docent for GrpcService {
 
     async fn delete_item(&self, request: v1::DeleteItemRequest) -> GrpcResult<v1::DeleteItemResponse> {
         let item_id = parse_item_id(request.item_id)?;
-        to_grpc_response(self.gateway.delete_item(item_id).await, |()| v1::DeleteItemResponse {})
+        to_grpc_response(self.gateway.items().delete_item(item_id).await, |()| v1::DeleteItemResponse {})
     }
 
     async fn take_down_item(&self, request: v1::TakeDownItemRequest) -> GrpcResult<v1::TakeDownItemResponse> {
-        let outcome = self.gateway.set_taken_down(parse_item_id(request.item_id)?, !request.restore).await;
+        let outcome = self.gateway.items().set_taken_down(parse_item_id(request.item_id)?, !request.restore).await;
         to_grpc_response(outcome, |()| v1::TakeDownItemResponse {})
     }
 
@@ -290,7 +297,7 @@ impl Docent for GrpcService {
     }
 
     async fn recommend_rows(&self, request: v1::RecommendRowsRequest) -> GrpcResult<v1::RecommendBatchResponse> {
-        let result = self.gateway.recommend_rows(request.try_into().map_err(to_status)?).await;
+        let result = self.gateway.recommendations().recommend_rows(request.try_into().map_err(to_status)?).await;
         to_grpc_response(result, |results| v1::RecommendBatchResponse { results: encode_list(results) })
     }
 
@@ -312,24 +319,27 @@ impl Docent for GrpcService {
 
     async fn recommend_batch(&self, request: v1::RecommendBatchRequest) -> GrpcResult<v1::RecommendBatchResponse> {
         let requests = request.queries.into_iter().map(RecommendRequest::try_from).collect();
-        let result = self.gateway.recommend_batch(requests).await;
+        let result = self.gateway.recommendations().recommend_batch(requests).await;
         to_grpc_response(result, |results| v1::RecommendBatchResponse { results: encode_list(results) })
     }
 
     async fn explain(&self, request: v1::ExplainRequest) -> GrpcResult<v1::Explanation> {
         let query = request.query.unwrap_or_default().try_into().map_err(to_status)?;
-        to_grpc_response(self.gateway.explain(query, parse_item_id(request.item_id)?).await, Into::into)
+        to_grpc_response(
+            self.gateway.recommendations().explain(query, parse_item_id(request.item_id)?).await,
+            Into::into,
+        )
     }
 
     async fn change_scenarios(&self, request: v1::ChangeScenariosRequest) -> GrpcResult<v1::Scenarios> {
         let is_restore = request.is_restore;
         let changes = request.try_into().map_err(to_status)?;
-        let result = self.gateway.change_scenarios(changes, is_restore).await;
+        let result = self.gateway.scenarios().change_scenarios(changes, is_restore).await;
         to_grpc_response(result, v1::Scenarios::from_iter)
     }
 
     async fn list_scenarios(&self, _request: v1::ListScenariosRequest) -> GrpcResult<v1::Scenarios> {
-        to_grpc_response(self.gateway.list_scenarios().await, v1::Scenarios::from_iter)
+        to_grpc_response(self.gateway.scenarios().list_scenarios().await, v1::Scenarios::from_iter)
     }
 
     async fn create_key(&self, request: v1::CreateKeyRequest) -> GrpcResult<v1::CreateKeyResponse> {
@@ -345,17 +355,17 @@ impl Docent for GrpcService {
     }
 
     async fn get_cluster(&self, _request: v1::GetClusterRequest) -> GrpcResult<v1::Cluster> {
-        let result = self.gateway.cluster_status().await;
+        let result = self.gateway.cluster().cluster_status().await;
         to_grpc_response(result, |status| convert::encode_cluster_status(&status))
     }
 
     async fn finalize_upgrade(&self, _: v1::FinalizeUpgradeRequest) -> GrpcResult<v1::FinalizeUpgradeResponse> {
-        let result = self.gateway.finalize_upgrade().await;
+        let result = self.gateway.cluster().finalize_upgrade().await;
         to_grpc_response(result, |format| v1::FinalizeUpgradeResponse { format: format.into() })
     }
 
     async fn list_models(&self, _request: v1::ListModelsRequest) -> GrpcResult<v1::ListModelsResponse> {
-        let result = self.gateway.list_models().await;
+        let result = self.gateway.cluster().list_models().await;
         to_grpc_response(result, |models| v1::ListModelsResponse {
             models: models.into_iter().map(convert::encode_model).collect(),
         })
@@ -363,48 +373,48 @@ impl Docent for GrpcService {
 
     async fn activate_model(&self, request: v1::ActivateModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
         let v1::ActivateModelRequest { version, force } = request;
-        to_grpc_response(self.gateway.activate_model(version, force).await, Into::into)
+        to_grpc_response(self.gateway.cluster().activate_model(version, force).await, Into::into)
     }
 
     async fn rollback_model(&self, _request: v1::RollbackModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
-        to_grpc_response(self.gateway.rollback_model().await, Into::into)
+        to_grpc_response(self.gateway.cluster().rollback_model().await, Into::into)
     }
 
     async fn start_experiment(&self, request: v1::StartExperimentRequest) -> GrpcResult<v1::Experiment> {
         let request = experiments::decode_start_request(request).map_err(to_status)?;
-        to_grpc_response(self.gateway.start_experiment(request).await, experiments::encode_experiment)
+        to_grpc_response(self.gateway.experiments().start_experiment(request).await, experiments::encode_experiment)
     }
 
     async fn list_experiments(&self, _: v1::ListExperimentsRequest) -> GrpcResult<v1::ListExperimentsResponse> {
-        to_grpc_response(self.gateway.list_experiments().await, |listed| v1::ListExperimentsResponse {
+        to_grpc_response(self.gateway.experiments().list_experiments().await, |listed| v1::ListExperimentsResponse {
             experiments: listed.into_iter().map(experiments::encode_experiment).collect(),
         })
     }
 
     async fn get_experiment(&self, request: v1::GetExperimentRequest) -> GrpcResult<v1::Experiment> {
-        to_grpc_response(self.gateway.get_experiment(request.name).await, experiments::encode_experiment)
+        to_grpc_response(self.gateway.experiments().get_experiment(request.name).await, experiments::encode_experiment)
     }
 
     async fn end_experiment(&self, request: v1::EndExperimentRequest) -> GrpcResult<v1::Experiment> {
-        to_grpc_response(self.gateway.end_experiment(request.name).await, experiments::encode_experiment)
+        to_grpc_response(self.gateway.experiments().end_experiment(request.name).await, experiments::encode_experiment)
     }
 
     async fn remove_experiment(
         &self,
         request: v1::RemoveExperimentRequest,
     ) -> GrpcResult<v1::RemoveExperimentResponse> {
-        let result = self.gateway.remove_experiment(request.name).await;
+        let result = self.gateway.experiments().remove_experiment(request.name).await;
         to_grpc_response(result, |()| v1::RemoveExperimentResponse {})
     }
 
     async fn start_training(&self, request: v1::StartTrainingRequest) -> GrpcResult<v1::Job> {
         let settings = metadata::settings_from_proto(request.settings.as_ref());
-        to_grpc_response(self.gateway.start_training(settings).await, |job| (&job).into())
+        to_grpc_response(self.gateway.training().start_training(settings).await, |job| (&job).into())
     }
 
     async fn list_jobs(&self, request: v1::ListJobsRequest) -> GrpcResult<v1::ListJobsResponse> {
         let v1::ListJobsRequest { limit, cursor } = request;
-        let result = self.gateway.list_jobs(convert::decode_page_request(limit, cursor)).await;
+        let result = self.gateway.training().list_jobs(convert::decode_page_request(limit, cursor)).await;
         to_grpc_response(result, |page| v1::ListJobsResponse {
             jobs: encode_list(page.entries),
             next_cursor: page.next_cursor.unwrap_or_default(),
@@ -412,61 +422,64 @@ impl Docent for GrpcService {
     }
 
     async fn get_job(&self, request: v1::GetJobRequest) -> GrpcResult<v1::Job> {
-        to_grpc_response(self.gateway.get_job(request.job).await, Into::into)
+        to_grpc_response(self.gateway.training().get_job(request.job).await, Into::into)
     }
 
     async fn cancel_job(&self, request: v1::CancelJobRequest) -> GrpcResult<v1::Job> {
-        to_grpc_response(self.gateway.cancel_job(request.job).await, |job| (&job).into())
+        to_grpc_response(self.gateway.training().cancel_job(request.job).await, |job| (&job).into())
     }
 
     async fn set_schedule(&self, request: v1::SetScheduleRequest) -> GrpcResult<v1::Schedule> {
         let schedule = request.schedule.unwrap_or_default();
-        let schedule = metadata::schedule_from_proto(schedule, &self.gateway.inner.algorithms).map_err(to_status)?;
-        to_grpc_response(self.gateway.set_schedule(schedule).await, |schedule| (&schedule).into())
+        let schedule = metadata::schedule_from_proto(schedule, self.gateway.algorithms()).map_err(to_status)?;
+        to_grpc_response(self.gateway.training().set_schedule(schedule).await, |schedule| (&schedule).into())
     }
 
     async fn list_schedules(&self, _: v1::ListSchedulesRequest) -> GrpcResult<v1::ListSchedulesResponse> {
-        let result = self.gateway.list_schedules().await;
+        let result = self.gateway.training().list_schedules().await;
         to_grpc_response(result, |schedules| v1::ListSchedulesResponse {
             schedules: schedules.iter().map(Into::into).collect(),
         })
     }
 
     async fn remove_schedule(&self, request: v1::RemoveScheduleRequest) -> GrpcResult<v1::RemoveScheduleResponse> {
-        to_grpc_response(self.gateway.remove_schedule(request.name).await, |()| v1::RemoveScheduleResponse {})
+        to_grpc_response(
+            self.gateway.training().remove_schedule(request.name).await,
+            |()| v1::RemoveScheduleResponse {},
+        )
     }
 
     async fn get_schema(&self, _request: v1::GetSchemaRequest) -> GrpcResult<v1::Schema> {
-        to_grpc_response(self.gateway.get_schema().await, |schema| (&*schema).into())
+        to_grpc_response(self.gateway.schema().get_schema().await, |schema| (&*schema).into())
     }
 
     async fn apply_schema(&self, request: v1::ApplySchemaRequest) -> GrpcResult<v1::SchemaChange> {
         let spec = request.schema.unwrap_or_default().try_into().map_err(to_status)?;
-        let result = self.gateway.apply_schema(spec, request.dry_run).await;
+        let result = self.gateway.schema().apply_schema(spec, request.dry_run).await;
         to_grpc_response(result, convert::encode_schema_change)
     }
 
     async fn start_study(&self, request: v1::StartStudyRequest) -> GrpcResult<v1::Study> {
         let study = request.study.unwrap_or_default();
-        let study = study::study_from_proto(study, &self.gateway.inner.algorithms).map_err(to_status)?;
-        to_grpc_response(self.gateway.start_study(study).await, |study| (&study).into())
+        let study = study::study_from_proto(study, self.gateway.algorithms()).map_err(to_status)?;
+        to_grpc_response(self.gateway.training().start_study(study).await, |study| (&study).into())
     }
 
     async fn list_studies(&self, _: v1::ListStudiesRequest) -> GrpcResult<v1::ListStudiesResponse> {
-        let result = self.gateway.list_studies().await;
+        let result = self.gateway.training().list_studies().await;
         to_grpc_response(result, |studies| v1::ListStudiesResponse {
             studies: studies.iter().map(Into::into).collect(),
         })
     }
 
     async fn remove_study(&self, request: v1::RemoveStudyRequest) -> GrpcResult<v1::RemoveStudyResponse> {
-        to_grpc_response(self.gateway.remove_study(request.name).await, |()| v1::RemoveStudyResponse {})
+        to_grpc_response(self.gateway.training().remove_study(request.name).await, |()| v1::RemoveStudyResponse {})
     }
 
     async fn change_placement(&self, request: v1::ChangePlacementRequest) -> GrpcResult<v1::ChangePlacementResponse> {
         let is_dry_run = request.dry_run;
         let change = metadata::placement_change(request).map_err(to_status)?;
-        let result = self.gateway.change_placement(change, is_dry_run).await;
+        let result = self.gateway.cluster().change_placement(change, is_dry_run).await;
         to_grpc_response(result, |plan| v1::ChangePlacementResponse {
             moves: encode_list(plan.moves),
             splits: encode_list(plan.splits),
@@ -476,19 +489,19 @@ impl Docent for GrpcService {
     }
 
     async fn list_join_tokens(&self, _: v1::ListJoinTokensRequest) -> GrpcResult<v1::ListJoinTokensResponse> {
-        let result = self.gateway.list_join_tokens().await;
+        let result = self.gateway.cluster().list_join_tokens().await;
         to_grpc_response(result, |tokens| v1::ListJoinTokensResponse {
             tokens: tokens.into_iter().map(join_token).collect(),
         })
     }
 
     async fn revoke_join_token(&self, request: v1::RevokeJoinTokenRequest) -> GrpcResult<v1::RevokeJoinTokenResponse> {
-        let result = self.gateway.revoke_join_token(request.id).await;
+        let result = self.gateway.cluster().revoke_join_token(request.id).await;
         to_grpc_response(result, |()| v1::RevokeJoinTokenResponse {})
     }
 
     async fn inspect_replicas(&self, _request: v1::InspectReplicasRequest) -> GrpcResult<v1::InspectReplicasResponse> {
-        let result = self.gateway.inspect_replicas().await;
+        let result = self.gateway.cluster().inspect_replicas().await;
         to_grpc_response(result, |replicas| v1::InspectReplicasResponse {
             replicas: replicas.into_iter().map(convert::encode_replica_log_status).collect(),
         })
@@ -496,33 +509,34 @@ impl Docent for GrpcService {
 
     async fn recover_shard(&self, request: v1::RecoverShardRequest) -> GrpcResult<v1::RecoverShardResponse> {
         let shard = request.shard.parse().map_err(to_status)?;
-        let result = self.gateway.recover_shard(shard, NodeId(request.node), request.last_index).await;
+        let result = self.gateway.cluster().recover_shard(shard, NodeId(request.node), request.last_index).await;
         to_grpc_response(result, |index| v1::RecoverShardResponse { index })
     }
 
     async fn record_import(&self, request: v1::Import) -> GrpcResult<v1::Import> {
-        to_grpc_response(self.gateway.record_import(request.into()).await, Into::into)
+        to_grpc_response(self.gateway.imports().record_import(request.into()).await, Into::into)
     }
 
     async fn list_imports(&self, _: v1::ListImportsRequest) -> GrpcResult<v1::ListImportsResponse> {
-        let result = self.gateway.list_imports().await;
+        let result = self.gateway.imports().list_imports().await;
         to_grpc_response(result, |imports| v1::ListImportsResponse { imports: encode_list(imports) })
     }
 
     async fn get_data_quality(&self, _: v1::GetDataQualityRequest) -> GrpcResult<v1::DataQualityReport> {
-        to_grpc_response(self.gateway.data_quality().await, convert::encode_data_quality_report)
+        to_grpc_response(self.gateway.quality().data_quality().await, convert::encode_data_quality_report)
     }
 
     async fn export_events(&self, request: v1::ExportEventsRequest) -> GrpcResult<GrpcStream<v1::EventPage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
         let import = (request.import != 0).then_some(request.import);
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_events(import, read_point).await;
+        let result =
+            self.gateway.with_pseudonyms(request.pseudonymous).exports().export_events(import, read_point).await;
         to_grpc_stream(result, |events| v1::EventPage { events: encode_list(events) })
     }
 
     async fn export_users(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::UserPage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_users(read_point).await;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).exports().export_users(read_point).await;
         to_grpc_stream(result, |users| v1::UserPage { users: encode_list(users) })
     }
 
@@ -531,7 +545,12 @@ impl Docent for GrpcService {
         request: v1::ExportRequest,
     ) -> GrpcResult<GrpcStream<v1::StoredRecommendationPage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_stored_recommendations(read_point).await;
+        let result = self
+            .gateway
+            .with_pseudonyms(request.pseudonymous)
+            .exports()
+            .export_stored_recommendations(read_point)
+            .await;
         to_grpc_stream(result, |page| v1::StoredRecommendationPage {
             user_id: page.user_id.into(),
             recommendations: encode_list(page.recommendations),
@@ -540,7 +559,7 @@ impl Docent for GrpcService {
 
     async fn export_erasures(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ErasurePage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
-        let result = self.gateway.export_erasures(read_point).await;
+        let result = self.gateway.exports().export_erasures(read_point).await;
         let fingerprint = self.gateway.data_key().fingerprint();
         to_grpc_stream(result, move |marks| v1::ErasurePage {
             erasures: encode_list(marks),
@@ -551,7 +570,7 @@ impl Docent for GrpcService {
     async fn import_erasures(&self, request: v1::ErasurePage) -> GrpcResult<v1::ImportErasuresResponse> {
         let marks = decode_list("erasures", request.erasures)?;
         let source_key = request.data_key_fingerprint.parse().map_err(to_status)?;
-        let result = self.gateway.import_erasures(marks, source_key).await;
+        let result = self.gateway.imports().import_erasures(marks, source_key).await;
         to_grpc_response(result, |()| v1::ImportErasuresResponse {})
     }
 
@@ -560,17 +579,22 @@ impl Docent for GrpcService {
     }
 
     async fn release_snapshot(&self, request: v1::Snapshot) -> GrpcResult<v1::ReleaseSnapshotResponse> {
-        to_grpc_response(self.gateway.release_snapshot(request.id).await, |()| v1::ReleaseSnapshotResponse {})
+        to_grpc_response(self.gateway.exports().release_snapshot(request.id).await, |()| v1::ReleaseSnapshotResponse {})
     }
 
     async fn export_items(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ItemPage>> {
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_items().await;
+        let result = self.gateway.with_pseudonyms(request.pseudonymous).exports().export_items().await;
         to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items) })
     }
 
     async fn export_vectors(&self, request: v1::ExportVectorsRequest) -> GrpcResult<GrpcStream<v1::VectorPage>> {
         let keyspace = parse_keyspace(&request.keyspace).map_err(to_status)?;
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_vectors(keyspace, request.version).await;
+        let result = self
+            .gateway
+            .with_pseudonyms(request.pseudonymous)
+            .exports()
+            .export_vectors(keyspace, request.version)
+            .await;
         to_grpc_stream(result, convert::encode_vector_page)
     }
 
@@ -584,7 +608,12 @@ impl Docent for GrpcService {
             ..BusinessRules::default()
         };
         let scenario = (!request.scenario.is_empty()).then_some(request.scenario);
-        let result = self.gateway.with_pseudonyms(request.pseudonymous).export_recommendations(rules, scenario).await;
+        let result = self
+            .gateway
+            .with_pseudonyms(request.pseudonymous)
+            .recommendations()
+            .export_recommendations(rules, scenario)
+            .await;
         to_grpc_stream(result, convert::encode_recommendation_page)
     }
 
@@ -651,7 +680,7 @@ impl Docent for GrpcService {
 
     async fn record_backup(&self, request: v1::RecordBackupRequest) -> GrpcResult<v1::RecordBackupResponse> {
         let v1::RecordBackupRequest { location, bytes } = request;
-        to_grpc_response(self.gateway.record_backup(location, bytes).await, |()| v1::RecordBackupResponse {})
+        to_grpc_response(self.gateway.backups().record_backup(location, bytes).await, |()| v1::RecordBackupResponse {})
     }
 
     async fn export_erasure_list(

@@ -5,9 +5,9 @@
 
 pub(crate) mod messages;
 
-use crate::transport::connection_handler::RequestResources;
-use crate::transport::http::error::HttpError;
-use crate::transport::origin::is_grpc;
+use crate::connection_handler::RequestResources;
+use crate::http::error::HttpError;
+use crate::origin::is_grpc;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, ETAG, VARY};

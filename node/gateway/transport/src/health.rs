@@ -3,12 +3,12 @@
 //! Unlike `/readyz`, it does not require every shard to have a leader. During an election all nodes would report
 //! unhealthy at once, and a gRPC channel without a healthy node fails every call.
 
-use crate::gateway::Gateway;
-use crate::transport::connection_handler::SubscriptionMarker;
+use crate::connection_handler::SubscriptionMarker;
+use docent_gateway::Gateway;
+use docent_gateway::gateway::health::GatewayServingState;
 use docent_proto::convert::error::to_status;
 use docent_proto::server::SERVICE_NAME;
 use docent_types::Error;
-use docent_types::placement::NodeState;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::sync::watch;
@@ -21,42 +21,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 const WATCHES_PER_CONNECTION: usize = 2;
 /// The maximum size of a request, which contains only the name of a service.
 const MAX_HEALTH_REQUEST_BYTES: usize = 4 << 10;
-
-/// The node's health, as published to watches.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum GatewayServingState {
-    #[default]
-    NotServing,
-    Serving,
-    /// The port is closing, and open-ended streams must end. This state is final.
-    Stopped,
-}
-
-impl Gateway {
-    /// Recomputes the node's health, and wakes the watches if it has changed.
-    ///
-    /// A change of the cluster metadata takes effect at the node's next call of
-    /// [`Gateway::set_local_not_ready_reason`].
-    pub(crate) fn refresh_health(&self) {
-        self.inner.serving_state.send_if_modified(|state| {
-            let new_state =
-                if self.is_serving() { GatewayServingState::Serving } else { GatewayServingState::NotServing };
-            if *state == GatewayServingState::Stopped || *state == new_state {
-                return false;
-            }
-            *state = new_state;
-            true
-        });
-    }
-
-    fn is_serving(&self) -> bool {
-        let Ok(view) = self.metadata_view() else { return false };
-        let local_node = view.cluster_metadata.nodes.get(&self.inner.router.local_node_id);
-        local_node.is_none_or(|node| node.state == NodeState::Active)
-            && !self.is_draining()
-            && self.local_not_ready_reason().is_none()
-    }
-}
 
 pub(crate) fn service(gateway: Gateway) -> HealthServer<impl Health> {
     gateway.refresh_health();
@@ -71,12 +35,12 @@ impl Health for HealthService {
         if !is_known_service(request.get_ref()) {
             return Err(Status::not_found(format!("no such service; ask for {SERVICE_NAME} or leave the name empty")));
         }
-        Ok(Response::new(health_response(*self.0.inner.serving_state.borrow(), true)))
+        Ok(Response::new(health_response(*self.0.serving_state().borrow(), true)))
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let serving_state = &self.0.inner.serving_state;
+        let serving_state = self.0.serving_state();
         let settings = self.0.settings();
         if serving_state.receiver_count() >= settings.connections_max.saturating_mul(WATCHES_PER_CONNECTION) {
             let message = "this node has too many health watches (two for each of gateway.connections_max)";

@@ -20,33 +20,28 @@
 mod actions;
 mod admin;
 mod audience;
-pub(crate) mod body;
+pub mod body;
 mod collector;
 mod data;
-pub(crate) mod error;
+pub mod error;
 mod experiments;
 mod imports;
 mod join_tokens;
-mod json;
 mod json_types;
 mod keys;
 mod listing;
 mod preconditions;
-mod query;
-mod recommend;
-#[cfg(test)]
-mod request_option_tests;
+pub mod query;
+pub mod recommend;
 mod scenario;
 mod schedule;
 mod schema;
-mod short_deadline;
+pub mod short_deadline;
 mod study;
 mod user_export;
 
-use crate::collector::BodyKind;
-use crate::gateway::Gateway;
-use crate::transport::access::take_caller_gateway;
-use crate::transport::origin::is_grpc;
+use crate::access::take_caller_gateway;
+use crate::origin::is_grpc;
 use actions::ObjectActions;
 use axum::Router;
 use axum::extract::rejection::PathRejection;
@@ -58,14 +53,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter};
 use body::discard_body;
 use docent_api::operations::{HttpMethod, Route, RouteSpec};
+use docent_gateway::{Gateway, RenderMetrics};
+use docent_handlers::collector::body::BodyKind;
 use docent_types::{Error, ErrorKind};
 use error::HttpError;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// Renders the process's metrics in the Prometheus text format.
-pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// The response header with the milliseconds since the coordinators last confirmed this node's cluster metadata.
 const METADATA_AGE_HEADER: &str = "docent-metadata-age-ms";

@@ -1,9 +1,9 @@
 //! Serves the gRPC API to a client in the node's own process, which needs neither a port, nor TLS, nor a key.
 
-use crate::gateway::Gateway;
-use crate::transport::connection::{self, RequestService};
-use crate::transport::grpc;
+use crate::connection::{self, RequestService};
+use crate::grpc;
 use axum::body::Body;
+use docent_gateway::Gateway;
 use docent_runtime::{OnExit, Supervisor};
 use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto::Builder;
@@ -13,20 +13,18 @@ use tokio::io::DuplexStream;
 /// The bytes that may be in transit in each direction.
 const BUFFER_BYTES: usize = 1 << 20;
 
-impl Gateway {
-    /// Opens a connection on which `docent.v1.Docent` is served with this handle's roles, and returns the client's end.
-    /// The task that serves it ends when that is dropped.
-    pub fn connect_in_process(&self, supervisor: &Supervisor) -> DuplexStream {
-        let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
-        let gateway = self.clone();
-        let service = RequestService::new(move |request| grpc::serve(gateway.clone(), request.map(Body::new)));
-        supervisor.spawn_cancellable("in-process client", OnExit::Log, async move {
-            let http = Builder::new(TokioExecutor::new()).http2_only();
-            if let Err(error) = connection::serve(&http, Box::new(server_end), service, Box::pin(pending())).await {
-                tracing::debug!(%error, "the connection of an in-process client broke");
-            }
-            Ok(())
-        });
-        client_end
-    }
+/// Opens a connection on which `docent.v1.Docent` is served with the roles of `gateway`, and returns the client's end.
+/// The task that serves it ends when that is dropped.
+pub(crate) fn connect(gateway: &Gateway, supervisor: &Supervisor) -> DuplexStream {
+    let (client_end, server_end) = tokio::io::duplex(BUFFER_BYTES);
+    let gateway = gateway.clone();
+    let service = RequestService::new(move |request| grpc::serve(gateway.clone(), request.map(Body::new)));
+    supervisor.spawn_cancellable("in-process client", OnExit::Log, async move {
+        let http = Builder::new(TokioExecutor::new()).http2_only();
+        if let Err(error) = connection::serve(&http, Box::new(server_end), service, Box::pin(pending())).await {
+            tracing::debug!(%error, "the connection of an in-process client broke");
+        }
+        Ok(())
+    });
+    client_end
 }

@@ -14,8 +14,8 @@
 //! - With DNS rebinding, an attacker's host name points to this machine, and the browser treats its pages as
 //!   same-origin. Such requests are recognized by their `Host` header.
 
-use crate::transport::cors::{CorsPolicy, presented_key_kind};
-use crate::transport::http::error::HttpError;
+use crate::cors::{CorsPolicy, presented_key_kind};
+use crate::http::error::HttpError;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 /// The host names by which clients may address the port.
 #[derive(Clone, Debug)]
-pub(crate) enum AllowedHosts {
+pub enum AllowedHosts {
     /// The port requires no key. It accepts IP addresses, `localhost` and the listed names.
     Local(Arc<[String]>),
     /// The port requires keys, which a page does not get by rebinding a name, so it accepts any name.
@@ -68,7 +68,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the error and HTTP status with which to reject the request, or `None` if it may proceed.
-fn rejection_for<B>(
+pub fn rejection_for<B>(
     hosts: &AllowedHosts,
     request: &axum::http::Request<B>,
     is_allowed_by_cors: bool,
@@ -132,68 +132,4 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 fn forbidden(header_name: &str, message: &str) -> Error {
     Error { field: Some(header_name.to_owned()), ..Error::new(ErrorKind::PermissionDenied, message) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    type Headers = [(&'static str, &'static str)];
-
-    fn status_of(method: &str, headers: &Headers) -> u16 {
-        let mut request = axum::http::Request::builder().method(method).uri("/v1/events");
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let hosts = AllowedHosts::Local(["docent.example".to_owned()].into());
-        rejection_for(&hosts, &request.body(()).unwrap(), false).map_or(200, |(_, status)| status.as_u16())
-    }
-
-    #[test]
-    fn cross_site_writes_and_rebound_host_names_are_rejected() {
-        let host = ("host", "127.0.0.1:7501");
-        let cases: &[(&str, &Headers, u16)] = &[
-            ("POST", &[host, ("content-type", "text/plain"), ("origin", "https://evil.example")], 403),
-            ("POST", &[host, ("content-type", "application/x-www-form-urlencoded"), ("origin", "null")], 403),
-            ("DELETE", &[host, ("origin", "http://127.0.0.1:3000")], 403),
-            ("POST", &[host, ("sec-fetch-site", "cross-site")], 403),
-            ("POST", &[host, ("sec-fetch-site", "same-site")], 403),
-            ("POST", &[host, ("content-type", "text/plain;charset=UTF-8")], 415),
-            ("POST", &[host, ("content-type", "Multipart/Form-Data; boundary=x")], 415),
-            ("POST", &[("host", "evil.example:7501"), ("origin", "http://evil.example:7501")], 421),
-            ("GET", &[("host", "evil.example")], 421),
-            ("POST", &[("host", "evil.example"), ("sec-fetch-site", "same-origin")], 421),
-            ("POST", &[host, ("origin", "http://evil.example"), ("x-forwarded-host", "evil.example")], 403),
-            ("GET", &[host, ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "image")], 403),
-            ("GET", &[host, ("sec-fetch-site", "same-site"), ("sec-fetch-dest", "empty")], 403),
-        ];
-        for (method, headers, status) in cases {
-            assert_eq!(status_of(method, headers), *status, "{method} {headers:?}");
-        }
-    }
-
-    #[test]
-    fn the_console_works_behind_a_proxy_that_replaces_the_host() {
-        let host = ("host", "127.0.0.1:7501");
-        let over_tls = [host, ("origin", "https://ops.example"), ("sec-fetch-site", "same-origin")];
-        let over_plain_http = [host, ("origin", "http://docent.example"), ("x-forwarded-host", "docent.example")];
-        assert_eq!(status_of("POST", &over_tls), 200);
-        assert_eq!(status_of("POST", &over_plain_http), 200);
-    }
-
-    #[test]
-    fn clients_other_than_browsers_need_no_special_headers() {
-        let host = ("host", "localhost:7501");
-        let cases: &[(&str, &Headers)] = &[
-            ("POST", &[]),
-            ("POST", &[host, ("content-type", "application/x-www-form-urlencoded")]),
-            ("PUT", &[host, ("content-type", "application/json")]),
-            ("POST", &[host, ("origin", "http://localhost:7501"), ("sec-fetch-site", "same-origin")]),
-            ("GET", &[host, ("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")]),
-            ("POST", &[("host", "docent.example:80")]),
-        ];
-        for (method, headers) in cases {
-            assert_eq!(status_of(method, headers), 200, "{method} {headers:?}");
-        }
-    }
 }

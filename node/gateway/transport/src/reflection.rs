@@ -1,12 +1,12 @@
 //! gRPC server reflection (`v1` and `v1alpha`), for tools such as `grpcurl`.
 
-use crate::gateway::Gateway;
-use crate::transport::health::GatewayServingState;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
+use docent_gateway::Gateway;
+use docent_gateway::gateway::health::GatewayServingState;
 use docent_proto::convert::error::to_status;
 use docent_types::Error;
 use futures::StreamExt;
@@ -61,7 +61,7 @@ async fn limit_streams(
         return to_status(Error::overloaded(message, gateway.settings().retry_after_ms)).into_http();
     };
     let lifetime = Duration::from_millis(gateway.settings().stall_timeout_ms / 2);
-    let mut serving_state = gateway.inner.serving_state.subscribe();
+    let mut serving_state = gateway.serving_state().subscribe();
     let end = async move {
         let stopped = serving_state.wait_for(|state| *state == GatewayServingState::Stopped);
         let _timed_out_or_stopped = tokio::time::timeout(lifetime, stopped).await;

@@ -5,23 +5,9 @@
 //! freely.
 
 use axum::response::Response;
+use docent_gateway::admission::request_count::{UNPARSED_METHOD, count_request, is_request_counted, scope_request};
 use docent_proto::convert::error::KIND_KEY;
 use docent_types::ErrorKind;
-use std::cell::Cell;
-
-pub(crate) const UNPARSED_METHOD: &str = "unparsed";
-
-tokio::task_local! {
-    /// Whether the request that this task is serving has been counted.
-    static IS_COUNTED: Cell<bool>;
-}
-
-/// Counts a request of an operation. `code` is `ok` or the name of an error's kind.
-pub(crate) fn count_request(method: &'static str, code: &'static str) {
-    metrics::counter!("docent_requests_total", "method" => method, "code" => code).increment(1);
-    // Calls that the node makes itself run outside any client request, so the task-local may be unset.
-    let _outside_of_request = IS_COUNTED.try_with(|is_counted| is_counted.set(true));
-}
 
 /// Counts a request that reached no operation.
 pub(crate) fn count_unparsed(kind: ErrorKind) {
@@ -32,14 +18,14 @@ pub(crate) fn count_unparsed(kind: ErrorKind) {
 pub(crate) async fn serve_and_count_rejections(serve: impl Future<Output = Response>) -> Response {
     let counted = async {
         let response = serve.await;
-        if !IS_COUNTED.with(Cell::get)
+        if !is_request_counted()
             && let Some(kind) = error_kind(&response)
         {
             count_unparsed(kind);
         }
         response
     };
-    IS_COUNTED.scope(Cell::new(false), counted).await
+    scope_request(counted).await
 }
 
 /// JSON errors carry their kind as an extension of the response, and gRPC errors in a header.

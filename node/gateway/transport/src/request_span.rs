@@ -1,22 +1,22 @@
 //! Starts and ends the span of a client's request. It is named after the operation, because a path can hold a user id.
 
-use crate::gateway::Gateway;
-use crate::principal::Principal;
-use crate::transport::origin::is_grpc;
-use crate::transport::request_count;
+use crate::origin::is_grpc;
+use crate::request_count;
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::identity::principal::Principal;
 use docent_runtime::traces::{Attribute, ClientTrust, TRACEPARENT_HEADER, TraceSpan};
 
 /// Starts the span of a request that access control has admitted. Probes, scrapes and unknown paths get none.
 pub(crate) fn start(caller: &Gateway, operation: Option<Operation>, headers: &HeaderMap) -> TraceSpan {
     let Some(operation) = operation.filter(|operation| is_traced(*operation)) else { return TraceSpan::default() };
     let traceparent = headers.get(TRACEPARENT_HEADER).and_then(|value| value.to_str().ok());
-    let span = TraceSpan::for_request(operation.name(), traceparent, client_trust(&caller.principal, headers));
+    let span = TraceSpan::for_request(operation.name(), traceparent, client_trust(caller.principal(), headers));
     span.record(Attribute::Operation(operation.name()));
     span.record(Attribute::Protocol(if is_grpc(headers) { "grpc" } else { "http" }));
-    span.record(Attribute::Node(caller.inner.router.local_node_id));
+    span.record(Attribute::Node(caller.router().local_node_id));
     span
 }
 

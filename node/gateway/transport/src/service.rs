@@ -1,34 +1,31 @@
 //! Serves gRPC and HTTP/JSON on one port, and sets the limits of client connections.
 
-use crate::gateway::Gateway;
-use crate::settings::GatewaySettings;
-use crate::transport::access::{self, AccessPolicy};
-use crate::transport::collector::{self, CollectorPort};
-use crate::transport::connection::{self, ClientStream, RequestService};
-use crate::transport::connection_handler::ConnectionHandler;
-use crate::transport::console;
-use crate::transport::cors::{self, CorsPolicy};
-use crate::transport::decoded_size;
-use crate::transport::grpc::{self, add_error_kind};
-use crate::transport::health::{self, GatewayServingState};
-use crate::transport::http::{self, RenderMetrics};
-use crate::transport::large_body_queue::LargeBodyQueue;
-use crate::transport::origin::{self, AllowedHosts, OriginPolicy};
-use crate::transport::reflection;
-use crate::transport::request_count;
-use crate::transport::tls;
+use crate::access::{self, AccessPolicy};
+use crate::collector::{self, CollectorPort};
+use crate::connection::{self, ClientStream, RequestService};
+use crate::connection_handler::ConnectionHandler;
+use crate::console::{self, ConsoleFiles};
+use crate::cors::{self, CorsPolicy};
+use crate::groups::HandlerGroups;
+use crate::grpc::error_kind_header::add_error_kind;
+use crate::origin::{self, AllowedHosts, OriginPolicy};
+use crate::{decoded_size, grpc, health, http, in_process, reflection, request_count, tls};
 use axum::extract::Request;
 use axum::middleware;
 use axum::response::Response;
 use axum::routing::any;
+use docent_gateway::admission::large_body_queue::LargeBodyQueue;
+use docent_gateway::gateway::health::GatewayServingState;
+use docent_gateway::{Gateway, GatewaySettings, QueryServer, RenderMetrics};
 use docent_proto::convert::error::to_status;
 use docent_proto::server::SERVICE_NAME;
-use docent_runtime::listener::{ConnectionLimits, EvictableSocket};
+use docent_runtime::listener::EvictableSocket;
 use docent_runtime::{LimitedListener, OnExit, Supervisor};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::DuplexStream;
 use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
 
@@ -56,6 +53,38 @@ pub enum ListenScope {
     Network,
 }
 
+/// The server of a node's query port.
+#[derive(Default)]
+pub struct ApiServer {
+    /// Without files, the port serves only the API.
+    pub console_files: ConsoleFiles,
+}
+
+impl QueryServer for ApiServer {
+    fn start(
+        &self,
+        gateway: &Gateway,
+        render_metrics: RenderMetrics,
+        port: LimitedListener,
+        tls: Option<TlsAcceptor>,
+        supervisor: &Supervisor,
+    ) {
+        supervisor.spawn_cancellable("experiment monitor", OnExit::Fatal, {
+            let gateway = gateway.clone();
+            async move { gateway.experiments().monitor_experiments().await }
+        });
+        supervisor.spawn_cancellable("freshness", OnExit::Fatal, {
+            let gateway = gateway.clone();
+            async move { gateway.recommendations().probe_freshness().await }
+        });
+        serve(gateway.clone(), render_metrics, &self.console_files, port, tls, supervisor);
+    }
+
+    fn connect_in_process(&self, gateway: &Gateway, supervisor: &Supervisor) -> DuplexStream {
+        in_process::connect(gateway, supervisor)
+    }
+}
+
 /// Builds the router for both protocols. `render_metrics` produces the body of `/metrics`.
 pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenScope) -> axum::Router {
     let settings = gateway.settings();
@@ -72,7 +101,7 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
         .route(&format!("/{SERVICE_NAME}/{{*method}}"), any(serve_grpc))
         .merge(reflection::router(gateway.clone()));
     // A request passes the layers from the last to the first. Access control thus precedes every read of its body.
-    let api = Routes::from(routes)
+    Routes::from(routes)
         .add_service(health::service(gateway.clone()))
         .into_axum_router()
         .layer(middleware::from_fn(decoded_size::reserve_for_grpc))
@@ -82,8 +111,7 @@ pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenSco
         // CORS encloses the checks, so that an allowed page can also read why its request was rejected.
         .layer(middleware::from_fn_with_state(cors_policy, cors::serve_pages))
         // All other layers look for the key in `Authorization: Bearer`, so this one comes first.
-        .layer(middleware::from_fn_with_state(collector_port, collector::adapt_to_sdks));
-    console::add_routes(api, &gateway)
+        .layer(middleware::from_fn_with_state(collector_port, collector::adapt_to_sdks))
 }
 
 /// Serves a call of `docent.v1.Docent` with a service that acts for its caller.
@@ -94,31 +122,23 @@ async fn serve_grpc(mut request: Request) -> Response {
     }
 }
 
-/// Returns the limits of a query port that can afford at most `connections_max` connections.
-pub fn connection_limits(settings: &GatewaySettings, connections_max: usize) -> ConnectionLimits {
-    ConnectionLimits {
-        max_client_connections: settings.connections_max.min(connections_max),
-        first_request_timeout: Duration::from_millis(settings.first_request_timeout_ms),
-        idle_timeout: Duration::from_millis(settings.idle_timeout_ms),
-    }
-}
-
 /// Serves both protocols on `port` until the supervisor is cancelled. Requests in flight are then completed. With
 /// `tls`, the port serves no request in plaintext.
 pub fn serve(
     gateway: Gateway,
     render_metrics: RenderMetrics,
+    console_files: &ConsoleFiles,
     mut port: LimitedListener,
     tls: Option<TlsAcceptor>,
     supervisor: &Supervisor,
 ) {
-    let memory_budget = gateway.inner.memory_budget.clone();
+    let memory_budget = gateway.memory_budget().clone();
     let is_loopback = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
     let scope = if is_loopback { ListenScope::Loopback } else { ListenScope::Network };
-    let http = connection_builder(&gateway.inner.settings);
+    let http = connection_builder(gateway.settings());
 
     // Health watches and reflection streams never end by themselves, and would block a graceful shutdown.
-    let serving_state = gateway.inner.serving_state.clone();
+    let serving_state = gateway.serving_state().clone();
     let shutdown = supervisor.clone();
     supervisor.spawn("health", OnExit::Fatal, async move {
         shutdown.cancelled().await;
@@ -126,7 +146,7 @@ pub fn serve(
         Ok(())
     });
 
-    let routes = service(gateway, render_metrics, scope);
+    let routes = console::add_routes(service(gateway.clone(), render_metrics, scope), &gateway, console_files);
     let large_body_queue = LargeBodyQueue::default();
     let client_supervisor = supervisor.clone();
     let client_budget = memory_budget.clone();

@@ -3,9 +3,9 @@
 //! Both run on the connection's own task, so they never delay the listener. Neither counts as a request. The listener
 //! therefore closes such a connection after `gateway.first_request_timeout_ms`, and prefers it when it needs a slot.
 
-use crate::transport::connection::{self, RequestService};
-use crate::transport::http::error::HttpError;
-use crate::transport::origin::is_grpc;
+use crate::connection::{self, RequestService};
+use crate::http::error::HttpError;
+use crate::origin::is_grpc;
 use axum::http::{HeaderValue, Request, Version, header};
 use axum::response::{IntoResponse, Response};
 use docent_proto::convert::error::to_status;

@@ -1,11 +1,11 @@
 //! Stage: gives each item that the model chose its reasons, which are the history items that contributed most to its
 //! score. It runs only if the request sets `explain`.
 
-use crate::backend::{PipelineBackend, unexpected_shard_response};
+use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::stages::build_query::{PreparedQuery, fold_in_basket};
 use crate::stages::hydrate::is_visible;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_types::query::{ItemSource, QuerySubject, RecommendationReason, RecommendedItem};
 use docent_types::{ItemId, Result};
 use std::collections::BTreeSet;

@@ -3,12 +3,12 @@
 //! If the leader is unreachable, consent is unknown, so nothing personal is used and the coverage says so. Blocks must
 //! hold even then, and are read from a quorum of replicas.
 
-use crate::backend::{PipelineBackend, unexpected_shard_response};
+use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::report::QueryReport;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState};
+use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState, unexpected_shard_response};
 use docent_rules::filter::{ItemFilter, Predicate};
 use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};

@@ -1,7 +1,7 @@
 //! Streams the encrypted models, experiments and API keys for a backup, restores them, and records the outcomes of
 //! backups (decision 0089).
 
-use crate::gateway::Gateway;
+use super::BackupHandlers;
 use docent_api::operations::Operation;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::CoordinatorRequest;
@@ -9,11 +9,11 @@ use docent_proto::internal::parts::{FetchPartRequest, StorePartRequest};
 use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_security::backup_key::{BackupKey, PageContext};
-use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::{BackupActivityChange, CompletedBackup};
 use docent_types::backup::serving::ServingRecord;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::time::Duration;
@@ -70,15 +70,15 @@ impl ModelPartSealer {
     }
 }
 
-impl Gateway {
+impl<'a> BackupHandlers<'a> {
     /// Returns the serving state as this node knows it. The records can be restored only under `backup_id`.
     ///
     /// # Errors
     /// `Unavailable` while the cluster has no shards; `Overloaded` if too many requests are in flight.
-    pub async fn backup_serving_state(&self, backup_id: u64) -> Result<Vec<SealedServingRecord>> {
-        let work = async {
-            let records = self.metadata_view()?.cluster_metadata.serving_records(self.inner.clock.now_ms());
-            let key = self.backup_key();
+    pub fn backup_serving_state(self, backup_id: u64) -> BoxFuture<'a, Result<Vec<SealedServingRecord>>> {
+        let work = async move {
+            let records = self.gateway.metadata_view()?.cluster_metadata.serving_records(self.gateway.clock().now_ms());
+            let key = self.gateway.backup_key();
             let mut pages = Vec::new();
             for (page, record) in (0..).zip(records) {
                 let sealed = key.seal(PageContext::ServingState { backup_id, page }, &codec::encode(&record))?;
@@ -86,7 +86,7 @@ impl Gateway {
             }
             Ok(pages)
         };
-        self.admit(Operation::BackupServingState, work).await
+        self.gateway.admit(Operation::BackupServingState, work)
     }
 
     /// Streams the encrypted pages of a model part, each with at most 1 MiB of it. `attempt` selects the node that is
@@ -95,21 +95,28 @@ impl Gateway {
     /// # Errors
     /// `NotFound` if no node that is up has the part, as after its version was retired. The stream ends with `Corrupt`
     /// if the node's copy does not match the hash.
-    pub async fn backup_model_part(&self, hash: [u8; 32], attempt: u32) -> Result<BoxStream<'static, Result<Vec<u8>>>> {
-        let open = self.open_model_part(hash, attempt);
-        let ((holder, chunks), permit) = self.admit_export(Operation::BackupModelPart, open).await?;
-        let hasher = blake3::Hasher::new();
-        let sealer = ModelPartSealer { key: self.backup_key(), hash, holder, chunks, hasher, _permit: permit };
-        let pages = futures::stream::try_unfold(sealer, |mut sealer| async move {
-            let page = sealer.next_page().await?;
-            Ok::<_, Error>(page.map(|page| (page, sealer)))
-        });
-        Ok(pages.boxed())
+    pub fn backup_model_part(
+        self,
+        hash: [u8; 32],
+        attempt: u32,
+    ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Vec<u8>>>>> {
+        Box::pin(async move {
+            let open = self.open_model_part(hash, attempt);
+            let ((holder, chunks), permit) = self.gateway.admit_export(Operation::BackupModelPart, open).await?;
+            let hasher = blake3::Hasher::new();
+            let sealer =
+                ModelPartSealer { key: self.gateway.backup_key(), hash, holder, chunks, hasher, _permit: permit };
+            let pages = futures::stream::try_unfold(sealer, |mut sealer| async move {
+                let page = sealer.next_page().await?;
+                Ok::<_, Error>(page.map(|page| (page, sealer)))
+            });
+            Ok(pages.boxed())
+        })
     }
 
     /// Asks the nodes in turn for a part, and returns the first that has it with its stream.
-    async fn open_model_part(&self, hash: [u8; 32], attempt: u32) -> Result<(NodeId, ChunkStream)> {
-        let mut nodes: Vec<NodeId> = alive_nodes(&self.routing_metadata()).collect();
+    async fn open_model_part(self, hash: [u8; 32], attempt: u32) -> Result<(NodeId, ChunkStream)> {
+        let mut nodes: Vec<NodeId> = alive_nodes(&self.gateway.routing_metadata()).collect();
         let first = attempt as usize % nodes.len().max(1);
         nodes.rotate_left(first);
 
@@ -117,8 +124,8 @@ impl Gateway {
         let mut failure = Error::new(ErrorKind::NotFound, message);
         let body = codec::encode(&FetchPartRequest { hash, offset: 0 });
         for node in nodes {
-            let deadline = self.write_deadline();
-            match self.inner.router.peer_client.fetch(node, ServiceId::Parts, body.clone(), deadline).await {
+            let deadline = self.gateway.write_deadline();
+            match self.gateway.router().peer_client.fetch(node, ServiceId::Parts, body.clone(), deadline).await {
                 Ok(chunks) => return Ok((node, chunks)),
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 Err(error) => failure = error,
@@ -133,9 +140,9 @@ impl Gateway {
     /// # Errors
     /// `Conflict` unless the cluster is being restored; `Corrupt` if the page is not authentic or not in its place, or
     /// if the complete part does not match its hash.
-    pub async fn restore_model_part(&self, page: ModelPartPage) -> Result<u64> {
-        let work = async {
-            let metadata = self.routing_metadata();
+    pub fn restore_model_part(self, page: ModelPartPage) -> BoxFuture<'a, Result<u64>> {
+        let work = async move {
+            let metadata = self.gateway.routing_metadata();
             if !metadata.backups.is_restoring {
                 return Err(Error::new(ErrorKind::Conflict, "the cluster is not being restored"));
             }
@@ -143,13 +150,13 @@ impl Gateway {
             let node = alive_nodes(&metadata).next();
             let node = node.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no node is up"))?;
             let ModelPartPage { hash, part_bytes, offset, sealed } = page;
-            let content = self.backup_key().open(PageContext::ModelPart { hash, offset }, &sealed)?;
+            let content = self.gateway.backup_key().open(PageContext::ModelPart { hash, offset }, &sealed)?;
             let body = codec::encode(&StorePartRequest { hash, part_bytes, offset, content });
             let deadline = Deadline::after(PIECE_TIMEOUT);
-            let response = self.inner.router.peer_client.call(node, ServiceId::Parts, body, deadline).await?;
+            let response = self.gateway.router().peer_client.call(node, ServiceId::Parts, body, deadline).await?;
             codec::decode("the stored size of a model part", &response)
         };
-        self.admit(Operation::RestoreModelPart, work).await
+        self.gateway.admit(Operation::RestoreModelPart, work)
     }
 
     /// Decrypts a record of the serving state and applies it. If the record has to wait for a version that the nodes
@@ -158,54 +165,46 @@ impl Gateway {
     /// # Errors
     /// `Corrupt` if the record is not authentic; `Conflict` if a restored version has failed to load;
     /// `PermissionDenied` if `with_api_keys` is set by a caller who may not create keys.
-    pub async fn restore_serving_record(
-        &self,
+    pub fn restore_serving_record(
+        self,
         backup_id: u64,
         page: u64,
-        sealed: &[u8],
+        sealed: &'a [u8],
         with_api_keys: bool,
-    ) -> Result<Option<u64>> {
-        if with_api_keys {
-            self.principal.authorize(Operation::CreateKey)?;
-        }
-        let work = async {
-            let plain = self.backup_key().open(PageContext::ServingState { backup_id, page }, sealed)?;
-            let record: ServingRecord = codec::decode("a record of a backup's serving state", &plain)?;
-            let loading_version = self.routing_metadata().loading_restored_model().map(|model| model.version);
-            match record {
-                ServingRecord::ApiKey(_) if !with_api_keys => return Ok(None),
-                ServingRecord::Experiment(_) | ServingRecord::Activation { .. } if loading_version.is_some() => {
-                    return Ok(loading_version);
-                }
-                _ => {}
+    ) -> BoxFuture<'a, Result<Option<u64>>> {
+        Box::pin(async move {
+            if with_api_keys {
+                self.gateway.principal().authorize(Operation::CreateKey)?;
             }
-            self.change_cluster_metadata(CoordinatorRequest::RestoreServingRecord(record)).await?;
-            Ok(None)
-        };
-        self.admit(Operation::RestoreServingState, work).await
+            let work = async {
+                let plain = self.gateway.backup_key().open(PageContext::ServingState { backup_id, page }, sealed)?;
+                let record: ServingRecord = codec::decode("a record of a backup's serving state", &plain)?;
+                let loading_version =
+                    self.gateway.routing_metadata().loading_restored_model().map(|model| model.version);
+                match record {
+                    ServingRecord::ApiKey(_) if !with_api_keys => return Ok(None),
+                    ServingRecord::Experiment(_) | ServingRecord::Activation { .. } if loading_version.is_some() => {
+                        return Ok(loading_version);
+                    }
+                    _ => {}
+                }
+                self.gateway.change_cluster_metadata(CoordinatorRequest::RestoreServingRecord(record)).await?;
+                Ok(None)
+            };
+            self.gateway.admit(Operation::RestoreServingState, work).await
+        })
     }
 
     /// Records that a backup of `bytes` bytes has just been completed at `location`.
     ///
     /// # Errors
     /// `Unavailable` if the coordinators have no leader.
-    pub async fn record_backup(&self, location: String, bytes: u64) -> Result<()> {
-        let backup = CompletedBackup { location, bytes, finished_ms: self.inner.clock.now_ms() };
-        let work = self.report_backup_activity(BackupActivityChange::RecordBackup(backup));
-        self.admit(Operation::RecordBackup, work).await
-    }
-
-    /// Ends this node's attempt at a scheduled backup, with the reason if it has failed.
-    ///
-    /// # Errors
-    /// `Unavailable` if the coordinators have no leader.
-    pub async fn finish_backup_attempt(&self, number: u64, error: Option<String>) -> Result<()> {
-        let now_ms = self.inner.clock.now_ms();
-        self.report_backup_activity(BackupActivityChange::FinishAttempt { number, error, now_ms }).await
-    }
-
-    async fn report_backup_activity(&self, change: BackupActivityChange) -> Result<()> {
-        self.change_cluster_metadata(CoordinatorRequest::ReportBackups(BackupReport::Activity(change))).await
+    pub fn record_backup(self, location: String, bytes: u64) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let backup = CompletedBackup { location, bytes, finished_ms: self.gateway.clock().now_ms() };
+            let work = self.gateway.report_backup_activity(BackupActivityChange::RecordBackup(backup));
+            self.gateway.admit(Operation::RecordBackup, work).await
+        })
     }
 }
 

@@ -1,69 +1,9 @@
-//! Converts the gateway's results into the JSON types of `docent-api`.
+//! Converts the status of the cluster and its models into the JSON types of `docent-api`.
 
-use crate::admin::cluster::{ClusterStatus, ModelListing};
-use crate::admin::schema;
-use crate::admin::training::JobStatus;
-use crate::data::events::{self, IngestResponse};
-use crate::data::warnings;
+use super::{ClusterStatus, ModelListing};
 use docent_api::cluster::{Cluster, Member, Shard};
-use docent_api::events::{EventResult, EventWarning, IngestEventsResponse, IngestOutcome};
-use docent_api::jobs::Job;
 use docent_api::models::Model;
-use docent_api::schema::{SchemaChange, SchemaEffect};
-use docent_proto::convert::format_log_position;
 use docent_types::metadata::ClusterMember;
-
-impl From<&events::IngestOutcome> for IngestOutcome {
-    fn from(outcome: &events::IngestOutcome) -> IngestOutcome {
-        match outcome {
-            events::IngestOutcome::Accepted => IngestOutcome::Accepted,
-            events::IngestOutcome::Duplicate => IngestOutcome::Duplicate,
-            events::IngestOutcome::NotCollected => IngestOutcome::NotCollected,
-            events::IngestOutcome::Erased => IngestOutcome::Erased,
-            events::IngestOutcome::Expired => IngestOutcome::Expired,
-            events::IngestOutcome::Rejected(_) => IngestOutcome::Rejected,
-            events::IngestOutcome::Unknown(_) => IngestOutcome::Unknown,
-        }
-    }
-}
-
-impl From<events::EventResult> for EventResult {
-    fn from(result: events::EventResult) -> EventResult {
-        EventResult {
-            outcome: (&result.outcome).into(),
-            log_position: result.log_position.map(format_log_position),
-            error: result.outcome.error().cloned().map(Into::into),
-        }
-    }
-}
-
-impl From<warnings::EventWarning> for EventWarning {
-    fn from(warning: warnings::EventWarning) -> EventWarning {
-        EventWarning { event_type: warning.event_type, events: warning.event_count, message: warning.message }
-    }
-}
-
-impl From<IngestResponse> for IngestEventsResponse {
-    fn from(response: IngestResponse) -> IngestEventsResponse {
-        IngestEventsResponse {
-            results: response.results.into_iter().map(Into::into).collect(),
-            warnings: response.warnings.into_iter().map(Into::into).collect(),
-        }
-    }
-}
-
-impl From<schema::SchemaChangeResult> for SchemaChange {
-    fn from(result: schema::SchemaChangeResult) -> SchemaChange {
-        let effect = result.effect.map(|effect| SchemaEffect {
-            events: effect.events,
-            users: effect.users,
-            expiring_events: effect.expiring_events,
-            is_complete: effect.is_complete,
-        });
-        // Only a dry run measures the effect.
-        SchemaChange { revision: result.revision, changes: result.changes, dry_run: effect.is_some(), effect }
-    }
-}
 
 impl From<ClusterStatus> for Cluster {
     fn from(status: ClusterStatus) -> Cluster {
@@ -102,11 +42,5 @@ fn to_member(member: &ClusterMember, status: &ClusterStatus) -> Member {
 impl From<ModelListing> for Model {
     fn from(listing: ModelListing) -> Model {
         Model { held_back: listing.held_back_reason, comparison: listing.live_comparison, ..listing.model.into() }
-    }
-}
-
-impl From<JobStatus> for Job {
-    fn from(JobStatus { job, progress_history, waiting_reason }: JobStatus) -> Job {
-        Job { progress_history: progress_history.into_iter().map(Into::into).collect(), waiting_reason, ..job.into() }
     }
 }

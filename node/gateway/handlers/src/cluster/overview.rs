@@ -3,12 +3,11 @@
 //! The gateway asks every node directly, so the overview is available while the coordinators are down. Each node
 //! responds from memory, at a cost that does not depend on the amount of data.
 
-use crate::admin::cluster::{ClusterStatus, ModelListing};
-use crate::gateway::Gateway;
-use crate::routing::concurrent::join_all;
+use super::{ClusterHandlers, ClusterStatus, ModelListing};
 use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_api::overview::{DataCounts, Overview, Traffic};
+use docent_gateway::routing::concurrent::join_all;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::statistics::{NodeStatistics, ShardStatistics};
 use docent_runtime::Deadline;
@@ -17,6 +16,7 @@ use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::NodeState;
 use docent_types::traffic::TrafficHistory;
 use docent_types::{NodeId, Result, ShardId, codec};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -62,21 +62,21 @@ impl ClusterStatistics {
     }
 }
 
-impl Gateway {
+impl<'a> ClusterHandlers<'a> {
     /// Returns the overview of the cluster. Nodes and shards that are missing from its figures are named in it.
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight.
-    pub async fn overview(&self) -> Result<Overview> {
-        let work = async {
+    pub fn overview(self) -> BoxFuture<'a, Result<Overview>> {
+        let work = async move {
             let (mut status, statistics) = tokio::join!(self.read_cluster_status(), self.collect_statistics());
             report_unreachable_nodes(&mut status, &statistics.unreachable_nodes);
             let metadata = status.cluster_metadata.clone();
             let live_model = metadata.collection.live.and_then(|live| metadata.collection.models.get(&live.version));
-            let now_ms = self.inner.clock.now_ms();
+            let now_ms = self.gateway.clock().now_ms();
             Ok(Overview {
                 measured_at_ms: now_ms,
-                metadata_age_ms: self.metadata_age_ms(),
+                metadata_age_ms: self.gateway.metadata_age_ms(),
                 cluster: status.into(),
                 unreachable_nodes: statistics.unreachable_nodes.iter().map(|node| node.0).collect(),
                 live_model: live_model.map(|model| ModelListing::new(&metadata, model).into()),
@@ -84,17 +84,11 @@ impl Gateway {
                 traffic: Traffic::new(&statistics.traffic, now_ms),
             })
         };
-        self.admit(Operation::GetOverview, work).await
+        self.gateway.admit(Operation::GetOverview, work)
     }
 
-    /// Returns this node's recent traffic for an overview, and measures freshness for the next ones.
-    pub fn traffic_history(&self) -> TrafficHistory {
-        self.inner.freshness.record_overview_request();
-        self.inner.traffic.history()
-    }
-
-    async fn collect_statistics(&self) -> ClusterStatistics {
-        let metadata = self.inner.router.cluster_metadata.borrow().clone();
+    async fn collect_statistics(self) -> ClusterStatistics {
+        let metadata = self.gateway.newest_metadata();
         let members = metadata.nodes.values().filter(|node| node.state != NodeState::Removed);
         let nodes: Vec<NodeId> = members.map(|node| node.id).collect();
         let responses = join_all(nodes.iter().map(|node| self.fetch_node_statistics(*node))).await;
@@ -112,9 +106,9 @@ impl Gateway {
         statistics
     }
 
-    async fn fetch_node_statistics(&self, node: NodeId) -> Result<NodeStatistics> {
+    async fn fetch_node_statistics(self, node: NodeId) -> Result<NodeStatistics> {
         let deadline = Deadline::after(STATISTICS_TIMEOUT);
-        let call = self.inner.router.peer_client.call(node, ServiceId::Statistics, Bytes::new(), deadline);
+        let call = self.gateway.router().peer_client.call(node, ServiceId::Statistics, Bytes::new(), deadline);
         codec::decode("a node's statistics", &deadline.run_with_timeout("the node", call).await?)
     }
 }

@@ -1,7 +1,7 @@
 //! Splits the body of a request into its messages without decoding them. A message that cannot be decoded then costs
 //! only itself, and one message at a time takes the memory of its decoded form.
 
-use crate::transport::decoded_size;
+use docent_gateway::admission::decoded_size::estimate_json;
 use docent_types::{Error, Result};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -41,11 +41,11 @@ struct BodyWithKey {
 pub fn estimate_decoded_bytes(body: &[u8]) -> usize {
     let list_count = body.iter().filter(|byte| **byte == b'[').count();
     let comma_count = body.iter().filter(|byte| **byte == b',').count();
-    decoded_size::estimate_json(body) + list_count * LIST_BYTES + comma_count * LIST_ENTRY_BYTES
+    estimate_json(body) + list_count * LIST_BYTES + comma_count * LIST_ENTRY_BYTES
 }
 
 /// Returns the `writeKey` at the top of a body, if it has one.
-pub(crate) fn find_write_key(body: &[u8]) -> Option<String> {
+pub fn find_write_key(body: &[u8]) -> Option<String> {
     let text = to_strict_json(body).ok()?;
     serde_json::from_str::<BodyWithKey>(&text).ok()?.write_key
 }

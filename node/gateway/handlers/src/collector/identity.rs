@@ -4,13 +4,15 @@
 //! opt-out and an erasure as an event does. Sites repeat these calls on every page, so one that changes nothing is only
 //! read, and adds nothing to the log.
 
+use super::CollectorHandlers;
 use super::translate::{TraitUpdate, VisitorMerge, visitor_user_id};
 use super::unused::UnusedCounts;
-use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
-use crate::gateway::Gateway;
-use crate::routing::concurrent::try_join_all;
 use docent_api::collector::UnusedReason;
 use docent_api::operations::Operation;
+use docent_gateway::data::merge::ClusterUserShards;
+use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use docent_gateway::data::users::UserAccess;
+use docent_gateway::routing::concurrent::try_join_all;
 use docent_runtime::Deadline;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::import::{UpdateOptions, UserUpdate};
@@ -54,15 +56,15 @@ struct IdentifiedMerge<'a> {
     account: UserId,
 }
 
-impl Gateway {
+impl CollectorHandlers<'_> {
     /// Merges the visitors. If several calls name one visitor, the first decides whose visitor it is.
-    pub(super) async fn merge_visitors(&self, merges: &[VisitorMerge], unused: &mut UnusedCounts) -> Result<()> {
+    pub(super) async fn merge_visitors(self, merges: &[VisitorMerge], unused: &mut UnusedCounts) -> Result<()> {
         if merges.is_empty() {
             return Ok(());
         }
-        self.principal.authorize(Operation::MergeUser)?;
+        self.gateway.principal().authorize(Operation::MergeUser)?;
 
-        let mut ids = self.id_translator();
+        let mut ids = self.gateway.id_translator();
         let mut merges_by_visitor: BTreeMap<UserId, Vec<IdentifiedMerge<'_>>> = BTreeMap::new();
         for call in merges {
             let mut unused = unused.for_message(call.message_index);
@@ -87,7 +89,7 @@ impl Gateway {
         Ok(())
     }
 
-    async fn merge_visitor(&self, visitor: &UserId, merges: &[IdentifiedMerge<'_>]) -> Result<Vec<UnappliedCall>> {
+    async fn merge_visitor(self, visitor: &UserId, merges: &[IdentifiedMerge<'_>]) -> Result<Vec<UnappliedCall>> {
         let mut unapplied = Vec::new();
         for merge in merges {
             let mut reason = self.try_merge(visitor, merge).await?;
@@ -102,9 +104,9 @@ impl Gateway {
     }
 
     /// Merges a visitor, or returns the reason for not doing so.
-    async fn try_merge(&self, visitor: &UserId, merge: &IdentifiedMerge<'_>) -> Result<Option<UnusedReason>> {
-        let deadline = self.write_deadline();
-        let shards = self.user_shards(deadline);
+    async fn try_merge(self, visitor: &UserId, merge: &IdentifiedMerge<'_>) -> Result<Option<UnusedReason>> {
+        let deadline = self.gateway.write_deadline();
+        let shards = ClusterUserShards::new(self.gateway, deadline);
         if let Some(link) = protocol::resolve_alias(&shards, visitor).await? {
             return Ok((link.account != merge.account).then_some(UnusedReason::MergeConflict));
         }
@@ -122,20 +124,20 @@ impl Gateway {
     }
 
     /// Returns true if a user who is not an alias is stored under `named_id`.
-    async fn is_known_user(&self, named_id: &str) -> Result<bool> {
-        let Ok(user_id) = self.id_translator().identify_user(named_id) else { return Ok(false) };
-        let user = self.read_user(&user_id, self.write_deadline()).await?;
+    async fn is_known_user(self, named_id: &str) -> Result<bool> {
+        let Ok(user_id) = self.gateway.id_translator().identify_user(named_id) else { return Ok(false) };
+        let user = UserAccess::new(self.gateway).read_user(&user_id, self.gateway.write_deadline()).await?;
         Ok(user.is_some_and(|user| user.merged_into.is_none()))
     }
 
     /// Stores the traits, with at most one write for each person.
-    pub(super) async fn store_traits(&self, updates: &[TraitUpdate], unused: &mut UnusedCounts) -> Result<()> {
+    pub(super) async fn store_traits(self, updates: &[TraitUpdate], unused: &mut UnusedCounts) -> Result<()> {
         if updates.is_empty() {
             return Ok(());
         }
         // A token has no roles. `identify_user` limits it to its own user.
-        if self.principal.user_token().is_none() {
-            self.principal.authorize(Operation::ChangeUser)?;
+        if self.gateway.principal().user_token().is_none() {
+            self.gateway.principal().authorize(Operation::ChangeUser)?;
         }
 
         let updates_by_person = self.group_by_person(updates, unused).await?;
@@ -151,11 +153,11 @@ impl Gateway {
 
     /// Groups the updates by the id that holds their person's data, and sorts each group from the oldest to the newest.
     async fn group_by_person<'a>(
-        &self,
+        self,
         updates: &'a [TraitUpdate],
         unused: &mut UnusedCounts,
     ) -> Result<Vec<(UserId, Vec<&'a TraitUpdate>)>> {
-        let mut ids = self.id_translator();
+        let mut ids = self.gateway.id_translator();
         let mut updates_by_id: BTreeMap<UserId, Vec<&TraitUpdate>> = BTreeMap::new();
         for update in updates {
             match ids.identify_user(&update.user_id) {
@@ -166,7 +168,7 @@ impl Gateway {
 
         let user_ids: Vec<UserId> = updates_by_id.keys().cloned().collect();
         for user_ids in user_ids.chunks(CONCURRENT_OPERATIONS) {
-            let shards = self.user_shards(self.write_deadline());
+            let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
             let mut calls = Vec::new();
             for user_id in user_ids {
                 calls.push(protocol::resolve_alias(&shards, user_id));
@@ -182,8 +184,8 @@ impl Gateway {
         Ok(updates_by_id.into_iter().collect())
     }
 
-    async fn store_traits_of_person(&self, user_id: &UserId, updates: &[&TraitUpdate]) -> Result<Vec<UnappliedCall>> {
-        let deadline = self.write_deadline();
+    async fn store_traits_of_person(self, user_id: &UserId, updates: &[&TraitUpdate]) -> Result<Vec<UnappliedCall>> {
+        let deadline = self.gateway.write_deadline();
         let stored = self.read_identity(user_id, deadline).await?;
 
         let mut attributes = stored.attributes.clone().unwrap_or_default();
@@ -212,14 +214,19 @@ impl Gateway {
     }
 
     /// Writes an update, or returns the reason why the shard did not apply it.
-    async fn write_user_update(&self, update: UserUpdate, deadline: Deadline) -> Result<Option<UnusedReason>> {
+    async fn write_user_update(self, update: UserUpdate, deadline: Deadline) -> Result<Option<UnusedReason>> {
         let command_for = |target: &UserId| {
             let mut update = update.clone();
             update.user.user_id = target.clone();
             let options = UpdateOptions::default();
-            Ok(UserCommand::ImportUpdates { tenant: self.tenant(), updates: vec![update], options })
+            Ok(UserCommand::ImportUpdates { tenant: self.gateway.tenant(), updates: vec![update], options })
         };
-        let write = protocol::write_to_person(&self.user_shards(deadline), &update.user.user_id, &command_for).await?;
+        let write = protocol::write_to_person(
+            &ClusterUserShards::new(self.gateway, deadline),
+            &update.user.user_id,
+            &command_for,
+        )
+        .await?;
         Ok(match write.outcome {
             UserOutcome::Updated(outcome) if !outcome.skipped.is_empty() => Some(UnusedReason::Erased),
             UserOutcome::Updated(outcome) if !outcome.rejected.is_empty() => Some(UnusedReason::TooManyAttributes),
@@ -228,12 +235,12 @@ impl Gateway {
         })
     }
 
-    async fn read_identity(&self, user_id: &UserId, deadline: Deadline) -> Result<StoredIdentity> {
-        let mut user = self.read_user(user_id, deadline).await?;
+    async fn read_identity(self, user_id: &UserId, deadline: Deadline) -> Result<StoredIdentity> {
+        let mut user = UserAccess::new(self.gateway).read_user(user_id, deadline).await?;
         let mut erasures = Vec::new();
         if user.is_none() {
             // Only an export shows the marks of an erased user. It is cheap here, because there are no events.
-            let records = self.read_stored_page(user_id, None, deadline).await?.records;
+            let records = UserAccess::new(self.gateway).read_stored_page(user_id, None, deadline).await?.records;
             user = records.user;
             erasures = records.erasures;
         }

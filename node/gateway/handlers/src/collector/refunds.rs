@@ -1,12 +1,13 @@
 //! Refunds and cancellations of a whole order. Segment's specification lets them name only the order, so their items
 //! are those of the user's stored purchases that have the order as their session.
 
-use super::mappings::is_purchase_type;
+use super::CollectorHandlers;
 use super::track::{MAX_PRODUCTS, TrackedEvent};
 use super::unused::UnusedCounts;
-use crate::data::merge::protocol;
-use crate::gateway::Gateway;
+use crate::event_mappings::is_purchase_type;
 use docent_api::collector::UnusedReason;
+use docent_gateway::data::merge::{ClusterUserShards, protocol};
+use docent_gateway::data::users::UserAccess;
 use docent_types::Result;
 use docent_types::event::Event;
 use docent_types::schema::Schema;
@@ -17,10 +18,10 @@ const PAGE_EVENTS: u32 = 2_000;
 /// vain.
 const MAX_PAGES: usize = 25;
 
-impl Gateway {
+impl CollectorHandlers<'_> {
     /// Stores an event for each purchase of each refunded order, and returns the number of those that are now stored.
     pub(super) async fn store_order_refunds(
-        &self,
+        self,
         refunds: Vec<TrackedEvent>,
         schema: &Schema,
         unused: &mut UnusedCounts,
@@ -37,21 +38,22 @@ impl Gateway {
     }
 
     /// Returns the purchases of the order that `refund` names, in an order that is the same for each repetition.
-    async fn find_purchases(&self, refund: &TrackedEvent, schema: &Schema) -> Result<Vec<Event>> {
-        let mut ids = self.id_translator();
+    async fn find_purchases(self, refund: &TrackedEvent, schema: &Schema) -> Result<Vec<Event>> {
+        let mut ids = self.gateway.id_translator();
         let order_id = refund.session_id().unwrap_or_default();
         let (Ok(user_id), Ok(order_id)) = (ids.identify_user(refund.user_id()), ids.pseudonymize_session_id(order_id))
         else {
             return Ok(Vec::new());
         };
-        let deadline = self.write_deadline();
-        let link = protocol::resolve_alias(&self.user_shards(deadline), &user_id).await?;
+        let deadline = self.gateway.write_deadline();
+        let link = protocol::resolve_alias(&ClusterUserShards::new(self.gateway, deadline), &user_id).await?;
         let user_id = link.map_or(user_id, |link| link.account);
 
         let mut purchases = Vec::new();
         let mut after = None;
         for _ in 0..MAX_PAGES {
-            let (mut events, next) = self.read_events(&user_id, after, PAGE_EVENTS, deadline).await?;
+            let (mut events, next) =
+                UserAccess::new(self.gateway).read_events(&user_id, after, PAGE_EVENTS, deadline).await?;
             events.retain(|event| event.session_id.as_ref() == Some(&order_id));
             events.retain(|event| is_purchase_type(schema, &event.event_type));
             purchases.append(&mut events);

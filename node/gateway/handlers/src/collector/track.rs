@@ -3,11 +3,11 @@
 //! The order's id becomes the session id, because items count as bought together if their purchases have one session.
 //! The amount of a line becomes the event's value, which experiments add up as revenue.
 
-use super::mappings::is_purchase_type;
 use super::translate::{CollectorMessage, id_text, is_unset};
 use super::unused::UnusedInMessage;
-use crate::data::events::EventInput;
+use crate::event_mappings::is_purchase_type;
 use docent_api::collector::UnusedReason;
+use docent_gateway::data::events::EventInput;
 use docent_types::event::Event;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::limits::MAX_NAME_BYTES;
@@ -36,7 +36,7 @@ const ORDER_AMOUNT_KEYS: &[&str] = &["revenue", "subtotal", "total"];
 
 /// The events of one message. What they share is kept once, so that a plan is no larger than its request.
 #[derive(Debug)]
-pub(super) struct TrackedEvent {
+pub struct TrackedEvent {
     pub(super) message_index: u32,
     /// The fields that all events share. The event id is that of the message.
     shared: EventInput,
@@ -62,7 +62,7 @@ impl TrackedEvent {
         &self.shared.user_id
     }
 
-    pub(super) fn session_id(&self) -> Option<&str> {
+    pub fn session_id(&self) -> Option<&str> {
         self.shared.session_id.as_deref()
     }
 
@@ -79,7 +79,7 @@ impl TrackedEvent {
     }
 
     /// Returns the events. Their ids differ from each other, and are the same for each repetition of the message.
-    pub(super) fn to_inputs(&self) -> impl Iterator<Item = EventInput> {
+    pub fn to_inputs(&self) -> impl Iterator<Item = EventInput> {
         self.items.iter().map(|item| {
             let mut input = self.shared.clone();
             if let (Some(event_id), Some(list_number)) = (&mut input.event_id, item.list_number) {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// New values of attributes by name. `None` removes an attribute.
-pub(super) type AttributeChanges = BTreeMap<String, Option<String>>;
+pub type AttributeChanges = BTreeMap<String, Option<String>>;
 
 /// Traits that identify a person, in lower case and without punctuation.
 const PERSONAL_NAMES: &[&str] = &[

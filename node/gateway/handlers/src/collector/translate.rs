@@ -4,10 +4,10 @@
 //! mean the same visitor, and no id that a browser has chosen can name a known user, even if a server passes it on.
 
 use super::body::{self, BodyKind};
-use super::mappings::EventMappings;
 use super::track::{self, MAX_PRODUCTS, TrackedEvent};
 use super::traits::{self, AttributeChanges};
 use super::unused::{UnusedCounts, UnusedInMessage};
+use crate::event_mappings::EventMappings;
 use docent_api::collector::UnusedReason;
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::limits::{MAX_BATCH_SIZE, MAX_ID_BYTES};
@@ -39,13 +39,13 @@ pub enum CollectorCaller<'a> {
 /// What a request asks for. User ids are as the caller would name them in any other request.
 #[derive(Debug, Default)]
 pub struct CollectorPlan {
-    pub(super) message_count: usize,
-    pub(super) merges: Vec<VisitorMerge>,
-    pub(super) trait_updates: Vec<TraitUpdate>,
-    pub(super) tracked_events: Vec<TrackedEvent>,
+    pub message_count: usize,
+    pub merges: Vec<VisitorMerge>,
+    pub trait_updates: Vec<TraitUpdate>,
+    pub tracked_events: Vec<TrackedEvent>,
     /// Refunds whose items have to be looked up.
-    pub(super) order_refunds: Vec<TrackedEvent>,
-    pub(super) unused: UnusedCounts,
+    pub order_refunds: Vec<TrackedEvent>,
+    pub unused: UnusedCounts,
 }
 
 impl CollectorPlan {
@@ -57,23 +57,23 @@ impl CollectorPlan {
 
 /// A visitor who has turned out to be a user.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct VisitorMerge {
+pub struct VisitorMerge {
     pub(super) message_index: u32,
-    pub(super) timestamp_ms: i64,
+    pub timestamp_ms: i64,
     /// The visitor's id as the SDK knows it, without a prefix.
-    pub(super) anonymous_id: String,
-    pub(super) user_id: String,
+    pub anonymous_id: String,
+    pub user_id: String,
     /// Whether an `alias` call asks for the merge. Its sender may have meant a user instead of a visitor.
     pub(super) is_alias_call: bool,
 }
 
 /// The attributes that one `identify` call changes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct TraitUpdate {
+pub struct TraitUpdate {
     pub(super) message_index: u32,
-    pub(super) timestamp_ms: i64,
-    pub(super) user_id: String,
-    pub(super) changes: AttributeChanges,
+    pub timestamp_ms: i64,
+    pub user_id: String,
+    pub changes: AttributeChanges,
 }
 
 /// A decoded message.

@@ -9,7 +9,7 @@ const MAX_NAMED_ENTRIES: usize = 50;
 const MAX_NAME_BYTES: usize = 100;
 
 /// A reason, with the name of the tracked event, call, field or trait that it concerns.
-pub(super) type UnusedKey = (UnusedReason, Option<String>);
+pub type UnusedKey = (UnusedReason, Option<String>);
 
 #[derive(Debug)]
 struct UnusedEntry {
@@ -19,7 +19,7 @@ struct UnusedEntry {
 
 /// The unused input of one request. Its size is bounded.
 #[derive(Debug, Default)]
-pub(super) struct UnusedCounts(BTreeMap<UnusedKey, UnusedEntry>);
+pub struct UnusedCounts(BTreeMap<UnusedKey, UnusedEntry>);
 
 /// Adds to the counts on behalf of one message.
 pub(super) struct UnusedInMessage<'a> {
@@ -32,12 +32,12 @@ impl UnusedCounts {
         UnusedInMessage { counts: self, message_index }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&UnusedKey, u64)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&UnusedKey, u64)> {
         self.0.iter().map(|(key, entry)| (key, entry.count))
     }
 
     /// Returns the entries that the caller may see.
-    pub(super) fn into_response(self, is_browser: bool) -> Vec<UnusedInput> {
+    pub fn into_response(self, is_browser: bool) -> Vec<UnusedInput> {
         let mut entries = Vec::new();
         for ((reason, name), UnusedEntry { count, first_message }) in self.0 {
             if is_browser && reason.depends_on_stored_data() {

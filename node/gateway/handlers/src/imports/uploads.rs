@@ -4,9 +4,8 @@
 //! calls, with its permission, pseudonyms and consent checks. The state between chunks is in the client's cursor, so
 //! a node keeps nothing, and the file's bytes exist only in the memory of one request.
 
-use crate::data::events::{EventInput, IngestOutcome};
-use crate::gateway::Gateway;
-use crate::list_cursor::ListCursorCodec;
+use super::ImportHandlers;
+use crate::schema_writer::SchemaWriter;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use docent_api::imports::ImportCounts;
@@ -15,6 +14,8 @@ use docent_api::uploads::{
     ImportKind, ImportPreview, ImportWarning, NextChunk, RejectedLine, UploadChunkRequest, UploadProgress,
     UploadRequest,
 };
+use docent_gateway::data::events::{EventIngester, EventInput, IngestOutcome};
+use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_ingest::rating_scale::ScaleDeclaration;
 use docent_ingest::row::{EntityUpdate, RejectReason, SourceRow};
 use docent_ingest::upload::{InspectedUpload, UploadReader, UploadRows, inspect_upload};
@@ -24,6 +25,7 @@ use docent_runtime::threads::block_in_place_if;
 use docent_types::import::{ImportEntry, ItemUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
 use docent_types::schema::EventType;
 use docent_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -98,13 +100,15 @@ impl ChunkOutcome {
     }
 }
 
-impl Gateway {
+impl<'a> ImportHandlers<'a> {
     /// Shows how a file would be imported.
     ///
     /// # Errors
     /// `Invalid` for a bad option, and for a file that is empty or not plain text.
-    pub async fn preview_import(&self, request: UploadRequest) -> Result<ImportPreview> {
-        Ok(self.admit(Operation::PreviewImport, self.inspect_head(request)).await?.preview)
+    pub fn preview_import(self, request: UploadRequest) -> BoxFuture<'a, Result<ImportPreview>> {
+        Box::pin(
+            async move { Ok(self.gateway.admit(Operation::PreviewImport, self.inspect_head(request)).await?.preview) },
+        )
     }
 
     /// Prepares a file's import, and returns the first chunk to send. No row is stored yet, so a call whose response
@@ -113,34 +117,36 @@ impl Gateway {
     /// # Errors
     /// `Invalid` if the preview fails or has a problem; `PermissionDenied` if the caller may not store the file's kind
     /// of rows.
-    pub async fn start_upload(&self, request: UploadRequest) -> Result<UploadProgress> {
-        let source = format!("upload {}", request.file.name);
-        let inspected = self.admit(Operation::StartUpload, self.inspect_head(request)).await?;
-        let Some(reader) = inspected.reader else {
-            return Err(Error::invalid("file", inspected.preview.problem.unwrap_or_default()));
-        };
-        self.principal.authorize(storing_operation(reader.kind()))?;
-
-        let mut notes = Vec::new();
-        for (name, inferred) in inspected.inferred_types {
-            let declaration = match self.declare_event_type(&name, inferred.clone()).await {
-                Ok(revision) => ScaleDeclaration::Applied(revision),
-                Err(error) => ScaleDeclaration::Failed(error),
+    pub fn start_upload(self, request: UploadRequest) -> BoxFuture<'a, Result<UploadProgress>> {
+        Box::pin(async move {
+            let source = format!("upload {}", request.file.name);
+            let inspected = self.gateway.admit(Operation::StartUpload, self.inspect_head(request)).await?;
+            let Some(reader) = inspected.reader else {
+                return Err(Error::invalid("file", inspected.preview.problem.unwrap_or_default()));
             };
-            notes.push(declaration.describe(&name, &inferred));
-        }
+            self.gateway.principal().authorize(storing_operation(reader.kind()))?;
 
-        let mut import = None;
-        if reader.kind() != ImportKind::Users {
-            let entry = ImportEntry { source, started_ms: self.inner.clock.now_ms(), ..ImportEntry::default() };
-            match self.record_import(entry).await {
-                Ok(entry) => import = Some(entry),
-                // Storing rows needs no coordinator.
-                Err(error) => notes.push(format!("this import has no number to undo it by: {}", error.message)),
+            let mut notes = Vec::new();
+            for (name, inferred) in inspected.inferred_types {
+                let declaration = match self.declare_event_type(&name, inferred.clone()).await {
+                    Ok(revision) => ScaleDeclaration::Applied(revision),
+                    Err(error) => ScaleDeclaration::Failed(error),
+                };
+                notes.push(declaration.describe(&name, &inferred));
             }
-        }
-        let cursor = UploadCursor { reader, import, counts: ImportCounts::default(), warnings: BTreeMap::new() };
-        Ok(self.describe_progress(cursor, Vec::new(), notes))
+
+            let mut import = None;
+            if reader.kind() != ImportKind::Users {
+                let entry = ImportEntry { source, started_ms: self.gateway.clock().now_ms(), ..ImportEntry::default() };
+                match self.record_import(entry).await {
+                    Ok(entry) => import = Some(entry),
+                    // Storing rows needs no coordinator.
+                    Err(error) => notes.push(format!("this import has no number to undo it by: {}", error.message)),
+                }
+            }
+            let cursor = UploadCursor { reader, import, counts: ImportCounts::default(), warnings: BTreeMap::new() };
+            Ok(self.describe_progress(cursor, Vec::new(), notes))
+        })
     }
 
     /// Imports one chunk's rows, and returns the next chunk to send. After the last, it completes the import's entry.
@@ -148,46 +154,48 @@ impl Gateway {
     /// # Errors
     /// `Conflict` for a damaged cursor; `Invalid` for data of the wrong length; the errors of storing the rows, after
     /// which the same request can be sent again.
-    pub async fn upload_chunk(&self, request: UploadChunkRequest) -> Result<UploadProgress> {
-        let mut outcome = ChunkOutcome::default();
-        // Storing is admitted by itself, so that a request never holds two permits.
-        let (mut cursor, rows) =
-            self.admit(Operation::UploadChunk, self.read_chunk(request, &outcome.warnings)).await?;
-        let import_number = cursor.import.as_ref().map(|import| import.number);
-        match rows {
-            UploadRows::Events(rows) => self.store_events(rows, import_number, &mut outcome).await?,
-            UploadRows::Items(rows) => self.store_items(rows, import_number, &mut outcome).await?,
-            UploadRows::Users(rows) => self.store_users(rows, &mut outcome).await?,
-        }
-        cursor.counts.add(outcome.counts);
-        cursor.warnings = outcome.warnings.counts();
-        outcome.rejected.sort_by_key(|rejected| rejected.line);
-
-        let mut notes = Vec::new();
-        if cursor.reader.next_chunk().is_none()
-            && let Some(import) = cursor.import.clone()
-        {
-            let ImportCounts { accepted, duplicate, rejected, .. } = cursor.counts;
-            let finished_ms = Some(self.inner.clock.now_ms());
-            let finished = ImportEntry { finished_ms, accepted, duplicate, rejected, ..import };
-            if let Err(error) = self.record_import(finished).await {
-                notes.push(format!("the import is complete, but will be listed as unfinished: {}", error.message));
+    pub fn upload_chunk(self, request: UploadChunkRequest) -> BoxFuture<'a, Result<UploadProgress>> {
+        Box::pin(async move {
+            let mut outcome = ChunkOutcome::default();
+            // Storing is admitted by itself, so that a request never holds two permits.
+            let (mut cursor, rows) =
+                self.gateway.admit(Operation::UploadChunk, self.read_chunk(request, &outcome.warnings)).await?;
+            let import_number = cursor.import.as_ref().map(|import| import.number);
+            match rows {
+                UploadRows::Events(rows) => self.store_events(rows, import_number, &mut outcome).await?,
+                UploadRows::Items(rows) => self.store_items(rows, import_number, &mut outcome).await?,
+                UploadRows::Users(rows) => self.store_users(rows, &mut outcome).await?,
             }
-        }
-        Ok(self.describe_progress(cursor, outcome.rejected, notes))
+            cursor.counts.add(outcome.counts);
+            cursor.warnings = outcome.warnings.counts();
+            outcome.rejected.sort_by_key(|rejected| rejected.line);
+
+            let mut notes = Vec::new();
+            if cursor.reader.next_chunk().is_none()
+                && let Some(import) = cursor.import.clone()
+            {
+                let ImportCounts { accepted, duplicate, rejected, .. } = cursor.counts;
+                let finished_ms = Some(self.gateway.clock().now_ms());
+                let finished = ImportEntry { finished_ms, accepted, duplicate, rejected, ..import };
+                if let Err(error) = self.record_import(finished).await {
+                    notes.push(format!("the import is complete, but will be listed as unfinished: {}", error.message));
+                }
+            }
+            Ok(self.describe_progress(cursor, outcome.rejected, notes))
+        })
     }
 
-    async fn inspect_head(&self, request: UploadRequest) -> Result<InspectedUpload> {
+    async fn inspect_head(self, request: UploadRequest) -> Result<InspectedUpload> {
         let UploadRequest { file, data, options } = request;
         self.reserve_for_rows(&data).await?;
-        let schema = self.current_schema();
-        let now_ms = self.inner.clock.now_ms();
+        let schema = self.gateway.current_schema();
+        let now_ms = self.gateway.clock().now_ms();
         block_in_place_if(true, || inspect_upload(file, options, decode_data(&data)?.into(), &schema, now_ms))
     }
 
     /// Reads a chunk's rows, and returns them with the advanced cursor. Adds all warnings so far to `warnings`.
     async fn read_chunk(
-        &self,
+        self,
         request: UploadChunkRequest,
         warnings: &ImportWarnings,
     ) -> Result<(UploadCursor, UploadRows)> {
@@ -196,11 +204,11 @@ impl Gateway {
                            which adds nothing twice";
             return Err(Error::new(ErrorKind::Conflict, message));
         };
-        self.principal.authorize(storing_operation(cursor.reader.kind()))?;
+        self.gateway.principal().authorize(storing_operation(cursor.reader.kind()))?;
         self.reserve_for_rows(&request.data).await?;
         warnings.record_all(std::mem::take(&mut cursor.warnings));
-        let schema = self.current_schema();
-        let now_ms = self.inner.clock.now_ms();
+        let schema = self.gateway.current_schema();
+        let now_ms = self.gateway.clock().now_ms();
         let rows = block_in_place_if(true, || {
             cursor.reader.read_chunk(&decode_data(&request.data)?, &schema, now_ms, warnings)
         })?;
@@ -208,23 +216,24 @@ impl Gateway {
     }
 
     /// Reserves the memory for the decoded form of `data`, for its text and for its rows, until the request ends.
-    async fn reserve_for_rows(&self, data: &str) -> Result<()> {
+    async fn reserve_for_rows(self, data: &str) -> Result<()> {
         let bytes = 2 * data.len() + (ROW_BYTES_PER_TEXT_BYTE * data.len()).min(MAX_ROW_BYTES);
-        self.inner.memory_budget.reserve(bytes, self.write_deadline()).await?.hold_until_response_is_sent();
+        self.gateway.memory_budget().reserve(bytes, self.gateway.write_deadline()).await?.hold_until_response_is_sent();
         Ok(())
     }
 
     /// Adds or replaces one event type in the schema, and returns the new revision.
-    async fn declare_event_type(&self, name: &str, event_type: EventType) -> Result<u64> {
+    async fn declare_event_type(self, name: &str, event_type: EventType) -> Result<u64> {
         // The upload goes on without this role, so the audit log must not record it as a change of the schema.
-        self.principal.check_roles(Operation::ApplySchema)?;
-        let mut schema = (*self.current_schema()).clone();
+        self.gateway.principal().check_roles(Operation::ApplySchema)?;
+        let mut schema = (*self.gateway.current_schema()).clone();
         schema.types.insert(name.to_owned(), event_type);
-        Ok(self.apply_schema((&schema).into(), false).await?.revision)
+        let work = SchemaWriter::new(self.gateway).set_schema((&schema).into());
+        Ok(self.gateway.admit(Operation::ApplySchema, work).await?.revision)
     }
 
     async fn store_events(
-        &self,
+        self,
         rows: Vec<SourceRow<v1::Event>>,
         import: Option<u32>,
         outcome: &mut ChunkOutcome,
@@ -233,7 +242,7 @@ impl Gateway {
         if batch.records.is_empty() {
             return Ok(());
         }
-        let response = self.ingest_events(batch.records, true).await?;
+        let response = EventIngester::new(self.gateway).ingest_events(batch.records, true).await?;
         for (line, result) in batch.lines.into_iter().zip(response.results) {
             match result.outcome {
                 IngestOutcome::Accepted => outcome.counts.accepted += 1,
@@ -255,13 +264,13 @@ impl Gateway {
     }
 
     async fn store_items(
-        &self,
+        self,
         rows: Vec<SourceRow<EntityUpdate<v1::Item>>>,
         import: Option<u32>,
         outcome: &mut ChunkOutcome,
     ) -> Result<()> {
-        let schema = self.current_schema();
-        let mut ids = self.id_translator();
+        let schema = self.gateway.current_schema();
+        let mut ids = self.gateway.id_translator();
         let batch = outcome.collect_batch(rows, |update| {
             let update = ItemUpdate::try_from(v1::ItemUpdate::from(update))?;
             // A bad user id would fail the whole batch, so it is looked for first.
@@ -275,12 +284,8 @@ impl Gateway {
         Ok(())
     }
 
-    async fn store_users(
-        &self,
-        rows: Vec<SourceRow<EntityUpdate<v1::User>>>,
-        outcome: &mut ChunkOutcome,
-    ) -> Result<()> {
-        let mut ids = self.id_translator();
+    async fn store_users(self, rows: Vec<SourceRow<EntityUpdate<v1::User>>>, outcome: &mut ChunkOutcome) -> Result<()> {
+        let mut ids = self.gateway.id_translator();
         let batch = outcome.collect_batch(rows, |update| {
             let update = UserUpdate::try_from(v1::UserUpdate::from(update))?;
             // An invalid user would fail the whole batch, so it is looked for first.
@@ -296,12 +301,12 @@ impl Gateway {
         Ok(())
     }
 
-    fn upload_cursors(&self) -> ListCursorCodec {
-        ListCursorCodec::new(self, Operation::UploadChunk).with_max_cursor_bytes(MAX_CURSOR_BYTES)
+    fn upload_cursors(self) -> ListCursorCodec {
+        ListCursorCodec::new(self.gateway, Operation::UploadChunk).with_max_cursor_bytes(MAX_CURSOR_BYTES)
     }
 
     fn describe_progress(
-        &self,
+        self,
         cursor: UploadCursor,
         rejected: Vec<RejectedLine>,
         notes: Vec<String>,

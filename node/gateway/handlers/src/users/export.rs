@@ -4,21 +4,21 @@
 //! holds all of their data. The cursor carries a hash of the account's identity, and a later page fails if a merge or
 //! an erasure has changed it. An export therefore never lacks or repeats events silently.
 
-use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
-use crate::data::users::no_such_user;
-use crate::gateway::Gateway;
-use crate::list_cursor::ListCursorCodec;
-use crate::pseudonyms::{IdTranslator, for_field};
-use crate::routing::concurrent::try_join_all;
-use crate::routing::router::{RetryPolicy, unexpected_shard_response};
+use super::UserHandlers;
 use docent_api::operations::Operation;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_gateway::data::list_cursor::ListCursorCodec;
+use docent_gateway::data::merge::ClusterUserShards;
+use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
+use docent_gateway::data::users::{UserAccess, no_such_user};
+use docent_gateway::identity::pseudonyms::{IdTranslator, for_field};
+use docent_gateway::routing::concurrent::try_join_all;
 use docent_runtime::Deadline;
 use docent_types::experiment::{Enrollment, ExperimentRef};
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::user_export::{StoredUserPage, UserExportPage, UserRecords};
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 /// The contents of an export's cursor.
@@ -28,26 +28,26 @@ struct UserExportPosition {
     after: EventId,
 }
 
-impl Gateway {
+impl<'a> UserHandlers<'a> {
     /// Returns a page of a person's export: the first, or the one that `cursor` names. Events that are written or
     /// deleted between two pages may or may not be included; all others are included exactly once.
     ///
     /// # Errors
     /// `NotFound` if nothing is stored under the id, not even an erasure mark. `Conflict` if the person was merged or
     /// erased after the first page. `Invalid` for a damaged cursor. Any error from the shards.
-    pub async fn export_user(&self, named_id: UserId, cursor: Option<String>) -> Result<UserExportPage> {
-        let work = async {
-            let mut ids = self.id_translator();
+    pub fn export_user(self, named_id: UserId, cursor: Option<String>) -> BoxFuture<'a, Result<UserExportPage>> {
+        let work = async move {
+            let mut ids = self.gateway.id_translator();
             let user_id = ids.identify_user(named_id.as_str())?;
-            let cursors = ListCursorCodec::new(self, Operation::ExportUser);
+            let cursors = ListCursorCodec::new(self.gateway, Operation::ExportUser);
             // Reading may have to finish a merge, so it gets as much time as a write.
-            let deadline = self.write_deadline();
+            let deadline = self.gateway.write_deadline();
             let page = match cursor {
                 None => self.read_first_export_page(&user_id, deadline).await?,
                 Some(cursor) => self.read_later_export_page(&user_id, cursors.decode(&cursor)?, deadline).await?,
             };
             let identity_hash = page.identity_hash;
-            let metadata = self.metadata_view()?.cluster_metadata;
+            let metadata = self.gateway.metadata_view()?.cluster_metadata;
             let enrollments = page.records.enrollments.iter();
             Ok(UserExportPage {
                 enrollment_names: enrollments.map(|enrollment| enrollment_names(&metadata, enrollment)).collect(),
@@ -56,10 +56,10 @@ impl Gateway {
                 next_cursor: page.next.map(|after| cursors.encode(&UserExportPosition { identity_hash, after })),
             })
         };
-        self.admit(Operation::ExportUser, work).await
+        self.gateway.admit(Operation::ExportUser, work)
     }
 
-    async fn read_first_export_page(&self, user_id: &UserId, deadline: Deadline) -> Result<StoredUserPage> {
+    async fn read_first_export_page(self, user_id: &UserId, deadline: Deadline) -> Result<StoredUserPage> {
         for _ in 0..MAX_REDIRECTS {
             if let Some(page) = self.try_read_first_export_page(user_id, deadline).await? {
                 let is_unknown = page.records == UserRecords::default();
@@ -70,13 +70,13 @@ impl Gateway {
     }
 
     /// Returns `None` if a merge or an erasure interfered. It has then been finished, or the next attempt finishes it.
-    async fn try_read_first_export_page(&self, user_id: &UserId, deadline: Deadline) -> Result<Option<StoredUserPage>> {
-        let shards = self.user_shards(deadline);
+    async fn try_read_first_export_page(self, user_id: &UserId, deadline: Deadline) -> Result<Option<StoredUserPage>> {
+        let shards = ClusterUserShards::new(self.gateway, deadline);
         let link = protocol::resolve_alias(&shards, user_id).await?;
         let account = link.as_ref().map_or(user_id, |link| &link.account);
         protocol::finish_pending(&shards, account).await.map_err(waiting_for_merge)?;
 
-        let mut page = self.read_stored_page(account, None, deadline).await?;
+        let mut page = UserAccess::new(self.gateway).read_stored_page(account, None, deadline).await?;
         let aliases = page.records.user.as_ref().map(|user| user.merged.clone()).unwrap_or_default();
         if let Some(link) = link.as_ref().filter(|_| !aliases.contains(user_id)) {
             protocol::end_link(&shards, link).await.map_err(waiting_for_merge)?;
@@ -91,7 +91,8 @@ impl Gateway {
 
         let mut has_finished_merge = false;
         for aliases in aliases.chunks(CONCURRENT_OPERATIONS) {
-            let reads = aliases.iter().map(|alias| self.read_stored_page(alias, None, deadline));
+            let reads =
+                aliases.iter().map(|alias| UserAccess::new(self.gateway).read_stored_page(alias, None, deadline));
             for (alias, alias_page) in aliases.iter().zip(try_join_all(reads).await?) {
                 if alias_page.is_being_merged {
                     protocol::finish_pending(&shards, alias).await.map_err(waiting_for_merge)?;
@@ -102,42 +103,26 @@ impl Gateway {
         }
         // A merge may have ended between the reads of the account and of its alias. Only now is it certain that the
         // account has received everything, so it is read again.
-        let mut complete = self.read_stored_page(account, None, deadline).await?;
+        let mut complete = UserAccess::new(self.gateway).read_stored_page(account, None, deadline).await?;
         complete.records.erasures = page.records.erasures;
         Ok((!has_finished_merge && complete.identity_hash == page.identity_hash).then_some(complete))
     }
 
     async fn read_later_export_page(
-        &self,
+        self,
         user_id: &UserId,
         position: UserExportPosition,
         deadline: Deadline,
     ) -> Result<StoredUserPage> {
-        let link = protocol::resolve_alias(&self.user_shards(deadline), user_id).await?;
+        let link = protocol::resolve_alias(&ClusterUserShards::new(self.gateway, deadline), user_id).await?;
         let account = link.as_ref().map_or(user_id, |link| &link.account);
-        let page = self.read_stored_page(account, Some(position.after), deadline).await?;
+        let page = UserAccess::new(self.gateway).read_stored_page(account, Some(position.after), deadline).await?;
         if page.identity_hash != position.identity_hash {
             let message = "the user was merged or erased during the export, or the cursor belongs to another user; \
                            start the export again";
             return Err(for_field(Error::new(ErrorKind::Conflict, message), "cursor"));
         }
         Ok(page)
-    }
-
-    /// Reads a page of what is stored under `user_id`, without following an alias.
-    pub(crate) async fn read_stored_page(
-        &self,
-        user_id: &UserId,
-        after: Option<EventId>,
-        deadline: Deadline,
-    ) -> Result<StoredUserPage> {
-        let tenant = self.tenant();
-        let shard = self.metadata_view()?.user_shard(&tenant, user_id)?;
-        let request = ShardRequest::ExportUser { shard, tenant, user_id: user_id.clone(), after };
-        match self.inner.router.call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
-            ShardResponse::StoredUserPage(page) => Ok(*page),
-            _ => Err(unexpected_shard_response(shard)),
-        }
     }
 }
 

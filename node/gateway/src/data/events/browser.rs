@@ -4,12 +4,11 @@
 //! not tell a stranger whether a user exists, has opted out, was erased or was merged.
 
 use super::{
-    EventConverter, EventInput, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome, IngestParams,
-    IngestResponse, whole_batch_error,
+    EventConverter, EventIngester, EventInput, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome,
+    IngestParams, IngestResponse, whole_batch_error,
 };
-use crate::browser::{check_browser_limit, redact_error, refuse_server_field};
-use crate::gateway::Gateway;
-use crate::recommend::hydrate::read_item_states;
+use crate::data::items::read_item_states;
+use crate::identity::browser::{check_browser_limit, redact_error, refuse_server_field};
 use crate::routing::splits::retry_after_splits;
 use docent_runtime::Deadline;
 use docent_types::event::Event;
@@ -34,23 +33,19 @@ const MAX_EVENT_AGE_MS: i64 = 7 * 24 * 3_600 * 1_000;
 /// and the backend's event would be ignored as a duplicate.
 const EVENT_ID_PREFIX: &str = "browser:";
 
-impl Gateway {
+impl EventIngester<'_> {
     /// Ingests a browser's batch, and returns a response without results or warnings.
     ///
     /// # Errors
     /// `Invalid` or `PermissionDenied`, naming the first offending field; nothing was stored then. After any other
     /// error, the browser should send the batch again.
-    pub(super) async fn ingest_from_browser(
-        &self,
-        inputs: Vec<EventInput>,
-        mode: IngestMode,
-    ) -> Result<IngestResponse> {
+    pub(super) async fn ingest_from_browser(self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
         refuse_server_field("replace", mode != IngestMode::Append)?;
         check_browser_limit("events", inputs.len(), MAX_BROWSER_EVENTS)?;
-        let view = self.metadata_view().map_err(redact_error)?;
-        let now_ms = self.inner.clock.now_ms();
+        let view = self.gateway.metadata_view().map_err(redact_error)?;
+        let now_ms = self.gateway.clock().now_ms();
 
-        let mut converter = EventConverter::new(self, now_ms);
+        let mut converter = EventConverter::new(self.gateway, now_ms);
         let schema = &view.cluster_metadata.collection.schema;
         let retention = EventRetention::from_schema(schema);
         let mut events = IndexedEvents::with_capacity(inputs.len());
@@ -68,18 +63,18 @@ impl Gateway {
     /// Writes the events, and fails unless each has a final outcome. Events about unknown items get no result. The
     /// results must not reach the browser.
     pub(super) async fn append_browser_events(
-        &self,
+        self,
         mut events: IndexedEvents,
         params: IngestParams,
     ) -> Result<IndexedResults> {
-        let deadline = self.write_deadline();
+        let deadline = self.gateway.write_deadline();
         self.drop_events_of_unknown_items(&mut events, deadline).await?;
         let indexed_results = self.append_events(events, params, deadline).await?;
         for (_, result) in &indexed_results {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);
         }
         let stored = indexed_results.iter().filter(|(_, result)| result.outcome == IngestOutcome::Accepted);
-        self.inner.traffic.record_stored_events(stored.count());
+        self.gateway.traffic().record_stored_events(stored.count());
 
         // An outcome with a log position was decided from the user's data, so even a rejection must stay hidden.
         if indexed_results.iter().all(|(_, result)| result.log_position.is_some()) {
@@ -92,17 +87,17 @@ impl Gateway {
 
     /// Removes the events whose item is not in the catalog. Each would create a stub, so a stranger could fill the
     /// catalog, and put any text into other people's lists as the id of a popular item.
-    async fn drop_events_of_unknown_items(&self, events: &mut IndexedEvents, deadline: Deadline) -> Result<()> {
+    async fn drop_events_of_unknown_items(self, events: &mut IndexedEvents, deadline: Deadline) -> Result<()> {
         let mut unknown_ids: BTreeSet<ItemId> = self.find_new_items(events).into_values().collect();
         if unknown_ids.is_empty() {
             return Ok(());
         }
-        let states = retry_after_splits(|| read_item_states(self, &unknown_ids, deadline)).await?;
+        let states = retry_after_splits(|| read_item_states(self.gateway, &unknown_ids, deadline)).await?;
         if states.len() < unknown_ids.len() {
             return Err(Error::new(ErrorKind::Unavailable, "an item shard did not answer"));
         }
         let existing_ids = states.iter().filter(|(_, state)| state.is_some()).map(|(item_id, _)| item_id);
-        self.inner.known_items.insert(existing_ids);
+        self.gateway.known_items().insert(existing_ids);
         unknown_ids.retain(|item_id| matches!(states.get(item_id), Some(None)));
 
         let sent_count = events.len();

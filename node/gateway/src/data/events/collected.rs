@@ -4,15 +4,15 @@
 //! comes from a browser, and one that could be stored later fails the whole request.
 
 use super::browser::convert_browser_event;
-use super::{EventConverter, EventInput, IndexedEvents, IngestMode, IngestOutcome, IngestParams};
-use crate::gateway::Gateway;
+use super::{EventConverter, EventIngester, EventInput, IndexedEvents, IngestMode, IngestOutcome, IngestParams};
 use docent_api::collector::UnusedReason;
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 
 /// The final outcome of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CollectedOutcome {
+pub enum CollectedOutcome {
     /// The event is durable, through this request or an earlier one.
     Stored,
     /// The field of this name is invalid.
@@ -27,28 +27,30 @@ impl CollectedOutcome {
     }
 }
 
-impl Gateway {
+impl<'a> EventIngester<'a> {
     /// Ingests up to 10,000 events of an admitted request, and returns their outcomes in the same order.
     ///
     /// # Errors
     /// Any error after which some events lack a final outcome. It is safe to send all of them again.
-    pub(crate) async fn ingest_collected(&self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
-        if self.principal.is_browser() {
-            return self.ingest_collected_from_browser(inputs).await;
-        }
-        let response = self.ingest_admitted(inputs, IngestMode::Append).await?;
-        response.results.into_iter().map(|result| self.to_collected_outcome(result.outcome)).collect()
+    pub fn ingest_collected(self, inputs: Vec<EventInput>) -> BoxFuture<'a, Result<Vec<CollectedOutcome>>> {
+        Box::pin(async move {
+            if self.gateway.principal().is_browser() {
+                return self.ingest_collected_from_browser(inputs).await;
+            }
+            let response = self.ingest_admitted(inputs, IngestMode::Append).await?;
+            response.results.into_iter().map(|result| self.to_collected_outcome(result.outcome)).collect()
+        })
     }
 
-    async fn ingest_collected_from_browser(&self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
-        let view = self.metadata_view()?;
+    async fn ingest_collected_from_browser(self, inputs: Vec<EventInput>) -> Result<Vec<CollectedOutcome>> {
+        let view = self.gateway.metadata_view()?;
         let schema = &view.cluster_metadata.collection.schema;
         let retention = EventRetention::from_schema(schema);
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.gateway.clock().now_ms();
 
         // A valid event that gets no result below was about an unknown item.
         let mut outcomes = vec![CollectedOutcome::Unused(UnusedReason::UnknownItem); inputs.len()];
-        let mut converter = EventConverter::new(self, now_ms);
+        let mut converter = EventConverter::new(self.gateway, now_ms);
         let mut events = IndexedEvents::with_capacity(inputs.len());
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match convert_browser_event(&mut converter, input, schema, &retention) {
@@ -64,10 +66,10 @@ impl Gateway {
         Ok(outcomes)
     }
 
-    fn to_collected_outcome(&self, outcome: IngestOutcome) -> Result<CollectedOutcome> {
+    fn to_collected_outcome(self, outcome: IngestOutcome) -> Result<CollectedOutcome> {
         Ok(match outcome {
             IngestOutcome::Accepted | IngestOutcome::Duplicate => CollectedOutcome::Stored,
-            IngestOutcome::NotCollected if !self.principal.follows_merges() => {
+            IngestOutcome::NotCollected if !self.gateway.principal().follows_merges() => {
                 CollectedOutcome::Unused(UnusedReason::VisitorNotCollected)
             }
             IngestOutcome::NotCollected => CollectedOutcome::Unused(UnusedReason::NotCollected),

@@ -10,6 +10,7 @@
 
 use super::protocol::{self, UserShards};
 use crate::data::users::EventsPage;
+use ModelOperation::{DeleteEvent, Erase, OptOut, Recover, Snapshot};
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::SnapshotStep;
 use docent_shard::{InMemoryView, Transaction, UserShard};
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 
 /// A user id in the model check. It is also the index of the user's shard.
 type ModelUserId = usize;
+
 const A: ModelUserId = 0;
 const B: ModelUserId = 1;
 const C: ModelUserId = 2;
@@ -86,8 +88,6 @@ enum ModelOperation {
     /// Finishes an id's pending merge or erasure, as the leader of its shard would.
     Recover(ModelUserId),
 }
-
-use ModelOperation::{DeleteEvent, Erase, OptOut, Recover, Snapshot};
 
 fn merge(visitor: ModelUserId, account: ModelUserId) -> ModelOperation {
     ModelOperation::Merge { visitor, account }

@@ -21,14 +21,15 @@ use futures::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 
 /// Number of independent merges or erasures that one request works on concurrently.
-pub(crate) const CONCURRENT_OPERATIONS: usize = 16;
+pub const CONCURRENT_OPERATIONS: usize = 16;
 /// Maximum attempts at a snapshot. With merges paused, an attempt fails only if a merge step was already proposed.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 20;
 /// The prefix of the ids that a visitor's events have in the account.
 const MOVED_EVENT_PREFIX: &str = "merged:";
 
 /// The user shards, as the protocol needs them. All reads are linearizable.
-pub(crate) trait UserShards {
+#[expect(async_fn_in_trait, reason = "the futures of the model check are not Send")]
+pub trait UserShards {
     fn tenant(&self) -> TenantId;
 
     fn all_shards(&self) -> Result<Vec<ShardId>>;
@@ -57,7 +58,7 @@ pub(crate) trait UserShards {
 ///
 /// # Errors
 /// `Conflict` or `Overloaded` if the merge is rejected, which leaves no trace. `Unknown` if it may still take effect.
-pub(crate) async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
+pub async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
     for _ in 0..MAX_REDIRECTS {
         let link = MergeLink { visitor: visitor.clone(), account: account.clone(), merge_id: shards.unique_number() };
         match send_step(shards, &link, MergeStep::Freeze).await? {
@@ -135,7 +136,7 @@ async fn complete_merge(
 /// Finishes the id's merge if one is in progress, and returns the merge's link if the id is an alias afterwards.
 ///
 /// The link may have ended by the time it is used, which the account's shard detects.
-pub(crate) async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) -> Result<Option<MergeLink>> {
+pub async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) -> Result<Option<MergeLink>> {
     match shards.merge_state(user_id).await.map_err(waiting_for_merge)?.visitor {
         None => Ok(None),
         Some(VisitorState::Alias(link)) => Ok(Some(link)),
@@ -149,7 +150,7 @@ pub(crate) async fn resolve_alias(shards: &impl UserShards, user_id: &UserId) ->
 }
 
 /// Removes the visitor's side of a link that the account no longer has.
-pub(crate) async fn end_link(shards: &impl UserShards, link: &MergeLink) -> Result<()> {
+pub async fn end_link(shards: &impl UserShards, link: &MergeLink) -> Result<()> {
     erase_remaining_aliases(shards, &link.account).await?;
     // Normally the erasure has removed the alias and this does nothing. It matters when the account's shard was
     // recovered from a replica that lacked the merge: the alias could otherwise never be written or erased again.
@@ -160,7 +161,7 @@ pub(crate) async fn end_link(shards: &impl UserShards, link: &MergeLink) -> Resu
 /// Sends a write that addresses one user to whichever id holds that person's data.
 ///
 /// `command_for` builds the command for a given id: first for `user_id`, and for its account if it is an alias.
-pub(crate) async fn write_to_person(
+pub async fn write_to_person(
     shards: &impl UserShards,
     user_id: &UserId,
     command_for: &(dyn Fn(&UserId) -> Result<UserCommand> + Sync),
@@ -183,10 +184,10 @@ pub(crate) async fn write_to_person(
 }
 
 /// The result of [`write_to_person`].
-pub(crate) struct PersonWrite {
+pub struct PersonWrite {
     /// The id that was given, or its account.
     pub(crate) applied_to: UserId,
-    pub(crate) outcome: UserOutcome,
+    pub outcome: UserOutcome,
 }
 
 fn is_redirected(outcome: &UserOutcome) -> bool {
@@ -202,8 +203,9 @@ fn is_redirected(outcome: &UserOutcome) -> bool {
 ///
 /// # Errors
 /// `Unknown` if the erasure may have begun. The account's shard leader then finishes it.
-pub(crate) async fn erase_person(shards: &impl UserShards, user_id: &UserId, erased_ms: i64) -> Result<bool> {
-    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { tenant: shards.tenant(), user_id: id.clone(), erased_ms });
+pub async fn erase_person(shards: &impl UserShards, user_id: &UserId, erased_ms: i64) -> Result<bool> {
+    let tenant = shards.tenant();
+    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { tenant: tenant.clone(), user_id: id.clone(), erased_ms });
     let write = write_to_person(shards, user_id, &erase).await?;
     match write.outcome {
         UserOutcome::Done => Ok(true),
@@ -235,7 +237,7 @@ async fn erase_alias(shards: &impl UserShards, erasure: &PendingAliasErasure) ->
 }
 
 /// Finishes whatever merge or erasure is pending for an id.
-pub(crate) async fn finish_pending(shards: &impl UserShards, user_id: &UserId) -> Result<()> {
+pub async fn finish_pending(shards: &impl UserShards, user_id: &UserId) -> Result<()> {
     resolve_alias(shards, user_id).await?;
     erase_remaining_aliases(shards, user_id).await
 }
@@ -324,7 +326,7 @@ fn erasure_interrupted(cause: Error) -> Error {
 }
 
 /// Returns the error for a request that had no effect, because it was blocked by another caller's merge or erasure.
-pub(crate) fn waiting_for_merge(cause: Error) -> Error {
+pub fn waiting_for_merge(cause: Error) -> Error {
     Error::new(
         ErrorKind::Unavailable,
         format!("a merge or an erasure of this user is not finished yet; try again: {cause}"),

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 /// The presumed leader of each shard. Any entry may be stale.
 #[derive(Debug)]
-pub(crate) struct LeaderCache {
+pub struct LeaderCache {
     entries: Mutex<BTreeMap<ShardId, LeaderCacheEntry>>,
     /// Wakes waiting searches when the leader of any shard is discovered.
     confirmed: watch::Sender<()>,
@@ -46,7 +46,7 @@ impl Drop for LeaderLookupPermit<'_> {
 
 impl LeaderCache {
     /// Returns the presumed leader.
-    pub(crate) fn get(&self, shard: ShardId) -> Option<NodeId> {
+    pub fn get(&self, shard: ShardId) -> Option<NodeId> {
         self.lock().get(&shard).and_then(|entry| entry.leader)
     }
 
@@ -103,7 +103,7 @@ impl LeaderCache {
     }
 
     /// Returns all presumed leaders.
-    pub(crate) fn all(&self) -> BTreeMap<ShardId, NodeId> {
+    pub fn all(&self) -> BTreeMap<ShardId, NodeId> {
         self.lock().iter().filter_map(|(shard, entry)| Some((*shard, entry.leader?))).collect()
     }
 

@@ -4,15 +4,15 @@
 //! a slow call is hedged. Shards without a result by the deadline are listed in [`ScatterResults::missing`], and the
 //! caller decides how to report them.
 
-use super::ShardRouter;
+use super::peer_health::InFlightGuard;
+use super::{ShardRouter, plan};
 use crate::routing::metadata_view::MetadataView;
-use crate::routing::router::plan;
 use crate::routing::shard_map::ShardMap;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_types::{Error, ErrorKind, NodeId, Result, ShardId, codec};
+use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -24,37 +24,37 @@ const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 
 /// One shard's result, with the node that returned it.
 #[derive(Clone, Debug)]
-pub(crate) struct ShardResult<T> {
-    pub(crate) node: NodeId,
-    pub(crate) value: T,
+pub struct ShardResult<T> {
+    pub node: NodeId,
+    pub value: T,
 }
 
 /// The results and errors of a scatter-gather read, by shard.
 #[derive(Clone, Debug)]
-pub(crate) struct ScatterResults<T> {
-    pub(crate) by_shard: ShardMap<ShardResult<T>>,
-    pub(crate) missing: BTreeMap<ShardId, Error>,
+pub struct ScatterResults<T> {
+    pub by_shard: ShardMap<ShardResult<T>>,
+    pub missing: BTreeMap<ShardId, Error>,
 }
 
 impl<T> ScatterResults<T> {
     /// Returns the error of a shard that is missing because it has been split. A new view has its children instead.
-    pub(crate) fn retired_error(&self) -> Option<&Error> {
+    pub fn retired_error(&self) -> Option<&Error> {
         self.missing.values().find(|error| error.is_shard_retired())
     }
 }
 
 /// The results for several shards in one node's response.
-pub(crate) type PerShardResults<T> = Vec<(ShardId, Result<T>)>;
+pub type PerShardResults<T> = Vec<(ShardId, Result<T>)>;
 
 /// A read that addresses many shards.
-pub(crate) struct ScatterRequest<'a, T> {
-    pub(crate) shards: Vec<ShardId>,
+pub struct ScatterRequest<'a, T> {
+    pub shards: Vec<ShardId>,
     /// Builds the request for the shards that are assigned to one node.
-    pub(crate) build_request: &'a (dyn Fn(&[ShardId]) -> ShardRequest + Sync),
+    pub build_request: &'a (dyn Fn(&[ShardId]) -> ShardRequest + Sync),
     /// Extracts the shards' results from a response, or returns `None` if the response has the wrong type.
-    pub(crate) extract_results: fn(ShardResponse) -> Option<PerShardResults<T>>,
+    pub extract_results: fn(ShardResponse) -> Option<PerShardResults<T>>,
     /// Selects the replicas to try first, such as those that have loaded the model version.
-    pub(crate) is_preferred: &'a (dyn Fn(ShardId, NodeId) -> bool + Sync),
+    pub is_preferred: &'a (dyn Fn(ShardId, NodeId) -> bool + Sync),
 }
 
 /// An event during a scatter-gather read. `call` is an index into [`ScatterState::calls`].
@@ -142,7 +142,7 @@ struct ScatterState<'a> {
     deadline: Deadline,
     salt: u64,
     calls: Vec<ScatterCall>,
-    in_flight: Vec<Option<super::peer_health::InFlightGuard<'a>>>,
+    in_flight: Vec<Option<InFlightGuard<'a>>>,
     running: FuturesUnordered<BoxFuture<'static, ScatterEvent>>,
     attempted: BTreeSet<(ShardId, NodeId)>,
     pending: BTreeSet<ShardId>,
@@ -155,7 +155,7 @@ struct ScatterState<'a> {
 impl ShardRouter {
     /// Sends `request` to enough nodes to cover its shards, and gathers the results. `salt` breaks ties between equally
     /// good replicas.
-    pub(crate) async fn scatter_gather<T: Send>(
+    pub async fn scatter_gather<T: Send>(
         &self,
         view: &MetadataView,
         request: &ScatterRequest<'_, T>,
@@ -244,7 +244,7 @@ impl ScatterState<'_> {
             self.salt,
         ) {
             let request = self.read.build_request(&shards);
-            let body = codec::encode(&request);
+            let body = request.encode();
             let call = self.calls.len();
             self.attempted.extend(shards.iter().map(|shard| (*shard, node)));
             self.in_flight.push(Some(self.router.peer_health.start_call(node)));
@@ -308,9 +308,8 @@ impl ScatterState<'_> {
         self.in_flight[call] = None;
         let node = self.calls[call].node;
         let shard_results = outcome.and_then(|bytes| {
-            let response: ShardResponse = block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || {
-                codec::decode("the call to the shards", &bytes)
-            })?;
+            let response: ShardResponse =
+                block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || ShardResponse::decode(&bytes))?;
             self.read
                 .keep_results(node, response, &self.pending)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))

@@ -1,10 +1,12 @@
 //! The gRPC methods for the audience of an item.
 
 use super::convert::parse_item_id;
-use super::{GrpcResult, to_grpc_response};
-use crate::gateway::Gateway;
+use super::to_grpc_response;
+use crate::groups::HandlerGroups;
 use docent_api::audience::{AudienceMember, AudienceParams, AudienceResponse};
+use docent_gateway::Gateway;
 use docent_proto::convert::absent_if_empty;
+use docent_proto::server::GrpcResult;
 use docent_proto::v1;
 
 pub(super) async fn get(gateway: &Gateway, request: v1::GetAudienceRequest) -> GrpcResult<v1::AudienceResponse> {
@@ -14,14 +16,14 @@ pub(super) async fn get(gateway: &Gateway, request: v1::GetAudienceRequest) -> G
         cursor: absent_if_empty(request.cursor),
         pseudonymous: request.pseudonymous,
     };
-    to_grpc_response(gateway.audience(parse_item_id(request.item_id)?, params).await, encode_audience)
+    to_grpc_response(gateway.recommendations().audience(parse_item_id(request.item_id)?, params).await, encode_audience)
 }
 
 pub(super) async fn check(
     gateway: &Gateway,
     request: v1::CheckAudienceRequest,
 ) -> GrpcResult<v1::CheckAudienceResponse> {
-    let result = gateway.check_audience(parse_item_id(request.item_id)?, request.user_ids).await;
+    let result = gateway.recommendations().check_audience(parse_item_id(request.item_id)?, request.user_ids).await;
     to_grpc_response(result, |user_ids| v1::CheckAudienceResponse { user_ids })
 }
 

@@ -1,15 +1,18 @@
 //! The gRPC methods for replica verification, snapshots, backup and restore.
 
-use super::{GrpcResult, GrpcStream, to_grpc_response};
-use crate::admin::backup::{ShardRestoreStep, ShardStatePage, placement_key_fingerprint};
-use crate::admin::verify::ShardVerification;
-use crate::data::export::ExportReadPoint;
-use crate::data::snapshot::UserSnapshot;
-use crate::gateway::Gateway;
+use super::to_grpc_response;
+use crate::groups::HandlerGroups;
 use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::erasure_list::placement_key_fingerprint;
+use docent_gateway::data::export::ExportReadPoint;
+use docent_gateway::data::snapshot::UserSnapshot;
+use docent_gateway::data::verify::ShardVerification;
+use docent_handlers::backups::{ShardRestoreStep, ShardStatePage};
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::{metadata, parse_shard_id};
 use docent_proto::internal::shard::{RestoreStatus, StateDigest};
+use docent_proto::server::{GrpcResult, GrpcStream};
 use docent_proto::v1;
 use docent_security::backup_key::PageContext;
 use docent_security::erasure_list::ErasureListPart;
@@ -30,7 +33,7 @@ pub(super) async fn verify_shards(
 ) -> GrpcResult<GrpcStream<v1::ShardVerification>> {
     let shards =
         request.shards.iter().map(|shard| parse_shard_id(shard)).collect::<Result<Vec<_>>>().map_err(to_status)?;
-    let verifications = gateway.verify_shards(shards, request.deadline_ms).await;
+    let verifications = gateway.cluster().verify_shards(shards, request.deadline_ms).await;
     to_grpc_response(verifications, |verifications| {
         verifications.map(|(shard, outcome)| Ok(encode_verification(shard, outcome))).boxed()
     })
@@ -85,9 +88,9 @@ pub(super) async fn describe_placement(
     request: v1::DescribePlacementRequest,
 ) -> GrpcResult<v1::Placement> {
     if request.with_key {
-        gateway.principal.authorize(Operation::GetPlacementKey).map_err(to_status)?;
+        gateway.principal().authorize(Operation::GetPlacementKey).map_err(to_status)?;
     }
-    let cluster_metadata = gateway.describe_placement().await.map_err(to_status)?;
+    let cluster_metadata = gateway.backups().describe_placement().await.map_err(to_status)?;
     let mut placement = encode_placement(&cluster_metadata);
     if request.with_key
         && let Some(cluster) = &cluster_metadata.cluster
@@ -120,7 +123,7 @@ fn encode_placement(cluster_metadata: &ClusterMetadata) -> v1::Placement {
 }
 
 pub(super) async fn create_snapshot(gateway: &Gateway) -> GrpcResult<v1::Snapshot> {
-    to_grpc_response(gateway.create_snapshot().await, |snapshot| {
+    to_grpc_response(gateway.exports().create_snapshot().await, |snapshot| {
         let versions = snapshot.merge_versions.into_iter().map(|(shard, version)| (shard.to_string(), version));
         v1::Snapshot {
             id: snapshot.id,
@@ -153,7 +156,7 @@ pub(super) async fn backup_shard(
 ) -> GrpcResult<GrpcStream<v1::BackupPage>> {
     let shard = parse_shard_id(&request.shard).map_err(to_status)?;
     let snapshot = decode_user_snapshot(request.snapshot)?;
-    to_grpc_response(gateway.backup_shard(request.backup_id, shard, snapshot).await, |pages| {
+    to_grpc_response(gateway.backups().backup_shard(request.backup_id, shard, snapshot).await, |pages| {
         pages.map_ok(encode_backup_page).map_err(to_status).boxed()
     })
 }
@@ -178,7 +181,7 @@ pub(super) async fn get_restore_status(
     request: v1::GetRestoreStatusRequest,
 ) -> GrpcResult<v1::RestoreStatus> {
     let shard = parse_shard_id(&request.shard).map_err(to_status)?;
-    to_grpc_response(gateway.restore_status(shard).await, encode_restore_status)
+    to_grpc_response(gateway.backups().restore_status(shard).await, encode_restore_status)
 }
 
 pub(super) async fn restore_shard(
@@ -187,7 +190,7 @@ pub(super) async fn restore_shard(
 ) -> GrpcResult<v1::RestoreStatus> {
     let shard = parse_shard_id(&request.shard).map_err(to_status)?;
     let step = decode_restore_step(request)?;
-    to_grpc_response(gateway.restore_shard(shard, step).await, encode_restore_status)
+    to_grpc_response(gateway.backups().restore_shard(shard, step).await, encode_restore_status)
 }
 
 pub(super) async fn seal_backup_settings(
@@ -195,7 +198,7 @@ pub(super) async fn seal_backup_settings(
     page: v1::BackupSettingsPage,
 ) -> GrpcResult<v1::BackupSettingsPage> {
     let manifest_hash = decode_fixed_bytes("manifest_hash", &page.manifest_hash)?;
-    let sealed = gateway.seal_backup_settings(manifest_hash, page.number, &page.content).await;
+    let sealed = gateway.backups().seal_backup_settings(manifest_hash, page.number, &page.content).await;
     to_grpc_response(sealed, |content| v1::BackupSettingsPage { content: content.into(), ..page })
 }
 
@@ -204,12 +207,12 @@ pub(super) async fn open_backup_settings(
     page: v1::BackupSettingsPage,
 ) -> GrpcResult<v1::BackupSettingsPage> {
     let manifest_hash = decode_fixed_bytes("manifest_hash", &page.manifest_hash)?;
-    let plain = gateway.open_backup_settings(manifest_hash, page.number, &page.content).await;
+    let plain = gateway.backups().open_backup_settings(manifest_hash, page.number, &page.content).await;
     to_grpc_response(plain, |content| v1::BackupSettingsPage { content: content.into(), ..page })
 }
 
 pub(super) async fn export_erasure_list(gateway: &Gateway) -> GrpcResult<GrpcStream<v1::ErasureListPart>> {
-    to_grpc_response(gateway.export_erasure_list().await, |parts| {
+    to_grpc_response(gateway.erasure_list().export_erasure_list().await, |parts| {
         parts.map_ok(encode_erasure_list_part).map_err(to_status).boxed()
     })
 }
@@ -225,10 +228,9 @@ pub(super) async fn verify_erasure_list(
     gateway: &Gateway,
     request: v1::VerifyErasureListRequest,
 ) -> GrpcResult<v1::VerifyErasureListResponse> {
-    to_grpc_response(
-        gateway.verify_erasure_list(request.header.as_bytes()).await,
-        |()| v1::VerifyErasureListResponse {},
-    )
+    to_grpc_response(gateway.backups().verify_erasure_list(request.header.as_bytes()).await, |()| {
+        v1::VerifyErasureListResponse {}
+    })
 }
 
 pub(super) async fn restore_erasure_list(
@@ -236,7 +238,7 @@ pub(super) async fn restore_erasure_list(
     request: v1::RestoreErasureListRequest,
 ) -> GrpcResult<v1::RestoreErasureListResponse> {
     let restore = decode_fixed_bytes("restore", &request.restore)?;
-    let stored = gateway.restore_erasure_list(restore, request.list_id, request.number, &request.page).await;
+    let stored = gateway.backups().restore_erasure_list(restore, request.list_id, request.number, &request.page).await;
     to_grpc_response(stored, |()| v1::RestoreErasureListResponse {})
 }
 

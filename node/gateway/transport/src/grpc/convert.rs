@@ -2,18 +2,20 @@
 //!
 //! Conversions of the types in `docent-types` are in [`docent_proto::convert`].
 
-use crate::admin::cluster::{ClusterStatus, ModelListing};
-use crate::admin::recovery::ReplicaLogStatus;
-use crate::admin::schema::SchemaChangeResult;
-use crate::admin::training::JobStatus;
-use crate::data::events::{EventResult, IngestResponse};
-use crate::data::export::{RecommendationPage, VectorPage};
+use super::purges::encode_purge_status;
+use super::serving_state::encode_backup_status;
 use docent_api::backups::BackupStatus;
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
 use docent_api::purges::PurgeStatus;
+use docent_gateway::data::events::{EventResult, IngestResponse};
+use docent_handlers::cluster::recovery::ReplicaLogStatus;
+use docent_handlers::cluster::{ClusterStatus, ModelListing};
+use docent_handlers::exports::VectorPage;
+use docent_handlers::schema_writer::SchemaChangeResult;
 use docent_proto::convert::error::to_status;
 use docent_proto::convert::{absent_if_empty, format_log_position, metadata};
 use docent_proto::v1;
+use docent_recommend::export::RecommendationPage;
 use docent_types::health::HealthProblem;
 use docent_types::listing::PageRequest;
 use docent_types::metadata::ClusterMember;
@@ -108,8 +110,8 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         live_version: cluster_metadata.collection.live.map_or(0, |live| live.version),
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: cluster_metadata.format().into(),
-        purge: PurgeStatus::from_metadata(cluster_metadata).map(super::purges::encode_purge_status),
-        backups: BackupStatus::from_metadata(cluster_metadata).map(super::serving_state::encode_backup_status),
+        purge: PurgeStatus::from_metadata(cluster_metadata).map(encode_purge_status),
+        backups: BackupStatus::from_metadata(cluster_metadata).map(encode_backup_status),
         problems: status.problems.iter().map(encode_health_problem).collect(),
     }
 }
@@ -125,12 +127,6 @@ fn encode_member(member: &ClusterMember, status: &ClusterStatus) -> v1::Member {
 /// Decodes the fields of a request for a page, in which 0 and the empty text mean that a field is not set.
 pub(super) fn decode_page_request(limit: u32, cursor: String) -> PageRequest {
     PageRequest { limit: (limit != 0).then_some(limit), cursor: absent_if_empty(cursor) }
-}
-
-impl From<JobStatus> for v1::Job {
-    fn from(status: JobStatus) -> v1::Job {
-        metadata::job_to_proto(&status.job, &status.progress_history, status.waiting_reason)
-    }
 }
 
 fn encode_health_problem(problem: &HealthProblem) -> v1::HealthProblem {

@@ -1,7 +1,7 @@
 //! Adds Docent's error-kind header to the errors that tonic generates itself, such as for an oversized message, an
 //! unknown method or undecodable bytes.
 
-use crate::transport::origin::is_grpc;
+use crate::origin::is_grpc;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;

@@ -1,10 +1,12 @@
 //! The gRPC methods for API keys.
 
-use super::{GrpcResult, to_grpc_response};
-use crate::gateway::Gateway;
+use super::to_grpc_response;
+use crate::groups::HandlerGroups;
 use docent_api::keys::ApiKey;
+use docent_gateway::Gateway;
 use docent_proto::convert::absent_if_empty;
 use docent_proto::convert::error::to_status;
+use docent_proto::server::GrpcResult;
 use docent_proto::v1;
 use docent_types::api_key::{ApiKeySpec, BrowserScope, RoleSet};
 
@@ -18,21 +20,21 @@ pub(super) async fn create(gateway: &Gateway, request: v1::CreateKeyRequest) -> 
         expires_in_ms: request.expires_in_ms,
         rate_limit: request.rate_limit,
     };
-    to_grpc_response(gateway.create_key(spec).await, |created| v1::CreateKeyResponse {
+    to_grpc_response(gateway.keys().create_key(spec).await, |created| v1::CreateKeyResponse {
         key: Some(encode_key(created.key)),
         secret: created.secret,
     })
 }
 
 pub(super) async fn list(gateway: &Gateway) -> GrpcResult<v1::ListKeysResponse> {
-    to_grpc_response(gateway.list_keys().await, |list| v1::ListKeysResponse {
+    to_grpc_response(gateway.keys().list_keys().await, |list| v1::ListKeysResponse {
         keys: list.keys.into_iter().map(encode_key).collect(),
     })
 }
 
 pub(super) async fn revoke(gateway: &Gateway, request: v1::RevokeKeyRequest) -> GrpcResult<v1::RevokeKeyResponse> {
     let id = request.key_id.parse().map_err(to_status)?;
-    to_grpc_response(gateway.revoke_key(id).await, |revoked| v1::RevokeKeyResponse {
+    to_grpc_response(gateway.keys().revoke_key(id).await, |revoked| v1::RevokeKeyResponse {
         unreachable_nodes: revoked.unreachable_nodes,
     })
 }

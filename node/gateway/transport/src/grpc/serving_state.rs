@@ -1,10 +1,12 @@
 //! The gRPC methods that back up and restore models, experiments and API keys, and the status of backups.
 
-use super::{GrpcResult, GrpcStream, to_grpc_response};
-use crate::admin::serving_state::{ModelPartPage, SealedServingRecord};
-use crate::gateway::Gateway;
+use super::to_grpc_response;
+use crate::groups::HandlerGroups;
 use docent_api::backups::BackupStatus;
+use docent_gateway::Gateway;
+use docent_handlers::backups::serving_state::{ModelPartPage, SealedServingRecord};
 use docent_proto::convert::error::to_status;
+use docent_proto::server::{GrpcResult, GrpcStream};
 use docent_proto::v1;
 use docent_types::Error;
 use docent_types::backup::serving::ServingRecord;
@@ -15,7 +17,7 @@ pub(super) async fn backup_serving_state(
     gateway: &Gateway,
     request: v1::BackupServingStateRequest,
 ) -> GrpcResult<GrpcStream<v1::ServingStatePage>> {
-    to_grpc_response(gateway.backup_serving_state(request.backup_id).await, |records| {
+    to_grpc_response(gateway.backups().backup_serving_state(request.backup_id).await, |records| {
         futures::stream::iter(records).map(encode_serving_record).map(Ok::<_, Status>).boxed()
     })
 }
@@ -36,7 +38,7 @@ pub(super) async fn backup_model_part(
     request: v1::BackupModelPartRequest,
 ) -> GrpcResult<GrpcStream<v1::BackupPage>> {
     let hash = decode_part_hash(&request.hash)?;
-    to_grpc_response(gateway.backup_model_part(hash, request.attempt).await, |pages| {
+    to_grpc_response(gateway.backups().backup_model_part(hash, request.attempt).await, |pages| {
         pages.map_ok(|sealed| v1::BackupPage { records: sealed.into(), end: None }).map_err(to_status).boxed()
     })
 }
@@ -51,7 +53,7 @@ pub(super) async fn restore_model_part(
         offset: request.offset,
         sealed: request.page.into(),
     };
-    to_grpc_response(gateway.restore_model_part(page).await, |stored_bytes| v1::RestoreModelPartResponse {
+    to_grpc_response(gateway.backups().restore_model_part(page).await, |stored_bytes| v1::RestoreModelPartResponse {
         stored_bytes,
     })
 }
@@ -61,9 +63,10 @@ pub(super) async fn restore_serving_state(
     request: v1::RestoreServingStateRequest,
 ) -> GrpcResult<v1::RestoreServingStateResponse> {
     let v1::RestoreServingStateRequest { backup_id, number, record, with_api_keys } = request;
-    to_grpc_response(gateway.restore_serving_record(backup_id, number, &record, with_api_keys).await, |loading| {
-        v1::RestoreServingStateResponse { loading_version: loading.unwrap_or(0) }
-    })
+    to_grpc_response(
+        gateway.backups().restore_serving_record(backup_id, number, &record, with_api_keys).await,
+        |loading| v1::RestoreServingStateResponse { loading_version: loading.unwrap_or(0) },
+    )
 }
 
 fn decode_part_hash(text: &str) -> Result<[u8; 32], Status> {

@@ -20,6 +20,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
 static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
 /// The size of a message's prefix: a one-byte compression flag and its length as a big-endian `u32`.

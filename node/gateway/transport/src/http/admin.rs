@@ -4,13 +4,12 @@ use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
-use crate::principal::Role;
-use crate::transport::access::AreKeysRequired;
+use crate::access::AreKeysRequired;
+use crate::groups::HandlerGroups;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use docent_api::NodeLimits;
 use docent_api::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster, FinalizeUpgradeResponse};
 use docent_api::jobs::Job;
 use docent_api::models::{ActivateModelResponse, ListModelsResponse};
@@ -18,23 +17,24 @@ use docent_api::operations::Operation;
 use docent_api::overview::Overview;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::Error;
+use docent_types::api_key::Role;
 use docent_types::training::RawSettings;
 use serde::Deserialize;
 
 pub(super) async fn cluster(State(app): State<HttpState>) -> JsonResult<Cluster> {
-    Ok(axum::Json(app.gateway.cluster_status().await?.into()))
+    Ok(axum::Json(app.gateway.cluster().cluster_status().await?.into()))
 }
 
 pub(super) async fn finalize_upgrade(
     State(app): State<HttpState>,
     _: EmptyBody,
 ) -> JsonResult<FinalizeUpgradeResponse> {
-    let format = app.gateway.finalize_upgrade().await?;
+    let format = app.gateway.cluster().finalize_upgrade().await?;
     Ok(axum::Json(FinalizeUpgradeResponse { format: format.into() }))
 }
 
 pub(super) async fn overview(State(app): State<HttpState>) -> JsonResult<Overview> {
-    Ok(axum::Json(app.gateway.overview().await?))
+    Ok(axum::Json(app.gateway.cluster().overview().await?))
 }
 
 pub(super) async fn change_placement(
@@ -42,7 +42,7 @@ pub(super) async fn change_placement(
     StrictJson(body): StrictJson<ChangePlacementRequest>,
 ) -> JsonResult<ChangePlacementResponse> {
     let is_dry_run = body.dry_run;
-    let plan = app.gateway.change_placement(body.into_change()?, is_dry_run).await?;
+    let plan = app.gateway.cluster().change_placement(body.into_change()?, is_dry_run).await?;
     Ok(axum::Json(ChangePlacementResponse {
         moves: plan.moves.into_iter().map(Into::into).collect(),
         splits: plan.splits.into_iter().map(Into::into).collect(),
@@ -52,13 +52,13 @@ pub(super) async fn change_placement(
 }
 
 pub(super) async fn models(State(app): State<HttpState>) -> JsonResult<ListModelsResponse> {
-    let models = app.gateway.list_models().await?;
+    let models = app.gateway.cluster().list_models().await?;
     Ok(axum::Json(ListModelsResponse { models: models.into_iter().map(Into::into).collect() }))
 }
 
 pub(super) async fn job(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Job> {
     let job_id = decode_segment(path)?.parse().map_err(|_| Error::invalid("job", "the id of a job is a number"))?;
-    Ok(axum::Json(app.gateway.get_job(job_id).await?.into()))
+    Ok(axum::Json(app.gateway.training().get_job(job_id).await?.into()))
 }
 
 /// Parses the number in a path segment such as `7:activate`. `field` names the number in errors.
@@ -84,23 +84,23 @@ pub(super) async fn activate_model(
     _: EmptyBody,
 ) -> JsonResult<ActivateModelResponse> {
     let version = parse_id_before_action(path, "version", ":activate")?;
-    Ok(axum::Json(app.gateway.activate_model(version, force).await?.into()))
+    Ok(axum::Json(app.gateway.cluster().activate_model(version, force).await?.into()))
 }
 
 pub(super) async fn rollback(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<ActivateModelResponse> {
-    Ok(axum::Json(app.gateway.rollback_model().await?.into()))
+    Ok(axum::Json(app.gateway.cluster().rollback_model().await?.into()))
 }
 
 pub(super) async fn start_training(
     State(app): State<HttpState>,
     StrictJson(settings): StrictJson<RawSettings>,
 ) -> JsonResult<Job> {
-    Ok(axum::Json(app.gateway.start_training(settings).await?.into()))
+    Ok(axum::Json(app.gateway.training().start_training(settings).await?.into()))
 }
 
 pub(super) async fn cancel_job(State(app): State<HttpState>, path: PathSegment, _: EmptyBody) -> JsonResult<Job> {
     let job_id = parse_id_before_action(path, "job", ":cancel")?;
-    Ok(axum::Json(app.gateway.cancel_job(job_id).await?.into()))
+    Ok(axum::Json(app.gateway.training().cancel_job(job_id).await?.into()))
 }
 
 /// Serves the OpenAPI document. It is large, so it is built once and off the async threads.
@@ -108,11 +108,8 @@ pub(super) async fn openapi(
     State(app): State<HttpState>,
     Extension(AreKeysRequired(are_keys_required)): Extension<AreKeysRequired>,
 ) -> Result<Response, HttpError> {
-    app.gateway.principal.authorize(Operation::GetOpenApi)?;
-    let inner = &app.gateway.inner;
-    let limits = NodeLimits { are_keys_required, ..inner.settings.node_limits() };
-    let build = || docent_api::document(&inner.algorithms, limits).to_string().into();
-    let document = block_in_place_if(true, || inner.openapi_document.get_or_init(build).clone());
+    app.gateway.principal().authorize(Operation::GetOpenApi)?;
+    let document = block_in_place_if(true, || app.gateway.openapi_document(are_keys_required));
     Ok(([(header::CONTENT_TYPE, "application/json")], document).into_response())
 }
 
@@ -124,7 +121,7 @@ pub(super) async fn healthz() -> &'static str {
 /// Reports whether the node can serve all requests, so that a rolling restart may stop the next node. Anybody may
 /// ask, but the reason describes the cluster and is given only to those who may monitor it.
 pub(super) async fn readyz(State(app): State<HttpState>) -> (StatusCode, String) {
-    let roles = app.gateway.principal.roles;
+    let roles = app.gateway.principal().roles;
     let may_see_reason = roles.grants(Role::Operate) || roles.grants(Role::Metrics);
     match app.gateway.not_ready_reason().await {
         None => (StatusCode::OK, "ready\n".to_owned()),
@@ -134,6 +131,6 @@ pub(super) async fn readyz(State(app): State<HttpState>) -> (StatusCode, String)
 }
 
 pub(super) async fn metrics(State(app): State<HttpState>) -> Result<String, HttpError> {
-    app.gateway.principal.authorize(Operation::GetMetrics)?;
+    app.gateway.principal().authorize(Operation::GetMetrics)?;
     Ok((app.render_metrics)())
 }

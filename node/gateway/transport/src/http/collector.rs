@@ -1,12 +1,11 @@
 //! Handlers for the calls of Segment's and RudderStack's SDKs.
 
-use super::body::{MAX_INLINE_DECODE_BYTES, read_plain_body};
+use super::body::read_plain_body;
 use super::error::HttpError;
 use super::{HttpState, JsonResult, PathSegment, RouteHandler, boxed, decode_segment};
-use crate::collector::{BodyKind, estimate_decoded_bytes};
-use crate::transport::collector::CollectorPort;
-use crate::transport::connection_handler::RequestResources;
-use crate::transport::request_count::count_request;
+use crate::collector::CollectorPort;
+use crate::connection_handler::RequestResources;
+use crate::groups::HandlerGroups;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -15,6 +14,9 @@ use docent_api::collector::{
     BrowserSdkDestination, BrowserSdkIntegrations, BrowserSdkMetrics, BrowserSdkSettings, CollectorResponse,
 };
 use docent_api::operations::Operation;
+use docent_gateway::admission::decoded_size::MAX_INLINE_DECODE_BYTES;
+use docent_gateway::admission::request_count::count_request;
+use docent_handlers::collector::body::{BodyKind, estimate_decoded_bytes};
 use docent_runtime::threads::block_in_place_if;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use std::sync::Arc;
@@ -31,7 +33,7 @@ async fn collect(app: HttpState, mut request: Request, kind: BodyKind) -> JsonRe
         let decoded_bytes = block_in_place_if(body.len() > MAX_INLINE_DECODE_BYTES, || estimate_decoded_bytes(&body));
         resources.reserve_for_decoding(decoded_bytes).await?;
     }
-    Ok(Json(app.gateway.collect(&body, kind).await?))
+    Ok(Json(app.gateway.collector().collect(&body, kind).await?))
 }
 
 /// Returns settings that name the address of this request. Without one, the SDK would send its calls to Segment.

@@ -5,20 +5,19 @@ use super::error::HttpError;
 use super::preconditions::{self, IfMatch};
 use super::query::{StrictQuery, UserEventsParams};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
-use crate::data::attribute_check::check_changed_attributes;
-use crate::data::conditional_write::{DesiredUserState, ItemWrite};
-use crate::data::events::EventInput;
-use crate::principal::Role;
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use axum::http::HeaderName;
 use docent_api::Empty;
-use docent_api::events::{
-    DeleteEventsResponse, Event, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse,
-};
+use docent_api::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
 use docent_api::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
 use docent_api::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
 use docent_api::users::{BlockList, Consent, MergeUserRequest, MergeUserResponse, PutUsersRequest, User, UserChange};
+use docent_gateway::data::attribute_check::check_changed_attributes;
+use docent_handlers::items::conditional_write::ItemWrite;
+use docent_handlers::users::conditional_write::DesiredUserState;
 use docent_proto::convert::parse_item_ids;
+use docent_types::api_key::Role;
 use docent_types::command::EventSelector;
 use docent_types::user::{self, UserProfile};
 use docent_types::{Error, ErrorKind, EventId, ItemId, UserId};
@@ -60,30 +59,12 @@ fn convert_list<T, U>(
     Ok(converted)
 }
 
-impl From<Event> for EventInput {
-    fn from(event: Event) -> EventInput {
-        EventInput {
-            event_id: event.event_id,
-            user_id: event.user_id,
-            item_id: event.item_id,
-            event_type: event.event_type,
-            value: event.value,
-            timestamp_ms: event.timestamp.map(|timestamp| timestamp.0),
-            session_id: event.session_id,
-            recommendation_id: event.recommendation_id,
-            position: event.position,
-            context: event.context,
-            // An import number in the body may come from another cluster, and would be mistaken for a local import.
-            import: None,
-        }
-    }
-}
-
 pub(super) async fn post_events(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<IngestEventsRequest>,
 ) -> JsonResult<IngestEventsResponse> {
-    let response = app.gateway.ingest_events(body.events.into_iter().map(Into::into).collect(), body.replace).await?;
+    let response =
+        app.gateway.events().ingest_events(body.events.into_iter().map(Into::into).collect(), body.replace).await?;
     Ok(axum::Json(response.into()))
 }
 
@@ -94,7 +75,7 @@ pub(super) async fn put_users(
     let profiles = convert_list("users", body.users, |user| {
         Ok(UserProfile { user_id: UserId::new(user.user_id)?, attributes: user.attributes })
     })?;
-    app.gateway.put_users(profiles).await?;
+    app.gateway.users().put_users(profiles).await?;
     EMPTY_RESPONSE
 }
 
@@ -108,24 +89,29 @@ pub(super) async fn put_user(
     body.check_matches_path(user_id.as_str())?;
     let profile = UserProfile { user_id: user_id.clone(), attributes: body.attributes.into_texts() };
     profile.validate()?;
-    let read_stored =
-        async { Ok(app.gateway.for_internal_read(Role::PersonalData).get_user(user_id.clone()).await?.attributes) };
+    let read_stored = async {
+        Ok(app.gateway.for_internal_read(Role::PersonalData).users().get_user(user_id.clone()).await?.attributes)
+    };
     check_changed_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes, read_stored).await?;
     let blocks = body.blocks.map(|blocks| parse_item_ids("blocks", blocks)).transpose()?;
     if let Some(revision) = revision {
         let desired =
             DesiredUserState { attributes: profile.attributes, consent: body.consent.map(Into::into), blocks };
-        app.gateway.put_user_if_revision(user_id, desired, revision).await.map_err(preconditions::to_http_error)?;
+        app.gateway
+            .users()
+            .put_user_if_revision(user_id, desired, revision)
+            .await
+            .map_err(preconditions::to_http_error)?;
         return EMPTY_RESPONSE;
     }
     // Opt-outs and blocks are written first, so that they apply even if a later write fails.
     if let Some(consent) = body.consent {
-        app.gateway.set_consent(user_id.clone(), consent.into()).await?;
+        app.gateway.users().set_consent(user_id.clone(), consent.into()).await?;
     }
     if let Some(blocks) = blocks {
-        app.gateway.set_blocks(user_id, blocks).await?;
+        app.gateway.users().set_blocks(user_id, blocks).await?;
     }
-    app.gateway.put_users(vec![profile]).await?;
+    app.gateway.users().put_users(vec![profile]).await?;
     EMPTY_RESPONSE
 }
 
@@ -153,16 +139,17 @@ pub(super) async fn patch_user(
     match revision {
         Some(revision) => app
             .gateway
+            .users()
             .change_user_if_revision(user_id, change, revision)
             .await
             .map_err(preconditions::to_http_error)?,
-        None => app.gateway.change_user(user_id, change).await?,
+        None => app.gateway.users().change_user(user_id, change).await?,
     }
     EMPTY_RESPONSE
 }
 
 pub(super) async fn get_user(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<User> {
-    let (user, revision) = app.gateway.get_user_with_revision(parse_user_id(path)?).await?;
+    let (user, revision) = app.gateway.users().get_user_with_revision(parse_user_id(path)?).await?;
     let etag = preconditions::etag(revision);
     Ok((etag, axum::Json(User::from_state(user, &app.gateway.current_schema().attributes.users))))
 }
@@ -175,24 +162,27 @@ pub(super) async fn delete_user(
 ) -> JsonResult<DeleteUserResponse> {
     let user_id = parse_user_id(path)?;
     let response = match revision {
-        Some(revision) => {
-            app.gateway.delete_user_if_revision(user_id, revision).await.map_err(preconditions::to_http_error)?
-        }
-        None => app.gateway.delete_user(user_id).await?,
+        Some(revision) => app
+            .gateway
+            .users()
+            .delete_user_if_revision(user_id, revision)
+            .await
+            .map_err(preconditions::to_http_error)?,
+        None => app.gateway.users().delete_user(user_id).await?,
     };
     Ok(axum::Json(response))
 }
 
 pub(super) async fn get_erasure_receipt(State(app): State<HttpState>, path: PathSegment) -> JsonResult<ErasureReceipt> {
-    Ok(axum::Json(app.gateway.get_erasure_receipt(&decode_segment(path)?).await?))
+    Ok(axum::Json(app.gateway.users().get_erasure_receipt(&decode_segment(path)?).await?))
 }
 
 pub(super) async fn get_purge(State(app): State<HttpState>) -> JsonResult<PurgeStatus> {
-    Ok(axum::Json(app.gateway.get_purge().await?))
+    Ok(axum::Json(app.gateway.users().get_purge().await?))
 }
 
 pub(super) async fn start_purge(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<PurgeStatus> {
-    Ok(axum::Json(app.gateway.start_purge().await?))
+    Ok(axum::Json(app.gateway.users().start_purge().await?))
 }
 
 pub(super) async fn get_events(
@@ -204,8 +194,11 @@ pub(super) async fn get_events(
         return Err(Error::invalid("item_id", "item_id is for DELETE; this path takes n and after").into());
     }
     let after = params.after.map(EventId::new).transpose()?;
-    let (events, next) =
-        app.gateway.list_user_events(parse_user_id(path)?, after, params.n.unwrap_or(DEFAULT_EVENTS_PAGE_SIZE)).await?;
+    let (events, next) = app
+        .gateway
+        .users()
+        .list_user_events(parse_user_id(path)?, after, params.n.unwrap_or(DEFAULT_EVENTS_PAGE_SIZE))
+        .await?;
     let events = events.into_iter().map(Into::into).collect();
     Ok(axum::Json(ListUserEventsResponse { events, next: next.map(Into::into) }))
 }
@@ -219,7 +212,8 @@ pub(super) async fn delete_events_of_item(
     let (Some(item_id), None, None) = (params.item_id, params.n, params.after) else {
         return Err(Error::invalid("item_id", "specify the item with ?item_id=ID and no other parameters").into());
     };
-    let events = app.gateway.delete_events(parse_user_id(path)?, EventSelector::Item(ItemId::new(item_id)?)).await?;
+    let events =
+        app.gateway.users().delete_events(parse_user_id(path)?, EventSelector::Item(ItemId::new(item_id)?)).await?;
     Ok(axum::Json(DeleteEventsResponse { events }))
 }
 
@@ -230,7 +224,7 @@ pub(super) async fn delete_event(
 ) -> JsonResult<DeleteEventsResponse> {
     let (user_id, event_id) = decode_segment(path)?;
     let selector = EventSelector::Ids(vec![EventId::new(event_id)?]);
-    let events = app.gateway.delete_events(UserId::new(user_id)?, selector).await?;
+    let events = app.gateway.users().delete_events(UserId::new(user_id)?, selector).await?;
     Ok(axum::Json(DeleteEventsResponse { events }))
 }
 
@@ -240,7 +234,7 @@ pub(super) async fn merge_user(
     StrictJson(body): StrictJson<MergeUserRequest>,
 ) -> JsonResult<MergeUserResponse> {
     let visitor = UserId::new(body.from).map_err(|error| Error { field: Some("from".to_owned()), ..error })?;
-    Ok(axum::Json(app.gateway.merge_user(visitor, parse_user_id(path)?).await?.into()))
+    Ok(axum::Json(app.gateway.users().merge_user(visitor, parse_user_id(path)?).await?.into()))
 }
 
 pub(super) async fn put_consent(
@@ -248,12 +242,12 @@ pub(super) async fn put_consent(
     path: PathSegment,
     StrictJson(body): StrictJson<Consent>,
 ) -> EmptyResult {
-    app.gateway.set_consent(parse_user_id(path)?, body.into()).await?;
+    app.gateway.users().set_consent(parse_user_id(path)?, body.into()).await?;
     EMPTY_RESPONSE
 }
 
 pub(super) async fn get_consent(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Consent> {
-    Ok(axum::Json(app.gateway.get_user(parse_user_id(path)?).await?.consent.into()))
+    Ok(axum::Json(app.gateway.users().get_user(parse_user_id(path)?).await?.consent.into()))
 }
 
 pub(super) async fn put_blocks(
@@ -262,12 +256,12 @@ pub(super) async fn put_blocks(
     StrictJson(body): StrictJson<BlockList>,
 ) -> EmptyResult {
     let blocks = parse_item_ids("item_ids", body.item_ids)?;
-    app.gateway.set_blocks(parse_user_id(path)?, blocks).await?;
+    app.gateway.users().set_blocks(parse_user_id(path)?, blocks).await?;
     EMPTY_RESPONSE
 }
 
 pub(super) async fn get_blocks(State(app): State<HttpState>, path: PathSegment) -> JsonResult<BlockList> {
-    let blocks = app.gateway.get_user(parse_user_id(path)?).await?.blocks;
+    let blocks = app.gateway.users().get_user(parse_user_id(path)?).await?.blocks;
     Ok(axum::Json(BlockList { item_ids: blocks.into_iter().map(Into::into).collect() }))
 }
 
@@ -275,7 +269,7 @@ pub(super) async fn put_items(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<PutItemsRequest>,
 ) -> EmptyResult {
-    app.gateway.put_items(convert_list("items", body.items, Item::into_item)?).await?;
+    app.gateway.items().put_items(convert_list("items", body.items, Item::into_item)?).await?;
     EMPTY_RESPONSE
 }
 
@@ -290,14 +284,14 @@ pub(super) async fn put_item(
     match revision {
         Some(revision) => write_item_conditionally(&app, item.item_id.clone(), ItemWrite::Put(item), revision).await,
         None => {
-            app.gateway.put_items(vec![item]).await.map_err(strip_batch_index)?;
+            app.gateway.items().put_items(vec![item]).await.map_err(strip_batch_index)?;
             EMPTY_RESPONSE
         }
     }
 }
 
 async fn write_item_conditionally(app: &HttpState, item_id: ItemId, write: ItemWrite, revision: u64) -> EmptyResult {
-    app.gateway.write_item_if_revision(item_id, write, revision).await.map_err(preconditions::to_http_error)?;
+    app.gateway.items().write_item_if_revision(item_id, write, revision).await.map_err(preconditions::to_http_error)?;
     EMPTY_RESPONSE
 }
 
@@ -305,7 +299,7 @@ pub(super) async fn patch_items(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<ChangeItemsRequest>,
 ) -> JsonResult<ChangeItemsResponse> {
-    let missing = app.gateway.change_items(convert_list("items", body.items, ItemChange::into_change)?).await?;
+    let missing = app.gateway.items().change_items(convert_list("items", body.items, ItemChange::into_change)?).await?;
     Ok(axum::Json(ChangeItemsResponse { missing: missing.into_iter().map(Into::into).collect() }))
 }
 
@@ -319,7 +313,7 @@ pub(super) async fn patch_item(
     if let Some(revision) = revision {
         return write_item_conditionally(&app, item_id, ItemWrite::Change(change), revision).await;
     }
-    let missing = app.gateway.change_items(vec![(item_id, change)]).await.map_err(strip_batch_index)?;
+    let missing = app.gateway.items().change_items(vec![(item_id, change)]).await.map_err(strip_batch_index)?;
     if !missing.is_empty() {
         return Err(Error::new(ErrorKind::NotFound, "there is no such item").into());
     }
@@ -327,7 +321,7 @@ pub(super) async fn patch_item(
 }
 
 pub(super) async fn get_item(State(app): State<HttpState>, path: PathSegment) -> JsonWithEtag<Item> {
-    let (state, revision) = app.gateway.get_item_with_revision(parse_item_id(path)?).await?;
+    let (state, revision) = app.gateway.items().get_item_with_revision(parse_item_id(path)?).await?;
     let taken_down_ms = state.taken_down_ms;
     let item = Item::from_state(state, &app.gateway.current_schema().attributes.items);
     Ok((preconditions::etag(revision), axum::Json(item.with_take_down_time(taken_down_ms))))
@@ -343,7 +337,7 @@ pub(super) async fn delete_item(
     if let Some(revision) = revision {
         return write_item_conditionally(&app, item_id, ItemWrite::Delete, revision).await;
     }
-    app.gateway.delete_item(item_id).await?;
+    app.gateway.items().delete_item(item_id).await?;
     EMPTY_RESPONSE
 }
 
@@ -356,6 +350,6 @@ pub(super) async fn item_action(State(app): State<HttpState>, path: PathSegment,
         (_, Some(id)) => (id, false),
         _ => return Err(HttpError::from(Error::invalid("path", "known actions on an item: :take-down, :restore"))),
     };
-    app.gateway.set_taken_down(ItemId::new(id)?, is_taken_down).await?;
+    app.gateway.items().set_taken_down(ItemId::new(id)?, is_taken_down).await?;
     EMPTY_RESPONSE
 }

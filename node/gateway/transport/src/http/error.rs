@@ -7,7 +7,7 @@ use docent_types::{Error, ErrorKind};
 
 /// An error with the HTTP status that it will be sent with.
 #[derive(Debug)]
-pub(crate) struct HttpError {
+pub struct HttpError {
     error: Error,
     status: StatusCode,
 }
@@ -23,7 +23,7 @@ impl HttpError {
         HttpError { error, status }
     }
 
-    pub(crate) fn status(&self) -> StatusCode {
+    pub fn status(&self) -> StatusCode {
         self.status
     }
 }

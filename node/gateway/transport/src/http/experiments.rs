@@ -3,6 +3,7 @@
 use super::body::{EmptyBody, StrictJson};
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::Empty;
 use docent_api::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
@@ -14,23 +15,23 @@ pub(super) async fn start(
     State(app): State<HttpState>,
     StrictJson(request): StrictJson<StartExperimentRequest>,
 ) -> JsonResult<Experiment> {
-    Ok(axum::Json(app.gateway.start_experiment(request).await?))
+    Ok(axum::Json(app.gateway.experiments().start_experiment(request).await?))
 }
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListExperimentsResponse> {
-    Ok(axum::Json(ListExperimentsResponse { experiments: app.gateway.list_experiments().await? }))
+    Ok(axum::Json(ListExperimentsResponse { experiments: app.gateway.experiments().list_experiments().await? }))
 }
 
 pub(super) async fn get(State(app): State<HttpState>, name: PathSegment) -> JsonResult<Experiment> {
-    Ok(axum::Json(app.gateway.get_experiment(decode_segment(name)?).await?))
+    Ok(axum::Json(app.gateway.experiments().get_experiment(decode_segment(name)?).await?))
 }
 
 pub(super) async fn end(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Experiment> {
-    Ok(axum::Json(app.gateway.end_experiment(decode_segment(name)?).await?))
+    Ok(axum::Json(app.gateway.experiments().end_experiment(decode_segment(name)?).await?))
 }
 
 pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
-    app.gateway.remove_experiment(decode_segment(name)?).await?;
+    app.gateway.experiments().remove_experiment(decode_segment(name)?).await?;
     Ok(axum::Json(Empty {}))
 }
 
@@ -46,6 +47,6 @@ pub(super) async fn history(
     path: PathSegment,
     StrictQuery(HistoryParams { n }): StrictQuery<HistoryParams>,
 ) -> JsonResult<RecommendationHistory> {
-    let history = app.gateway.recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
+    let history = app.gateway.users().recommendation_history(UserId::new(decode_segment(path)?)?, n).await?;
     Ok(axum::Json(RecommendationHistory { recommendations: history.into_iter().map(Into::into).collect() }))
 }

@@ -27,7 +27,8 @@ macro_rules! wrap_visitor {
     )+};
 }
 
-/// Implements methods of `Deserializer` that need no wrapped visitor, because they read no struct or integer of the API.
+/// Implements methods of `Deserializer` that need no wrapped visitor, because they read no struct or integer of the
+/// API.
 macro_rules! forward_methods {
     ($($method:ident($($argument:ident: $type:ty),*))+) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, D::Error> {

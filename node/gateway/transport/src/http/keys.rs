@@ -2,7 +2,8 @@
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
-use crate::transport::access::AreKeysRequired;
+use crate::access::AreKeysRequired;
+use crate::groups::HandlerGroups;
 use axum::Extension;
 use axum::extract::State;
 use docent_api::keys::{Caller, CallerKey, CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
@@ -12,11 +13,11 @@ pub(super) async fn create(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<CreateKeyRequest>,
 ) -> JsonResult<CreateKeyResponse> {
-    Ok(axum::Json(app.gateway.create_key(body.into_spec()?).await?))
+    Ok(axum::Json(app.gateway.keys().create_key(body.into_spec()?).await?))
 }
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListKeysResponse> {
-    Ok(axum::Json(app.gateway.list_keys().await?))
+    Ok(axum::Json(app.gateway.keys().list_keys().await?))
 }
 
 pub(super) async fn revoke(
@@ -24,14 +25,14 @@ pub(super) async fn revoke(
     id: PathSegment,
     _: EmptyBody,
 ) -> JsonResult<RevokeKeyResponse> {
-    Ok(axum::Json(app.gateway.revoke_key(decode_segment(id)?.parse()?).await?))
+    Ok(axum::Json(app.gateway.keys().revoke_key(decode_segment(id)?.parse()?).await?))
 }
 
 pub(super) async fn caller(
     State(app): State<HttpState>,
     Extension(AreKeysRequired(are_keys_required)): Extension<AreKeysRequired>,
 ) -> JsonResult<Caller> {
-    let principal = &app.gateway.principal;
+    let principal = app.gateway.principal();
     principal.authorize(Operation::GetCaller)?;
     let allowed_operations = Operation::ALL.iter().filter(|operation| operation.permission().allows(principal.roles));
     Ok(axum::Json(Caller {

@@ -2,6 +2,7 @@
 
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::items::{Item, ListItemsResponse};
 use docent_api::jobs::ListJobsResponse;
@@ -24,8 +25,8 @@ pub(super) async fn items(
 ) -> JsonResult<ListItemsResponse> {
     let request = PageRequest { limit: params.limit, cursor: params.cursor };
     let page = match &params.prefix {
-        Some(prefix) => app.gateway.list_items_with_prefix(prefix, request).await?,
-        None => app.gateway.list_items(request).await?,
+        Some(prefix) => app.gateway.items().list_items_with_prefix(prefix, request).await?,
+        None => app.gateway.items().list_items(request).await?,
     };
     let schema = app.gateway.current_schema();
     let items = page.entries.into_iter().map(|item| Item::from_state(item, &schema.attributes.items)).collect();
@@ -36,7 +37,7 @@ pub(super) async fn users(
     State(app): State<HttpState>,
     StrictQuery(request): StrictQuery<PageRequest>,
 ) -> JsonResult<ListUsersResponse> {
-    let page = app.gateway.list_users(request).await?;
+    let page = app.gateway.users().list_users(request).await?;
     let schema = app.gateway.current_schema();
     let users = page.entries.into_iter().map(|user| User::from_state(user, &schema.attributes.users)).collect();
     Ok(axum::Json(ListUsersResponse { users, next_cursor: page.next_cursor }))
@@ -46,7 +47,7 @@ pub(super) async fn jobs(
     State(app): State<HttpState>,
     StrictQuery(request): StrictQuery<PageRequest>,
 ) -> JsonResult<ListJobsResponse> {
-    let page = app.gateway.list_jobs(request).await?;
+    let page = app.gateway.training().list_jobs(request).await?;
     let jobs = page.entries.into_iter().map(Into::into).collect();
     Ok(axum::Json(ListJobsResponse { jobs, next_cursor: page.next_cursor }))
 }

@@ -55,7 +55,8 @@ pub(super) fn to_http_error(error: Error) -> HttpError {
     }
 }
 
-/// Middleware for routes with conditional writes. Unlike [`IfMatch`], it can read the body before it rejects the header.
+/// Middleware for routes with conditional writes. Unlike [`IfMatch`], it can read the body before it rejects the
+/// header.
 pub(super) async fn check_if_match(request: Request, next: Next) -> Result<Response, HttpError> {
     if let Err(error) = parse_if_match(request.headers()) {
         discard_body(request).await;

@@ -32,7 +32,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T>
 }
 
 /// Returns the percent-decoded names and values of the query string, in order.
-pub(super) fn decode_pairs(uri: &Uri) -> Result<Vec<(String, String)>> {
+pub fn decode_pairs(uri: &Uri) -> Result<Vec<(String, String)>> {
     let Query(pairs): Query<Vec<(String, String)>> =
         Query::try_from_uri(uri).map_err(|_| Error::invalid("query", "the query string cannot be decoded"))?;
     let encoded_pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
@@ -77,7 +77,7 @@ pub(crate) struct UserEventsParams {
 
 /// The query parameters of a recommendation request.
 #[derive(Debug, Default)]
-pub(crate) struct RecommendParams {
+pub struct RecommendParams {
     /// The parameters from the table of request options.
     rules: BusinessRules,
     /// The parameters of the form `context.KEY`.
@@ -112,7 +112,7 @@ impl<S: Send + Sync> FromRequestParts<S> for RecommendParams {
 }
 
 impl RecommendParams {
-    pub(super) fn parse(pairs: Vec<(String, String)>) -> Result<RecommendParams> {
+    pub fn parse(pairs: Vec<(String, String)>) -> Result<RecommendParams> {
         let mut params = RecommendParams::default();
         let mut plain_pairs = Vec::new();
         for (name, value) in pairs {
@@ -154,7 +154,7 @@ impl RecommendParams {
     }
 
     /// Builds the request for `subject`, and rejects parameters that apply only to other subjects.
-    pub(crate) fn into_request(self, subject: QuerySubject) -> Result<RecommendRequest> {
+    pub fn into_request(self, subject: QuerySubject) -> Result<RecommendRequest> {
         let RecommendParams { rules, context, exclude_ids, plain } = self;
         if !matches!(subject, QuerySubject::Popular(_)) {
             let mut popularity_parameters = vec![("category", plain.category.is_some())];

@@ -3,7 +3,8 @@
 use super::body::StrictJson;
 use super::error::HttpError;
 use super::query::{RecommendParams, parse_user_or_visitor};
-use super::{HttpState, PathSegment, decode_segment, short_deadline};
+use super::{HttpState, JsonResult, PathSegment, decode_segment, short_deadline};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use docent_api::recommendations;
@@ -24,13 +25,12 @@ fn to_json_response(app: &HttpState, response: RecommendResponse) -> Response {
 }
 
 async fn serve_list(app: &HttpState, request: RecommendRequest) -> Result<Response, HttpError> {
-    let response = short_deadline::run(app, request.deadline_ms, app.gateway.recommend(request)).await?;
+    let response =
+        short_deadline::run(app, request.deadline_ms, app.gateway.recommendations().recommend(request)).await?;
     Ok(to_json_response(app, response))
 }
 
-pub(super) fn to_recommend_request(
-    mut body: recommendations::RecommendRequest,
-) -> docent_types::Result<RecommendRequest> {
+pub fn to_recommend_request(mut body: recommendations::RecommendRequest) -> docent_types::Result<RecommendRequest> {
     if let Some(field) = body.reserved_field() {
         return Err(query::reserved_field_error(field));
     }
@@ -73,7 +73,11 @@ pub(super) async fn recommend_batch(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::RecommendBatchRequest>,
 ) -> Result<Response, HttpError> {
-    let results = app.gateway.recommend_batch(body.queries.into_iter().map(to_recommend_request).collect()).await?;
+    let results = app
+        .gateway
+        .recommendations()
+        .recommend_batch(body.queries.into_iter().map(to_recommend_request).collect())
+        .await?;
     Ok(results_to_json_response(&app, results))
 }
 
@@ -95,7 +99,7 @@ pub(super) async fn recommend_rows(
         session: body.session,
         deadline_ms: body.deadline_ms,
     };
-    Ok(results_to_json_response(&app, app.gateway.recommend_rows(page).await?))
+    Ok(results_to_json_response(&app, app.gateway.recommendations().recommend_rows(page).await?))
 }
 
 fn results_to_json_response(app: &HttpState, results: Vec<docent_types::Result<RecommendResponse>>) -> Response {
@@ -163,11 +167,12 @@ pub(super) async fn explain(
     State(app): State<HttpState>,
     path: PathSegment<(String, String)>,
     params: RecommendParams,
-) -> super::JsonResult<recommendations::Explanation> {
+) -> JsonResult<recommendations::Explanation> {
     let (user, item) = decode_segment(path)?;
     let request = params.into_request(QuerySubject::User(UserId::new(user)?))?;
     let item_id = ItemId::new(item)?;
-    let explanation = short_deadline::run(&app, request.deadline_ms, app.gateway.explain(request, item_id)).await?;
+    let explanation =
+        short_deadline::run(&app, request.deadline_ms, app.gateway.recommendations().explain(request, item_id)).await?;
     let schema = app.gateway.current_schema();
     Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))
 }
@@ -177,17 +182,19 @@ pub(super) async fn preview(
     StrictJson(body): StrictJson<recommendations::PreviewRequest>,
 ) -> Result<Response, HttpError> {
     let request = to_recommend_request(body.request)?;
-    let response = short_deadline::run(&app, request.deadline_ms, app.gateway.preview(request, body.version)).await?;
+    let response =
+        short_deadline::run(&app, request.deadline_ms, app.gateway.recommendations().preview(request, body.version))
+            .await?;
     Ok(to_json_response(&app, response))
 }
 
 pub(super) async fn explain_preview(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<recommendations::ExplainPreviewRequest>,
-) -> super::JsonResult<recommendations::Explanation> {
+) -> JsonResult<recommendations::Explanation> {
     let request = to_recommend_request(body.request)?;
     let deadline_ms = request.deadline_ms;
-    let query = app.gateway.explain_preview(request, body.version, body.item_id);
+    let query = app.gateway.recommendations().explain_preview(request, body.version, body.item_id);
     let explanation = short_deadline::run(&app, deadline_ms, query).await?;
     let schema = app.gateway.current_schema();
     Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))

@@ -2,19 +2,26 @@
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::Empty;
 use docent_api::rules::{ListScenariosResponse, Scenario};
 use docent_types::{Error, ErrorKind};
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListScenariosResponse> {
-    let scenarios =
-        app.gateway.list_scenarios().await?.into_iter().map(|(name, scenario)| (name, scenario.into())).collect();
+    let scenarios = app
+        .gateway
+        .scenarios()
+        .list_scenarios()
+        .await?
+        .into_iter()
+        .map(|(name, scenario)| (name, scenario.into()))
+        .collect();
     Ok(axum::Json(ListScenariosResponse { scenarios }))
 }
 
 pub(super) async fn get(State(app): State<HttpState>, name: PathSegment) -> JsonResult<Scenario> {
-    Ok(axum::Json(app.gateway.get_scenario(&decode_segment(name)?).await?.into()))
+    Ok(axum::Json(app.gateway.scenarios().get_scenario(&decode_segment(name)?).await?.into()))
 }
 
 pub(super) async fn set(
@@ -23,13 +30,14 @@ pub(super) async fn set(
     StrictJson(body): StrictJson<Scenario>,
 ) -> JsonResult<Scenario> {
     let name = decode_segment(name)?;
-    let mut scenarios = app.gateway.change_scenarios([(name.clone(), Some(body.into()))].into(), false).await?;
+    let mut scenarios =
+        app.gateway.scenarios().change_scenarios([(name.clone(), Some(body.into()))].into(), false).await?;
     let not_propagated =
         || Error::new(ErrorKind::Unavailable, "the scenario is set, but this node has not seen it yet");
     Ok(axum::Json(scenarios.remove(&name).ok_or_else(not_propagated)?.into()))
 }
 
 pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
-    app.gateway.change_scenarios([(decode_segment(name)?, None)].into(), false).await?;
+    app.gateway.scenarios().change_scenarios([(decode_segment(name)?, None)].into(), false).await?;
     Ok(axum::Json(Empty {}))
 }

@@ -2,12 +2,13 @@
 
 use super::body::StrictJson;
 use super::{HttpState, JsonResult};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::schema::{Schema, SchemaChange};
 use docent_types::schema::spec::SchemaSpec;
 
 pub(super) async fn get(State(app): State<HttpState>) -> JsonResult<Schema> {
-    Ok(axum::Json(SchemaSpec::from(&*app.gateway.get_schema().await?).into()))
+    Ok(axum::Json(SchemaSpec::from(&*app.gateway.schema().get_schema().await?).into()))
 }
 
 pub(super) async fn put(
@@ -15,5 +16,5 @@ pub(super) async fn put(
     StrictJson(body): StrictJson<Schema>,
 ) -> JsonResult<SchemaChange> {
     let is_dry_run = body.dry_run;
-    Ok(axum::Json(app.gateway.apply_schema(body.into(), is_dry_run).await?.into()))
+    Ok(axum::Json(app.gateway.schema().apply_schema(body.into(), is_dry_run).await?.into()))
 }

@@ -21,12 +21,12 @@ pub(super) fn run<T>(
     deadline_ms: u32,
     query: impl Future<Output = Result<T>>,
 ) -> impl Future<Output = Result<T, HttpError>> {
-    let clock = &app.gateway.inner.clock;
+    let clock = app.gateway.clock();
     let started_at = clock.monotonic();
     query.map_err(move |error| to_http_error(error, deadline_ms, clock.monotonic().saturating_sub(started_at)))
 }
 
-fn to_http_error(mut error: Error, deadline_ms: u32, elapsed: Duration) -> HttpError {
+pub fn to_http_error(mut error: Error, deadline_ms: u32, elapsed: Duration) -> HttpError {
     let is_short = (1..=MAX_SHORT_DEADLINE_MS).contains(&deadline_ms);
     // Each stage of a query gets a share of the remaining time, so it can time out well before the deadline.
     let has_waited = elapsed >= Duration::from_millis(deadline_ms.into()) / 4;
@@ -36,25 +36,4 @@ fn to_http_error(mut error: Error, deadline_ms: u32, elapsed: Duration) -> HttpE
     }
     error.message += &format!("; deadline_ms is only {deadline_ms}");
     HttpError::with_status(error, StatusCode::REQUEST_TIMEOUT)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use axum::response::IntoResponse;
-
-    #[test]
-    fn only_a_timeout_under_a_very_short_deadline_is_the_callers_fault() {
-        for (kind, deadline_ms, elapsed_ms, status) in [
-            (ErrorKind::Unavailable, 1, 1, 408),
-            (ErrorKind::DeadlineExceeded, 250, 100, 408),
-            (ErrorKind::Unavailable, 100, 1, 503),
-            (ErrorKind::DeadlineExceeded, 251, 251, 504),
-            (ErrorKind::DeadlineExceeded, 0, 2_000, 504),
-            (ErrorKind::Internal, 1, 1, 500),
-        ] {
-            let error = to_http_error(Error::new(kind, "failed"), deadline_ms, Duration::from_millis(elapsed_ms));
-            assert_eq!(error.into_response().status(), status, "{kind:?} after {elapsed_ms} of {deadline_ms} ms");
-        }
-    }
 }

@@ -2,6 +2,7 @@
 
 use super::body::{EmptyBody, StrictJson};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::Empty;
 use docent_api::studies::{ListStudiesResponse, StartStudyRequest, Study};
@@ -15,21 +16,21 @@ pub(super) async fn start(
 ) -> JsonResult<Study> {
     let study = study::Study {
         name: decode_segment(name)?,
-        settings: app.gateway.inner.algorithms.parse_settings(body.settings)?,
+        settings: app.gateway.algorithms().parse_settings(body.settings)?,
         space: body.space.into_iter().map(|(setting, space)| space.into_dimension(setting)).collect::<Result<_>>()?,
         trials: body.trials.unwrap_or(DEFAULT_TRIALS),
         metric: body.metric.unwrap_or_else(|| DEFAULT_METRIC.to_owned()),
     };
-    Ok(axum::Json(app.gateway.start_study(study).await?.into()))
+    Ok(axum::Json(app.gateway.training().start_study(study).await?.into()))
 }
 
 pub(super) async fn list(State(app): State<HttpState>) -> JsonResult<ListStudiesResponse> {
     Ok(axum::Json(ListStudiesResponse {
-        studies: app.gateway.list_studies().await?.into_iter().map(Into::into).collect(),
+        studies: app.gateway.training().list_studies().await?.into_iter().map(Into::into).collect(),
     }))
 }
 
 pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {
-    app.gateway.remove_study(decode_segment(name)?).await?;
+    app.gateway.training().remove_study(decode_segment(name)?).await?;
     Ok(axum::Json(Empty {}))
 }

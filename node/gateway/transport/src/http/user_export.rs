@@ -2,6 +2,7 @@
 
 use super::query::StrictQuery;
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
+use crate::groups::HandlerGroups;
 use axum::extract::State;
 use docent_api::user_export::UserExport;
 use docent_types::UserId;
@@ -19,6 +20,6 @@ pub(super) async fn get(
     path: PathSegment,
     StrictQuery(UserExportParams { cursor }): StrictQuery<UserExportParams>,
 ) -> JsonResult<UserExport> {
-    let page = app.gateway.export_user(UserId::new(decode_segment(path)?)?, cursor).await?;
+    let page = app.gateway.users().export_user(UserId::new(decode_segment(path)?)?, cursor).await?;
     Ok(axum::Json(UserExport::from_page(page, &app.gateway.current_schema().attributes.users)))
 }

@@ -5,9 +5,9 @@ use crate::fake_cluster::*;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::Request;
-use docent_gateway::ListenScope;
-use docent_gateway::principal::Principal;
+use docent_gateway::identity::principal::Principal;
 use docent_security::api_key::ApiKeySecret;
+use docent_transport::{HandlerGroups, ListenScope};
 use docent_types::api_key::{ApiKeySpec, Role, RoleSet};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::user::{Consent, User};
@@ -38,7 +38,7 @@ impl PortWithKey {
         let (metadata, receiver) = watch::channel(Arc::new(fake.state().metadata.clone()));
         let gateway = fake.gateway_watching(settings(), receiver);
         gateway.drain();
-        let router = docent_gateway::service(gateway, Arc::new(String::new), scope);
+        let router = docent_transport::service(gateway, Arc::new(String::new), scope);
         PortWithKey { router, authorization: format!("Bearer {}", secret.reveal()), metadata }
     }
 
@@ -100,7 +100,7 @@ async fn a_body_that_arrives_after_the_revocation_is_not_served() {
     let (sender, receiver) = futures::channel::oneshot::channel::<Bytes>();
     let mut call = Box::pin(port.status_with_key("POST /v1/recommend", Body::from_stream(stream::once(receiver))));
     assert_eq!((&mut call).now_or_never(), None);
-    port.revoke_key();
+    port.keys().revoke_key();
     sender.send(Bytes::from_static(br#"{"user_id":"ann"}"#)).unwrap();
     assert_eq!(call.await, 401);
 }
@@ -115,7 +115,7 @@ async fn an_idle_stream_ends_when_its_key_is_revoked() {
 
     let revoke_later = async {
         tokio::time::sleep(Duration::from_secs(2)).await; // on a paused clock
-        port.revoke_key();
+        port.keys().revoke_key();
     };
     let (result, ()) = tokio::join!(responses.message(), revoke_later);
     assert_eq!(result.unwrap_err().code(), tonic::Code::Unauthenticated);
@@ -155,7 +155,7 @@ async fn an_import_needs_the_role_for_personal_data_to_override_an_erasure() {
     };
     let newer_than_any_erasure = User { last_erased_ms: Some(i64::MAX), ..user.clone() };
     for (user, restore_deleted) in [(user, true), (newer_than_any_erasure, false)] {
-        let error = gateway.import_users(vec![user], restore_deleted).await.unwrap_err();
+        let error = gateway.imports().import_users(vec![user], restore_deleted).await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::PermissionDenied);
     }
 }

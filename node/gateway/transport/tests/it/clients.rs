@@ -4,6 +4,7 @@ use crate::fake_cluster::*;
 use docent_gateway::GatewaySettings;
 use docent_runtime::net::{NetworkProvider, Socket, TcpNetwork};
 use docent_runtime::{LimitedListener, Supervisor};
+use docent_transport::ConsoleFiles;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +15,14 @@ async fn serve(settings: GatewaySettings) -> (Supervisor, String) {
     let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
-    docent_gateway::serve(FakeCluster::new().gateway_with(settings), Arc::new(String::new), port, None, &supervisor);
+    docent_transport::serve(
+        FakeCluster::new().gateway_with(settings),
+        Arc::new(String::new),
+        &ConsoleFiles::new(),
+        port,
+        None,
+        &supervisor,
+    );
     (supervisor, addr)
 }
 

@@ -4,7 +4,8 @@ use crate::fake_cluster::*;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::{Request, Response};
-use docent_gateway::{ConsoleFiles, GatewaySettings, ListenScope};
+use docent_gateway::GatewaySettings;
+use docent_transport::{ConsoleFiles, ListenScope};
 use std::io::Read;
 use std::sync::Arc;
 use tower::ServiceExt;
@@ -15,8 +16,9 @@ const SCRIPT: &[u8] = b"console.log(1)";
 /// Returns a port that requires keys.
 fn port_with_console(settings: GatewaySettings) -> Router {
     let gateway = FakeCluster::new().gateway_with(settings);
-    gateway.set_console_files(ConsoleFiles::from([("index.html", PAGE), ("assets/index-1a2b.js", SCRIPT)]));
-    docent_gateway::service(gateway, Arc::new(String::new), ListenScope::Network)
+    let files = ConsoleFiles::from([("index.html", PAGE), ("assets/index-1a2b.js", SCRIPT)]);
+    let api = docent_transport::service(gateway.clone(), Arc::new(String::new), ListenScope::Network);
+    docent_transport::console::add_routes(api, &gateway, &files)
 }
 
 async fn get(port: &Router, path: &str, headers: &[(&str, &str)]) -> Response<Bytes> {

@@ -4,6 +4,7 @@ use crate::fake_cluster::*;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventInput, EventResult};
 use docent_proto::internal::shard::ShardRequest;
+use docent_transport::HandlerGroups;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::*;
 
@@ -17,7 +18,7 @@ fn event(user: &str, item: &str, id: &str) -> EventInput {
 }
 
 async fn ingest(gateway: &Gateway, events: Vec<EventInput>) -> Vec<EventResult> {
-    gateway.ingest_events(events, false).await.unwrap().results
+    gateway.events().ingest_events(events, false).await.unwrap().results
 }
 
 fn outcome_names(results: &[EventResult]) -> Vec<&'static str> {
@@ -83,7 +84,7 @@ async fn a_full_batch_takes_one_proposal_per_shard_and_known_items_get_no_second
 #[tokio::test]
 async fn a_batch_over_the_limit_is_rejected_entirely() {
     let fake = FakeCluster::new();
-    let error = fake.gateway().ingest_events(vec![event("u", "i", "e"); 10_001], false).await.unwrap_err();
+    let error = fake.gateway().events().ingest_events(vec![event("u", "i", "e"); 10_001], false).await.unwrap_err();
     assert_eq!((error.kind, error.field.as_deref()), (ErrorKind::Invalid, Some("events")));
     assert!(fake.state().request_log.is_empty());
 }
@@ -123,7 +124,7 @@ async fn a_failing_shard_does_not_affect_the_events_of_other_shards() {
 async fn an_append_to_a_hanging_shard_ends_as_unknown() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.ingest_events(vec![event("ann", "i1", "warm")], false).await.unwrap();
+    gateway.events().ingest_events(vec![event("ann", "i1", "warm")], false).await.unwrap();
     fake.state().hanging.extend((1..=5).map(NodeId));
     let results = ingest(&gateway, vec![event("ann", "i1", "a")]).await;
     assert_eq!(outcome_names(&results), ["unknown"]);
@@ -137,7 +138,7 @@ async fn the_request_fails_as_overloaded_if_every_event_does() {
         fake.state().metadata.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id).collect();
     fake.state().write_errors = shards.into_iter().map(|shard| (shard, Error::overloaded("full", 70))).collect();
     let batch = (0..20).map(|i| event(&format!("u{i}"), "i1", "e")).collect();
-    let error = fake.gateway().ingest_events(batch, false).await.unwrap_err();
+    let error = fake.gateway().events().ingest_events(batch, false).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(70)));
 }
 
@@ -152,7 +153,7 @@ async fn an_event_is_stored_even_if_its_stub_cannot_be_created() {
     assert_eq!(outcome_names(&results), ["accepted", "accepted"]);
     assert!(fake.state().items.contains_key(&item_id(&other)));
     fake.state().leaders = FakeCluster::new().state().leaders.clone();
-    gateway.ingest_events(vec![event("ann", "new item", "c")], false).await.unwrap();
+    gateway.events().ingest_events(vec![event("ann", "new item", "c")], false).await.unwrap();
     assert!(fake.state().items.contains_key(&item_id("new item")), "the next event should retry creating the stub");
 }
 
@@ -160,7 +161,7 @@ async fn an_event_is_stored_even_if_its_stub_cannot_be_created() {
 async fn an_event_that_is_not_stored_creates_no_stub() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.ingest_events(vec![event("ann", "i1", "a")], false).await.unwrap();
+    gateway.events().ingest_events(vec![event("ann", "i1", "a")], false).await.unwrap();
     let stubs_before = requested_stub_count(&fake);
     assert_eq!(outcome_names(&ingest(&gateway, vec![event("ann", "a duplicate's", "a")]).await), ["duplicate"]);
     fake.state().users.get_mut(&user_id("ann")).unwrap().consent.collect = false;
@@ -168,7 +169,7 @@ async fn an_event_that_is_not_stored_creates_no_stub() {
         outcome_names(&ingest(&gateway, vec![event("ann", "an opted-out user's", "a")]).await),
         ["not_collected"]
     );
-    gateway.delete_user(user_id("ann")).await.unwrap();
+    gateway.users().delete_user(user_id("ann")).await.unwrap();
     let old = EventInput { timestamp_ms: Some(1), ..event("ann", "an erased user's", "a") };
     assert_eq!(outcome_names(&ingest(&gateway, vec![old]).await), ["erased"]);
     assert_eq!(requested_stub_count(&fake), stubs_before);
@@ -180,7 +181,7 @@ async fn an_erased_user_does_not_come_back_with_old_events() {
     let gateway = fake.gateway();
     let old = EventInput { timestamp_ms: Some(1_600_000_000_000), ..event("ann", "i1", "a") };
     assert_eq!(outcome_names(&ingest(&gateway, vec![old.clone()]).await), ["accepted"]);
-    gateway.delete_user(user_id("ann")).await.unwrap();
+    gateway.users().delete_user(user_id("ann")).await.unwrap();
     assert_eq!(outcome_names(&ingest(&gateway, vec![old]).await), ["erased"]);
     assert!(fake.state().stored_events.is_empty());
 }

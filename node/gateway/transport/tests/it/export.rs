@@ -2,6 +2,7 @@
 
 use crate::fake_cluster::*;
 use docent_gateway::data::events::EventInput;
+use docent_transport::HandlerGroups;
 use docent_types::rules::BusinessRules;
 use docent_types::*;
 use futures::TryStreamExt;
@@ -13,9 +14,10 @@ fn five_items() -> BusinessRules {
 #[tokio::test]
 async fn every_item_and_vector_is_exported_once() {
     let gateway = FakeCluster::new().gateway();
-    let pages: Vec<_> = gateway.export_items().await.unwrap().try_collect().await.unwrap();
+    let pages: Vec<_> = gateway.exports().export_items().await.unwrap().try_collect().await.unwrap();
     assert_eq!((pages.len(), pages.iter().map(Vec::len).sum::<usize>()), (4, 60));
-    let pages: Vec<_> = gateway.export_vectors(Keyspace::Items, 0).await.unwrap().try_collect().await.unwrap();
+    let pages: Vec<_> =
+        gateway.exports().export_vectors(Keyspace::Items, 0).await.unwrap().try_collect().await.unwrap();
     assert!(pages.iter().all(|page| page.version == VERSION));
     assert_eq!(pages.iter().map(|page| page.vectors.len()).sum::<usize>(), 60);
 }
@@ -26,11 +28,18 @@ async fn exported_recommendations_equal_those_of_online_queries() {
     fake.state().users.extend((0..700).map(|i| user(&format!("u{i}"), Some(vec![1.0, i as f32]))));
     fake.state().users.extend([user("blank", None)]);
     let gateway = fake.gateway();
-    let pages: Vec<_> = gateway.export_recommendations(five_items(), None).await.unwrap().try_collect().await.unwrap();
+    let pages: Vec<_> = gateway
+        .recommendations()
+        .export_recommendations(five_items(), None)
+        .await
+        .unwrap()
+        .try_collect()
+        .await
+        .unwrap();
     let users: Vec<_> = pages.into_iter().flat_map(|page| page.users).collect();
     assert_eq!(users.len(), 701, "expected ann and 700 other users, without the one that the model does not know");
     for (user_id, ids) in users.iter().step_by(97) {
-        let response = gateway.recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
+        let response = gateway.recommendations().recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
         assert_eq!(*ids, response.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());
     }
 }
@@ -39,7 +48,14 @@ async fn exported_recommendations_equal_those_of_online_queries() {
 async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
     let fake = FakeCluster::new();
     fake.state().unavailable_shards.insert(shard_for_id(Keyspace::Items, "i0"));
-    let pages = fake.gateway().export_recommendations(five_items(), None).await.unwrap().try_collect::<Vec<_>>().await;
+    let pages = fake
+        .gateway()
+        .recommendations()
+        .export_recommendations(five_items(), None)
+        .await
+        .unwrap()
+        .try_collect::<Vec<_>>()
+        .await;
     assert_eq!(pages.unwrap_err().kind, ErrorKind::Unavailable);
 }
 
@@ -47,17 +63,17 @@ async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
 async fn without_a_live_model_there_are_no_recommendations_to_export() {
     let fake = FakeCluster::new();
     fake.state().metadata.collection.live = None;
-    let error = fake.gateway().export_recommendations(five_items(), None).await.err().unwrap();
+    let error = fake.gateway().recommendations().export_recommendations(five_items(), None).await.err().unwrap();
     assert_eq!(error.kind, ErrorKind::NotFound);
 }
 
 #[tokio::test]
 async fn exports_beyond_the_limit_are_rejected_until_one_ends() {
     let gateway = FakeCluster::new().gateway_with(docent_gateway::GatewaySettings { exports_max: 1, ..settings() });
-    let first = gateway.export_items().await.unwrap();
-    assert_eq!(gateway.export_items().await.err().unwrap().kind, ErrorKind::Overloaded);
+    let first = gateway.exports().export_items().await.unwrap();
+    assert_eq!(gateway.exports().export_items().await.err().unwrap().kind, ErrorKind::Overloaded);
     drop(first);
-    assert!(gateway.export_items().await.is_ok());
+    assert!(gateway.exports().export_items().await.is_ok());
 }
 
 #[tokio::test]
@@ -70,7 +86,7 @@ async fn events_of_an_export_bring_back_neither_a_deleted_item_nor_an_erased_use
         ..Default::default()
     };
     let events = vec![event("ann", "i1"), event("ann", "deleted"), event("erased", "i1")];
-    let results = fake.gateway().import_events(events).await.unwrap().results;
+    let results = fake.gateway().events().import_events(events).await.unwrap().results;
     let outcomes: Vec<&str> = results.iter().map(|result| result.outcome.name()).collect();
     assert_eq!(outcomes, ["accepted", "accepted", "not_collected"]);
     assert!(

@@ -1,15 +1,15 @@
 //! Tests the gRPC API through the query port's router.
 
 use crate::fake_cluster::*;
-use docent_gateway::ListenScope;
 use docent_proto::convert::error::{KIND_KEY, from_status};
 use docent_proto::v1;
 use docent_proto::v1::docent_client::DocentClient;
+use docent_transport::ListenScope;
 use docent_types::ErrorKind;
 use std::sync::Arc;
 
 fn client(fake: &FakeCluster) -> DocentClient {
-    DocentClient::new(docent_gateway::service(fake.gateway(), Arc::new(String::new), ListenScope::Loopback))
+    DocentClient::new(docent_transport::service(fake.gateway(), Arc::new(String::new), ListenScope::Loopback))
 }
 
 #[tokio::test]

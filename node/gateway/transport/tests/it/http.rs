@@ -3,8 +3,8 @@
 use crate::fake_cluster::*;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use docent_gateway::ListenScope;
 use docent_gateway::{Gateway, GatewaySettings};
+use docent_transport::ListenScope;
 use docent_types::*;
 use serde_json::Value;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tower::ServiceExt;
 /// Sends a request, and fails the test if the response does not match the OpenAPI document.
 pub(crate) async fn send(gateway: &Gateway, method: &str, path: &str, body: impl Into<Body>) -> (StatusCode, Value) {
     let router =
-        docent_gateway::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), ListenScope::Loopback);
+        docent_transport::service(gateway.clone(), Arc::new(|| "docent_up 1\n".to_owned()), ListenScope::Loopback);
     let request = Request::builder().method(method).uri(path).body(body.into()).unwrap();
     let response = router.oneshot(request).await.unwrap();
     let status = response.status();
@@ -168,7 +168,7 @@ async fn bad_input_gets_its_status_kind_and_field() {
 
 #[tokio::test]
 async fn an_object_and_its_actions_each_name_their_own_methods() {
-    let router = docent_gateway::service(FakeCluster::new().gateway(), Arc::new(String::new), ListenScope::Loopback);
+    let router = docent_transport::service(FakeCluster::new().gateway(), Arc::new(String::new), ListenScope::Loopback);
     for (path, expected) in [("/v1/jobs/7", "GET,HEAD"), ("/v1/jobs/7:cancel", "POST"), ("/v1/popular", "GET,HEAD")] {
         let request = Request::builder().method("PUT").uri(path).body(Body::empty()).unwrap();
         let response = router.clone().oneshot(request).await.unwrap();
@@ -178,7 +178,7 @@ async fn an_object_and_its_actions_each_name_their_own_methods() {
 
 #[tokio::test]
 async fn a_request_that_is_rejected_for_its_head_is_read_to_its_end() {
-    let router = docent_gateway::service(FakeCluster::new().gateway(), Arc::new(String::new), ListenScope::Loopback);
+    let router = docent_transport::service(FakeCluster::new().gateway(), Arc::new(String::new), ListenScope::Loopback);
     for path in ["/v1/items/i1", "/v1/items", "/v1/items?dry_run=true", "/v1/items/i1:restore", "/v1/popular"] {
         let is_read = Arc::new(AtomicBool::new(false));
         let is_read_by_router = is_read.clone();

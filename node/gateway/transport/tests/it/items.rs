@@ -3,6 +3,7 @@
 use crate::fake_cluster::*;
 use docent_gateway::data::events::EventInput;
 use docent_proto::internal::shard::ShardRequest;
+use docent_transport::HandlerGroups;
 use docent_types::query::RecommendRequest;
 use docent_types::*;
 use std::collections::BTreeSet;
@@ -16,10 +17,10 @@ fn polled_nodes(fake: &FakeCluster) -> Vec<NodeId> {
 async fn a_take_down_asks_every_replica_whether_it_has_applied_it() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.set_taken_down(item_id("i1"), true).await.unwrap();
+    gateway.items().set_taken_down(item_id("i1"), true).await.unwrap();
     let shard = shard_for_id(Keyspace::Items, "i1");
     assert_eq!(BTreeSet::from_iter(polled_nodes(&fake)), BTreeSet::from_iter(fake.replica_nodes(shard)));
-    assert!(gateway.get_item(item_id("i1")).await.unwrap().is_taken_down);
+    assert!(gateway.items().get_item(item_id("i1")).await.unwrap().is_taken_down);
 }
 
 #[tokio::test]
@@ -29,7 +30,7 @@ async fn a_take_down_waits_for_a_reachable_lagging_replica_beyond_the_staleness_
     fake.state().lagging.insert(lagging);
     let slow = docent_gateway::GatewaySettings { staleness_ms_max: 1, write_deadline_ms: 60_000, ..settings() };
     let gateway = fake.gateway_with(slow);
-    let take_down = gateway.set_taken_down(item_id("i1"), true);
+    let take_down = gateway.items().set_taken_down(item_id("i1"), true);
     tokio::pin!(take_down);
     while polled_nodes(&fake).len() < 6 {
         let waited = tokio::time::timeout(std::time::Duration::from_millis(5), &mut take_down).await;
@@ -44,7 +45,7 @@ async fn a_take_down_is_not_acknowledged_while_a_replica_may_show_the_item() {
     let fake = FakeCluster::new();
     let lagging = fake.replica_nodes(shard_for_id(Keyspace::Items, "i1"))[1];
     fake.state().lagging.insert(lagging);
-    let error = fake.gateway().set_taken_down(item_id("i1"), true).await.unwrap_err();
+    let error = fake.gateway().items().set_taken_down(item_id("i1"), true).await.unwrap_err();
     assert_eq!(
         error.kind,
         ErrorKind::Unknown,
@@ -58,7 +59,7 @@ async fn a_take_down_stops_waiting_for_a_replica_that_is_down_or_not_serving() {
     let replicas = fake.state().metadata.collection.shards[&shard_for_id(Keyspace::Items, "i1")].replicas.clone();
     fake.state().down.insert(replicas[1].node);
     fake.state().not_serving.insert(replicas[2].node);
-    fake.gateway().set_taken_down(item_id("i1"), true).await.unwrap();
+    fake.gateway().items().set_taken_down(item_id("i1"), true).await.unwrap();
 }
 
 #[tokio::test]
@@ -70,8 +71,8 @@ async fn an_imported_take_down_is_not_acknowledged_while_a_replica_may_show_the_
         events: 9,
         ..item::ItemState::new(item::Item::stub(item_id("i1")), is_taken_down)
     };
-    fake.gateway().import_items(vec![state(false)], false).await.unwrap();
-    let error = fake.gateway().import_items(vec![state(true)], false).await.unwrap_err();
+    fake.gateway().imports().import_items(vec![state(false)], false).await.unwrap();
+    let error = fake.gateway().imports().import_items(vec![state(true)], false).await.unwrap_err();
     assert_eq!(
         error.kind,
         ErrorKind::Unknown,
@@ -89,7 +90,7 @@ async fn a_batch_too_large_for_one_proposal_is_split() {
     };
     let is_in_shard = |item: &item::Item| shard_for_id(Keyspace::Items, item.item_id.as_str()) == shard;
     let items: Vec<item::Item> = (0..).map(large).filter(is_in_shard).take(200).collect();
-    fake.gateway().put_items(items.clone()).await.unwrap();
+    fake.gateway().items().put_items(items.clone()).await.unwrap();
     let put = |request: &ShardRequest| match request {
         ShardRequest::WriteItems { command: command::ItemCommand::Idempotent { command, .. }, .. } => {
             assert!(codec::encode(request).len() <= MAX_PROPOSAL_BYTES);
@@ -106,10 +107,10 @@ async fn a_batch_too_large_for_one_proposal_is_split() {
 #[tokio::test]
 async fn taking_down_or_deleting_an_unknown_item_is_not_found() {
     let gateway = FakeCluster::new().gateway();
-    assert_eq!(gateway.set_taken_down(item_id("nothing"), true).await.unwrap_err().kind, ErrorKind::NotFound);
-    assert_eq!(gateway.delete_item(item_id("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
-    gateway.delete_item(item_id("i1")).await.unwrap();
-    assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(gateway.items().set_taken_down(item_id("nothing"), true).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(gateway.items().delete_item(item_id("nothing")).await.unwrap_err().kind, ErrorKind::NotFound);
+    gateway.items().delete_item(item_id("i1")).await.unwrap();
+    assert_eq!(gateway.items().get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
 
 #[tokio::test]
@@ -118,10 +119,10 @@ async fn a_late_event_does_not_bring_a_deleted_item_back() {
     // The gateway that receives the event has not seen the deletion.
     let gateway = fake.gateway();
     let other = fake.gateway();
-    gateway.delete_item(item_id("i6")).await.unwrap();
+    gateway.items().delete_item(item_id("i6")).await.unwrap();
     let event = EventInput { user_id: "ann".to_owned(), item_id: "i6".to_owned(), ..EventInput::default() };
-    assert_eq!(other.ingest_events(vec![event], false).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(other.get_item(item_id("i6")).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(other.events().ingest_events(vec![event], false).await.unwrap().results[0].outcome.name(), "accepted");
+    assert_eq!(other.items().get_item(item_id("i6")).await.unwrap_err().kind, ErrorKind::NotFound);
 }
 
 #[tokio::test]
@@ -130,11 +131,15 @@ async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_
     let gateway = fake.gateway();
     // In the fake cluster, i1 and i2 appear as reasons, and i6 is a popular item.
     for id in ["i1", "i6"] {
-        gateway.delete_item(item_id(id)).await.unwrap();
+        gateway.items().delete_item(item_id(id)).await.unwrap();
     }
     fake.state().is_scan_behind = true;
-    let response = gateway.recommend(RecommendRequest { explain: true, ..request_for_user("ann", 50) }).await.unwrap();
-    let popular = gateway.recommend(most_popular(50)).await.unwrap();
+    let response = gateway
+        .recommendations()
+        .recommend(RecommendRequest { explain: true, ..request_for_user("ann", 50) })
+        .await
+        .unwrap();
+    let popular = gateway.recommendations().recommend(most_popular(50)).await.unwrap();
     let shown: BTreeSet<&str> = response.items.iter().chain(&popular.items).map(|item| item.item_id.as_str()).collect();
     assert!(shown.len() > 50 && !shown.contains("i1") && !shown.contains("i6"), "{shown:?}");
     let reasons: BTreeSet<&str> =
@@ -146,13 +151,13 @@ async fn a_deleted_item_is_neither_shown_nor_named_as_a_reason_though_the_model_
 async fn an_import_leaves_deleted_items_out_and_names_them() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.delete_item(item_id("i1")).await.unwrap();
+    gateway.items().delete_item(item_id("i1")).await.unwrap();
     let state = |id| item::ItemState::new(item::Item::stub(item_id(id)), false);
     let items = || ["i1", "i2", "i3"].map(state).to_vec();
-    assert_eq!(gateway.import_items(items(), false).await.unwrap(), [item_id("i1")]);
-    assert_eq!(gateway.get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
-    assert_eq!(gateway.import_items(items(), true).await.unwrap(), []);
-    gateway.get_item(item_id("i1")).await.unwrap();
+    assert_eq!(gateway.imports().import_items(items(), false).await.unwrap(), [item_id("i1")]);
+    assert_eq!(gateway.items().get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(gateway.imports().import_items(items(), true).await.unwrap(), []);
+    gateway.items().get_item(item_id("i1")).await.unwrap();
 }
 
 #[tokio::test]
@@ -164,7 +169,10 @@ async fn an_imported_item_with_events_but_no_record_stays_deleted() {
         item_id: "deleted at the source".to_owned(),
         ..EventInput::default()
     };
-    assert_eq!(gateway.import_events(vec![event()]).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(fake.gateway().ingest_events(vec![event()], false).await.unwrap().results[0].outcome.name(), "accepted");
-    assert_eq!(gateway.get_item(item_id("deleted at the source")).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(gateway.events().import_events(vec![event()]).await.unwrap().results[0].outcome.name(), "accepted");
+    assert_eq!(
+        fake.gateway().events().ingest_events(vec![event()], false).await.unwrap().results[0].outcome.name(),
+        "accepted"
+    );
+    assert_eq!(gateway.items().get_item(item_id("deleted at the source")).await.unwrap_err().kind, ErrorKind::NotFound);
 }

@@ -1,6 +1,7 @@
 //! Tests that blocks still apply while the user's shard has no leader.
 
 use crate::fake_cluster::*;
+use docent_transport::HandlerGroups;
 use docent_types::query::{
     BasketEvent, Degradation, ExplainVerdict, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest,
 };
@@ -40,12 +41,12 @@ async fn a_block_applies_to_every_kind_of_query_although_one_follower_lacks_it()
         candidates: Some(vec![item_id(BLOCKED), item_id("i2")]),
         ..request_for_user("ann", 5)
     });
-    for response in gateway.recommend_batch(queries.into_iter().map(Ok).collect()).await.unwrap() {
+    for response in gateway.recommendations().recommend_batch(queries.into_iter().map(Ok).collect()).await.unwrap() {
         let response = response.unwrap();
         assert!(!response.items.is_empty() && !shows_blocked_item(&response), "{response:?}");
     }
     assert_eq!(
-        gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap().verdict,
+        gateway.recommendations().explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap().verdict,
         ExplainVerdict::Blocked
     );
 }
@@ -68,7 +69,7 @@ async fn a_row_that_needs_the_history_fails_alone_and_the_other_rows_obey_blocks
         session: None,
         deadline_ms: 4_000,
     };
-    let results = fake.gateway().recommend_rows(page).await.unwrap();
+    let results = fake.gateway().recommendations().recommend_rows(page).await.unwrap();
     assert_eq!(results[0].as_ref().unwrap_err().kind, ErrorKind::Unavailable);
 
     let mut shown_ids = std::collections::BTreeSet::new();
@@ -86,7 +87,7 @@ async fn the_blocks_of_an_account_hold_for_its_visitor() {
     let (visitor, mut state) = user("visitor", None);
     state.merged_into = Some(user_id("ann"));
     fake.state().users.insert(visitor, state);
-    let response = fake.gateway().recommend(request_for_user("visitor", 5)).await.unwrap();
+    let response = fake.gateway().recommendations().recommend(request_for_user("visitor", 5)).await.unwrap();
     assert!(response.items.len() == 5 && !shows_blocked_item(&response), "{response:?}");
 }
 
@@ -95,7 +96,7 @@ async fn without_a_leader_a_filter_on_the_users_attributes_fails_rather_than_sho
     let (fake, _) = leaderless_cluster();
     let mut request = request_for_user("ann", 5);
     request.rules.filter = Some("channel not in user.muted".into());
-    let error = fake.gateway().recommend(request).await.unwrap_err();
+    let error = fake.gateway().recommendations().recommend(request).await.unwrap_err();
     assert!(error.kind == ErrorKind::Unavailable && error.message.contains("user's attributes"), "{error}");
 }
 
@@ -105,11 +106,11 @@ async fn with_only_one_of_three_replicas_the_list_is_empty_and_says_why() {
     fake.state().down.extend([nodes[0], nodes[2]]);
     fake.state().lagging.insert(nodes[1]);
     let gateway = fake.gateway();
-    let response = gateway.recommend(request_for_user("ann", 5)).await.unwrap();
+    let response = gateway.recommendations().recommend(request_for_user("ann", 5)).await.unwrap();
     assert!(response.items.is_empty() && response.warnings[0].contains("blocks could not be read"), "{response:?}");
     assert_eq!(response.coverage.degraded, [Degradation::UserState { shard: shard_for_id(Keyspace::Users, "ann") }]);
     assert_eq!(
-        gateway.explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap_err().kind,
+        gateway.recommendations().explain(request_for_user("ann", 5), item_id(BLOCKED)).await.unwrap_err().kind,
         ErrorKind::Unavailable
     );
 }

@@ -3,8 +3,10 @@
 use crate::fake_cluster::*;
 use crate::http::send;
 use docent_gateway::Gateway;
-use docent_gateway::principal::{Principal, Role, RoleSet};
+use docent_gateway::identity::principal::Principal;
 use docent_proto::internal::shard::ShardRequest;
+use docent_transport::HandlerGroups;
+use docent_types::api_key::{Role, RoleSet};
 use docent_types::listing::PageRequest;
 use docent_types::metadata::TrainingJob;
 use docent_types::schema::spec::SchemaSpec;
@@ -63,8 +65,8 @@ async fn a_page_asks_only_the_shards_that_it_needs() {
 #[tokio::test]
 async fn a_cursor_survives_new_leaders_and_the_deletion_of_the_items_around_it() {
     let fake = FakeCluster::new();
-    let items = fake.gateway().list_items(PageRequest::default()).await.unwrap().entries;
-    let first_page = fake.gateway().list_items(PageRequest { limit: Some(10), cursor: None }).await.unwrap();
+    let items = fake.gateway().items().list_items(PageRequest::default()).await.unwrap().entries;
+    let first_page = fake.gateway().items().list_items(PageRequest { limit: Some(10), cursor: None }).await.unwrap();
     {
         let mut state = fake.state();
         state.leaders =
@@ -73,7 +75,8 @@ async fn a_cursor_survives_new_leaders_and_the_deletion_of_the_items_around_it()
             state.items.remove(&deleted.item.item_id);
         }
     }
-    let rest = fake.gateway().list_items(PageRequest { limit: None, cursor: first_page.next_cursor }).await.unwrap();
+    let rest =
+        fake.gateway().items().list_items(PageRequest { limit: None, cursor: first_page.next_cursor }).await.unwrap();
     assert_eq!(rest.entries, items[11..]);
 }
 
@@ -81,7 +84,7 @@ async fn a_cursor_survives_new_leaders_and_the_deletion_of_the_items_around_it()
 async fn an_unreachable_shard_fails_the_page() {
     let fake = FakeCluster::new();
     fake.state().leaders.remove(&ShardId { keyspace: Keyspace::Items, index: 2 });
-    let error = fake.gateway().list_items(PageRequest::default()).await.unwrap_err();
+    let error = fake.gateway().items().list_items(PageRequest::default()).await.unwrap_err();
     assert!(error.message.contains("items/2"), "{error}");
 }
 
@@ -113,7 +116,7 @@ async fn bad_limits_and_damaged_or_foreign_cursors_are_rejected() {
     fake.state().metadata.cluster.as_mut().unwrap().placement_key = [8; 16];
     let other_cluster = fake.gateway();
     for foreign in [gateway.with_principal(other_tenant), other_cluster] {
-        assert_eq!(foreign.list_items(request.clone()).await.unwrap_err().kind, ErrorKind::Invalid);
+        assert_eq!(foreign.items().list_items(request.clone()).await.unwrap_err().kind, ErrorKind::Invalid);
     }
 }
 
@@ -124,7 +127,7 @@ async fn reading_whole_shards_needs_another_role_than_serving_a_shop() {
     for path in ["/v1/users", "/v1/items"] {
         assert_eq!(send(&gateway, "GET", path, "").await.0, 403, "{path}");
     }
-    let dry_run = gateway.apply_schema(SchemaSpec::default(), true).await;
+    let dry_run = gateway.schema().apply_schema(SchemaSpec::default(), true).await;
     assert_eq!(dry_run.unwrap_err().kind, ErrorKind::PermissionDenied);
 }
 

@@ -20,5 +20,6 @@ mod pseudonyms;
 mod queries;
 mod routing;
 mod standard_clients;
+mod units;
 mod values;
 mod verify;

@@ -4,7 +4,7 @@ use crate::fake_cluster::*;
 use crate::http::send;
 use bytes::Bytes;
 use docent_api::operations::{AccessKind, Operation, Route};
-use docent_gateway::principal::Principal;
+use docent_gateway::identity::principal::Principal;
 use prost_types::FileDescriptorSet;
 
 #[test]

@@ -4,8 +4,10 @@ use crate::fake_cluster::*;
 use crate::http::send;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::EventInput;
-use docent_gateway::principal::{Principal, Role};
+use docent_gateway::identity::principal::Principal;
 use docent_proto::internal::shard::ShardRequest;
+use docent_transport::HandlerGroups;
+use docent_types::api_key::Role;
 use docent_types::import::{ItemUpdate, UpdateOptions, UserUpdate};
 use docent_types::item::{ItemChange, ItemState};
 use docent_types::listing::PageRequest;
@@ -61,7 +63,7 @@ fn assert_sent_without_plain_id(fake: &FakeCluster, operation: &str) {
 }
 
 async fn pseudonym_of_ann(gateway: &Gateway) -> UserId {
-    gateway.with_pseudonyms(true).list_users(PageRequest::default()).await.unwrap().entries.remove(0).user_id
+    gateway.with_pseudonyms(true).users().list_users(PageRequest::default()).await.unwrap().entries.remove(0).user_id
 }
 
 #[tokio::test]
@@ -83,30 +85,30 @@ async fn no_import_or_conditional_write_sends_a_plain_id() {
         user_id: user_id("planted"),
         merged_into: Some(user_id("planted-account")),
         merged: vec![user_id("planted-visitor")],
-        ..gateway.get_user(user_id("ann")).await.unwrap()
+        ..gateway.users().get_user(user_id("ann")).await.unwrap()
     };
-    let mut item: ItemState = gateway.get_item(item_id("i1")).await.unwrap();
+    let mut item: ItemState = gateway.items().get_item(item_id("i1")).await.unwrap();
     item.item.attributes.insert("seller".into(), "planted".into());
     let change = ItemChange { attributes: [("seller".into(), Some("planted".into()))].into(), ..Default::default() };
     fake.state().request_log.clear();
 
     // The fake cluster cannot carry out all of these, so their results are ignored.
-    let _ = gateway.import_users(vec![user.clone()], false).await;
+    let _ = gateway.imports().import_users(vec![user.clone()], false).await;
     assert_sent_without_plain_id(&fake, "import_users");
     let update = UserUpdate { user, removed_attributes: Vec::new() };
-    let _ = gateway.import_user_updates(vec![update], UpdateOptions::default()).await;
+    let _ = gateway.imports().import_user_updates(vec![update], UpdateOptions::default()).await;
     assert_sent_without_plain_id(&fake, "import_user_updates");
-    let _ = gateway.import_items(vec![item], false).await;
+    let _ = gateway.imports().import_items(vec![item], false).await;
     assert_sent_without_plain_id(&fake, "import_items");
     let update = ItemUpdate { item_id: item_id("i1"), change, take_down: false };
-    let _ = gateway.import_item_updates(vec![update], UpdateOptions::default(), None).await;
+    let _ = gateway.imports().import_item_updates(vec![update], UpdateOptions::default(), None).await;
     assert_sent_without_plain_id(&fake, "import_item_updates");
     let event = EventInput { user_id: "planted".into(), item_id: "i1".into(), ..EventInput::default() };
-    let _ = gateway.import_events(vec![event]).await;
+    let _ = gateway.events().import_events(vec![event]).await;
     assert_sent_without_plain_id(&fake, "import_events");
-    let _ = gateway.change_user_if_revision(user_id("planted"), Default::default(), 1).await;
+    let _ = gateway.users().change_user_if_revision(user_id("planted"), Default::default(), 1).await;
     assert_sent_without_plain_id(&fake, "change_user_if_revision");
-    let _ = gateway.delete_user_if_revision(user_id("planted"), 1).await;
+    let _ = gateway.users().delete_user_if_revision(user_id("planted"), 1).await;
     assert_sent_without_plain_id(&fake, "delete_user_if_revision");
 }
 
@@ -121,14 +123,14 @@ async fn a_pseudonym_names_its_user_but_no_echo_reveals_the_plain_id() {
     fake.state().users.insert(alias, state);
 
     let pseudonymous = personal.with_principal(Principal::with_roles(&[Role::Operate, Role::Catalog]));
-    assert_eq!(personal.get_user(pseudonym.clone()).await.unwrap().user_id, pseudonym);
+    assert_eq!(personal.users().get_user(pseudonym.clone()).await.unwrap().user_id, pseudonym);
     let body = format!(r#"{{"attributes":{{"seller":"{pseudonym}"}}}}"#);
     assert_eq!(send(&personal, "PUT", "/v1/items/i1", body).await.0, 200);
-    let item = pseudonymous.get_item(item_id("i1")).await.unwrap().item;
+    let item = pseudonymous.items().get_item(item_id("i1")).await.unwrap().item;
     assert_eq!(item.attributes["seller"], pseudonym.as_str());
-    assert_eq!(personal.get_item(item_id("i1")).await.unwrap().item.attributes["seller"], "ann");
+    assert_eq!(personal.items().get_item(item_id("i1")).await.unwrap().item.attributes["seller"], "ann");
 
-    let users = pseudonymous.list_users(PageRequest::default()).await.unwrap().entries;
+    let users = pseudonymous.users().list_users(PageRequest::default()).await.unwrap().entries;
     assert!(users.iter().any(|user| user.merged_into.as_ref() == Some(&pseudonym)), "{users:?}");
 }
 

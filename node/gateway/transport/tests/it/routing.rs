@@ -1,8 +1,10 @@
 //! Tests how the gateway finds leaders and replicas, retries requests and passes on back pressure.
 
 use crate::fake_cluster::*;
-use docent_gateway::principal::{Principal, Role, RoleSet};
+use docent_gateway::identity::principal::Principal;
 use docent_proto::internal::shard::ShardRequest;
+use docent_transport::HandlerGroups;
+use docent_types::api_key::{Role, RoleSet};
 use docent_types::item::Item;
 use docent_types::query::Degradation;
 use docent_types::user::Consent;
@@ -24,11 +26,11 @@ fn user_write_count(fake: &FakeCluster) -> usize {
 async fn a_new_leader_is_found_by_the_old_ones_hint_and_remembered() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.get_user(user_id("ann")).await.unwrap();
+    gateway.users().get_user(user_id("ann")).await.unwrap();
     let replicas = fake.replica_nodes(anns_shard());
     fake.state().leaders.insert(anns_shard(), replicas[2]);
-    gateway.get_user(user_id("ann")).await.unwrap();
-    gateway.get_user(user_id("ann")).await.unwrap();
+    gateway.users().get_user(user_id("ann")).await.unwrap();
+    gateway.users().get_user(user_id("ann")).await.unwrap();
     assert_eq!(user_read_recipients(&fake), [replicas[0], replicas[0], replicas[2], replicas[2]]);
 }
 
@@ -36,13 +38,13 @@ async fn a_new_leader_is_found_by_the_old_ones_hint_and_remembered() {
 async fn a_dead_leader_does_not_stop_reads_once_another_leads() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
-    gateway.get_user(user_id("ann")).await.unwrap();
+    gateway.users().get_user(user_id("ann")).await.unwrap();
     let replicas = fake.replica_nodes(anns_shard());
     fake.state().down.insert(replicas[0]);
     fake.state().leaders.insert(anns_shard(), replicas[1]);
     // The third replica still names the dead one as the leader.
     fake.state().false_hints.insert((anns_shard(), replicas[2]), replicas[0]);
-    gateway.get_user(user_id("ann")).await.unwrap();
+    gateway.users().get_user(user_id("ann")).await.unwrap();
 }
 
 #[tokio::test]
@@ -53,7 +55,7 @@ async fn a_cycle_of_leader_hints_fails_as_unavailable_within_the_deadline() {
     fake.state().false_hints.insert((anns_shard(), replicas[0]), replicas[1]);
     fake.state().false_hints.insert((anns_shard(), replicas[1]), replicas[0]);
     let gateway = fake.gateway();
-    let error = gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
+    let error = gateway.users().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!(
         error.kind,
         ErrorKind::Unavailable,
@@ -68,9 +70,9 @@ async fn a_user_write_whose_response_is_lost_is_retried_and_applied_once() {
     let fake = FakeCluster::new();
     let gateway = fake.gateway();
     fake.state().lose_next_response.insert(anns_shard());
-    gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap();
+    gateway.users().set_consent(user_id("ann"), Consent::default()).await.unwrap();
     fake.state().lose_next_response.insert(anns_shard());
-    let erasure = gateway.delete_user(user_id("ann")).await.unwrap();
+    let erasure = gateway.users().delete_user(user_id("ann")).await.unwrap();
     assert!(erasure.was_stored, "the retry should report that the first attempt found the user");
     assert_eq!(fake.state().user_write_outcomes.len(), 2, "a retry should reuse the idempotency key");
 }
@@ -83,11 +85,11 @@ async fn an_item_write_whose_response_is_lost_is_retried_and_applied_once() {
     let shard = shard_for_id(Keyspace::Items, "i1");
     let lose_next_response = || fake.state().lose_next_response.insert(shard);
     lose_next_response();
-    gateway.put_items(vec![Item::stub(id.clone())]).await.unwrap();
+    gateway.items().put_items(vec![Item::stub(id.clone())]).await.unwrap();
     lose_next_response();
-    gateway.set_taken_down(id.clone(), true).await.unwrap();
+    gateway.items().set_taken_down(id.clone(), true).await.unwrap();
     lose_next_response();
-    gateway.delete_item(id).await.expect("the retry should report that the first attempt found the item");
+    gateway.items().delete_item(id).await.expect("the retry should report that the first attempt found the item");
     assert_eq!(fake.state().item_write_outcomes.len(), 3, "a retry should reuse the idempotency key");
 }
 
@@ -96,7 +98,7 @@ async fn a_write_to_a_hanging_leader_has_an_unknown_outcome() {
     let fake = FakeCluster::new();
     let leader = fake.state().leaders[&anns_shard()];
     fake.state().hanging.insert(leader);
-    let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
+    let error = fake.gateway().users().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unknown);
 }
 
@@ -104,7 +106,7 @@ async fn a_write_to_a_hanging_leader_has_an_unknown_outcome() {
 async fn back_pressure_reaches_the_client_with_a_hint() {
     let fake = FakeCluster::new();
     fake.state().write_errors.insert(anns_shard(), Error::overloaded("the queue is full", 150));
-    let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
+    let error = fake.gateway().users().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(150)));
 }
 
@@ -112,7 +114,7 @@ async fn back_pressure_reaches_the_client_with_a_hint() {
 async fn an_error_with_a_retry_hint_from_the_leader_ends_the_search() {
     let fake = FakeCluster::new();
     fake.state().write_errors.insert(anns_shard(), Error::unavailable_for("the shard is being restored", 700));
-    let error = fake.gateway().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
+    let error = fake.gateway().users().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Unavailable, Some(700)));
     assert_eq!(user_write_count(&fake), 1);
 }
@@ -125,7 +127,7 @@ async fn the_error_for_an_unreachable_shard_lists_each_replicas_error() {
     fake.state().down.insert(replicas[0]);
     fake.state().unavailable_shards.insert(shard);
     let similar = similar_to("i1", 3);
-    let error = fake.gateway().recommend(similar).await.unwrap_err();
+    let error = fake.gateway().recommendations().recommend(similar).await.unwrap_err();
     for node in replicas {
         assert!(error.message.contains(&format!("node {node}: ")), "{error}");
     }
@@ -143,7 +145,7 @@ async fn with_one_node_down_every_query_has_full_coverage() {
     }
     let gateway = fake.gateway();
     for _ in 0..20 {
-        let response = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
+        let response = gateway.recommendations().recommend(request_for_user("ann", 10)).await.unwrap();
         assert_eq!((response.items.len(), response.coverage.answered), (10, 4));
         assert!(response.coverage.degraded.is_empty(), "{:?}", response.coverage);
     }
@@ -157,7 +159,7 @@ async fn a_query_bypasses_a_hanging_node_within_its_deadline() {
     fake.state().hanging.insert(hanging);
     let gateway = fake.gateway();
     for _ in 0..10 {
-        let response = gateway.recommend(request_for_user("ann", 10)).await.unwrap();
+        let response = gateway.recommendations().recommend(request_for_user("ann", 10)).await.unwrap();
         assert_eq!(response.coverage.answered, 4);
         assert!(response.coverage.degraded.is_empty(), "{:?}", response.coverage);
     }
@@ -171,10 +173,12 @@ async fn a_query_tries_other_replicas_if_one_lacks_the_version() {
     fake.state().without_version.extend(replicas[..2].iter().map(|node| (shard, *node)));
     let gateway = fake.gateway();
     for _ in 0..5 {
-        assert!(gateway.recommend(request_for_user("ann", 5)).await.unwrap().coverage.degraded.is_empty());
+        assert!(
+            gateway.recommendations().recommend(request_for_user("ann", 5)).await.unwrap().coverage.degraded.is_empty()
+        );
     }
     fake.state().without_version.insert((shard, replicas[2]));
-    let coverage = gateway.recommend(request_for_user("ann", 5)).await.unwrap().coverage;
+    let coverage = gateway.recommendations().recommend(request_for_user("ann", 5)).await.unwrap().coverage;
     assert_eq!(coverage.degraded, [Degradation::MissingShard { shard }]);
     assert_eq!((coverage.asked, coverage.answered), (4, 3));
 }
@@ -187,12 +191,12 @@ async fn stuck_writes_overload_other_writes_but_not_queries() {
     let gateway = fake.gateway_with(one_request_at_a_time);
     let leader = fake.state().leaders[&anns_shard()];
     fake.state().hanging.insert(leader);
-    let stuck = gateway.set_consent(user_id("ann"), Consent::default());
+    let stuck = gateway.users().set_consent(user_id("ann"), Consent::default());
     tokio::pin!(stuck);
     assert!(futures::poll!(&mut stuck).is_pending());
-    let error = gateway.set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
+    let error = gateway.users().set_consent(user_id("ann"), Consent::default()).await.unwrap_err();
     assert_eq!((error.kind, error.retry_after_ms), (ErrorKind::Overloaded, Some(100)));
-    let response = gateway.recommend(request_for_user("ann", 3)).await.unwrap();
+    let response = gateway.recommendations().recommend(request_for_user("ann", 3)).await.unwrap();
     assert_eq!(response.items.len(), 3);
     assert_eq!(stuck.await.unwrap_err().kind, ErrorKind::Unknown);
 }
@@ -203,9 +207,10 @@ async fn a_request_uses_its_callers_tenant_and_permissions() {
     let tenant = TenantId::new("shop").unwrap();
     let reader = Principal::new(tenant.clone(), RoleSet::of(&[Role::PersonalData]));
     let gateway = fake.gateway().with_principal(reader);
-    let errors = [gateway.put_items(Vec::new()).await.err(), gateway.verify_shards(Vec::new(), 0).await.err()];
+    let errors =
+        [gateway.items().put_items(Vec::new()).await.err(), gateway.cluster().verify_shards(Vec::new(), 0).await.err()];
     assert_eq!(errors.map(|error| error.map(|error| error.kind)), [Some(ErrorKind::PermissionDenied); 2]);
-    gateway.get_user(user_id("ann")).await.unwrap();
+    gateway.users().get_user(user_id("ann")).await.unwrap();
     let is_read =
         |request: &ShardRequest| matches!(request, ShardRequest::GetUser { tenant: used, .. } if *used == tenant);
     assert!(fake.requests(|request| Some(is_read(request))).iter().all(|(_, is_read)| *is_read));
@@ -220,6 +225,6 @@ async fn similar_waits_for_a_replica_that_is_coming_back() {
         fake.state().unavailable_shards.clear();
     };
     let gateway = fake.gateway();
-    let (response, ()) = tokio::join!(gateway.recommend(similar_to("i1", 3)), comes_back);
+    let (response, ()) = tokio::join!(gateway.recommendations().recommend(similar_to("i1", 3)), comes_back);
     assert_eq!(response.unwrap().items.len(), 3);
 }

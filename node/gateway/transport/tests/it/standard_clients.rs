@@ -8,6 +8,7 @@ use docent_gateway::{Gateway, GatewaySettings};
 use docent_proto::v1;
 use docent_runtime::net::{NetworkProvider, TcpNetwork};
 use docent_runtime::{LimitedListener, Supervisor};
+use docent_transport::ConsoleFiles;
 use docent_types::NodeId;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use docent_types::placement::NodeState;
@@ -48,7 +49,7 @@ impl GatewayFixture {
         let port = LimitedListener::new("query", listener, docent_gateway::connection_limits(&settings, usize::MAX));
         let gateway = fake.gateway_with(settings);
         let supervisor = Supervisor::new();
-        docent_gateway::serve(gateway.clone(), Arc::new(String::new), port, None, &supervisor);
+        docent_transport::serve(gateway.clone(), Arc::new(String::new), &ConsoleFiles::new(), port, None, &supervisor);
         let channel = Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
         GatewayFixture { gateway, supervisor, addr, channel }
     }
@@ -431,7 +432,7 @@ async fn a_request_may_decode_to_more_than_the_memory_budget_but_not_to_more_tha
         GatewayFixture::start(&FakeCluster::new(), GatewaySettings { memory_bytes_max: 1 << 20, ..settings() }).await;
     let events = vec![r#"{"user_id":"ann","item_id":"i1","context":{"a":1}}"#; 2_000].join(",");
     let body = format!(r#"{{"events":[{events}]}}"#);
-    assert!(docent_gateway::transport::decoded_size::estimate_json(body.as_bytes()) > 1 << 20);
+    assert!(docent_gateway::admission::decoded_size::estimate_json(body.as_bytes()) > 1 << 20);
     let response = node.send("POST /v1/events", &[], body.as_bytes()).await;
     assert_eq!(response.status(), 200);
 

@@ -2,6 +2,7 @@
 
 use crate::fake_cluster::*;
 use docent_runtime::Deadline;
+use docent_transport::HandlerGroups;
 use docent_types::*;
 use futures::StreamExt;
 use std::time::Duration;
@@ -12,7 +13,8 @@ fn deadline_in_a_minute() -> Deadline {
 
 #[tokio::test]
 async fn a_healthy_cluster_agrees_on_every_shard() {
-    let verdicts: Vec<_> = FakeCluster::new().gateway().verify_shards(Vec::new(), 0).await.unwrap().collect().await;
+    let verdicts: Vec<_> =
+        FakeCluster::new().gateway().cluster().verify_shards(Vec::new(), 0).await.unwrap().collect().await;
     assert_eq!(verdicts.len(), 12);
     for (shard, verdict) in verdicts {
         let verdict = verdict.unwrap();
@@ -44,6 +46,6 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
 #[tokio::test]
 async fn an_unknown_shard_is_rejected_by_name() {
     let unknown = ShardId { keyspace: Keyspace::Users, index: 99 };
-    let error = FakeCluster::new().gateway().verify_shards(vec![unknown], 0).await.err().unwrap();
+    let error = FakeCluster::new().gateway().cluster().verify_shards(vec![unknown], 0).await.err().unwrap();
     assert!(error.message.contains("users/99"), "{error}");
 }

@@ -1,10 +1,12 @@
 //! Reads a user's earlier purchases, to which a list of items to buy again is limited.
 
-use crate::backend::{PipelineBackend, unexpected_shard_response};
+use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::report::QueryReport;
 use crate::stages::load_user::UserContext;
-use docent_proto::internal::shard::{PurchasesRequest, PurchasesResponse, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{
+    PurchasesRequest, PurchasesResponse, ShardRequest, ShardResponse, unexpected_shard_response,
+};
 use docent_types::{Error, ErrorKind, Result};
 
 /// Returns the user's purchases. There are none if the user's shard does not respond, which the coverage reports.

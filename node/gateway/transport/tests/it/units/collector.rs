@@ -1,8 +1,11 @@
 //! Tests the translation of messages. `chaos-tests/tests/it/collector.rs` tests what depends on stored data.
 
-use super::CollectorCaller::{PublishableKey, Server, UserToken};
-use super::*;
-use crate::data::events::EventInput;
+use docent_gateway::data::events::EventInput;
+use docent_handlers::collector::body::BodyKind;
+use docent_handlers::collector::split_off_batch;
+use docent_handlers::collector::track::TrackedEvent;
+use docent_handlers::collector::translate::CollectorCaller::{self, PublishableKey, Server, UserToken};
+use docent_handlers::collector::translate::{CollectorPlan, translate};
 use docent_types::schema::Schema;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::collector::CollectorMapping;

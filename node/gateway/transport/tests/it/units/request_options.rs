@@ -1,9 +1,10 @@
 //! Checks that every row of the table of request options works in every form that a request or a scenario can take.
 
-use super::body;
-use super::query::{RecommendParams, decode_pairs};
-use super::recommend::to_recommend_request;
+use docent_gateway::GatewaySettings;
 use docent_proto::v1;
+use docent_transport::http::body;
+use docent_transport::http::query::{RecommendParams, decode_pairs};
+use docent_transport::http::recommend::to_recommend_request;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::request_options::{AllowedValues, OptionScope, OptionValue, REQUEST_OPTIONS, RequestOption};
 use docent_types::rules::{BusinessRules, Scenario};
@@ -134,7 +135,7 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
 
 #[test]
 fn every_option_is_in_the_openapi_document_with_its_description_and_range() {
-    let node_limits = crate::GatewaySettings::default().node_limits();
+    let node_limits = GatewaySettings::default().node_limits();
     let document = docent_api::document(&AlgorithmRegistry::from_iter([]), node_limits);
     for option in REQUEST_OPTIONS {
         let is_for_popular_lists = option.scope == OptionScope::PopularLists;

@@ -1,0 +1,206 @@
+//! Exports stored data as streams of pages, with the ids in the form that the caller may see.
+
+use docent_api::operations::Operation;
+use docent_gateway::Gateway;
+use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
+use docent_gateway::data::recommendation_store::{RecommendationStore, store_disabled_error};
+use docent_gateway::data::snapshot::{SnapshotAccess, UserSnapshot};
+use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
+use docent_security::pseudonym::IdKind;
+use docent_types::event::Event;
+use docent_types::item::ItemState;
+use docent_types::merge::ErasureMark;
+use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::user::User;
+use docent_types::{Keyspace, Result, UserId};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
+
+/// A page of user or item vectors from one model version.
+#[derive(Clone, Debug, PartialEq)]
+pub struct VectorPage {
+    pub version: u64,
+    /// Ids with their vectors, which all have the same dimension.
+    pub vectors: Vec<(String, Vec<f32>)>,
+}
+
+/// Stored recommendations of one user, newest first. They may continue on the next page.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StoredRecommendationPage {
+    pub user_id: UserId,
+    /// At least one recommendation.
+    pub recommendations: Vec<RecommendationWithEvents>,
+}
+
+/// The exports of stored data, and their snapshots.
+#[derive(Clone, Copy)]
+pub struct ExportHandlers<'a> {
+    gateway: &'a Gateway,
+}
+
+impl<'a> ExportHandlers<'a> {
+    /// Acts for the caller of `gateway`.
+    pub fn new(gateway: &'a Gateway) -> Self {
+        Self { gateway }
+    }
+
+    /// Streams all stored events, or only those of one `import`.
+    ///
+    /// # Errors
+    /// `Overloaded` if too many exports are running. Errors from the shards appear in the stream.
+    pub fn export_events(
+        self,
+        import: Option<u32>,
+        read_point: ExportReadPoint,
+    ) -> BoxFuture<'a, Result<PageStream<Vec<Event>>>> {
+        Box::pin(async move {
+            let kind = ExportKind::Events { import };
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, read_point)
+                .await?;
+            let mut ids = self.gateway.id_translator();
+            let events = pages.map(move |page| match page? {
+                ExportPage::Events(events) => ids.present_events(events),
+                _ => Err(unexpected_page_error()),
+            });
+            Ok(events.boxed())
+        })
+    }
+
+    /// Streams all users with their consent and blocks.
+    ///
+    /// # Errors
+    /// The same as [`ExportHandlers::export_events`].
+    pub fn export_users(self, read_point: ExportReadPoint) -> BoxFuture<'a, Result<PageStream<Vec<User>>>> {
+        Box::pin(async move {
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportUsers, Keyspace::Users, ExportKind::Users, read_point)
+                .await?;
+            let mut ids = self.gateway.id_translator();
+            let users = pages.map(move |page| match page? {
+                ExportPage::Users(users) => ids.present_users(users),
+                _ => Err(unexpected_page_error()),
+            });
+            Ok(users.boxed())
+        })
+    }
+
+    /// Streams the tombstones of all erased users, including those imported from other clusters.
+    ///
+    /// # Errors
+    /// The same as [`ExportHandlers::export_events`].
+    pub fn export_erasures(self, read_point: ExportReadPoint) -> BoxFuture<'a, Result<PageStream<Vec<ErasureMark>>>> {
+        Box::pin(async move {
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportErasures, Keyspace::Users, ExportKind::Erasures, read_point)
+                .await?;
+            let marks = pages.map(|page| match page? {
+                ExportPage::Erasures(marks) => Ok(marks),
+                _ => Err(unexpected_page_error()),
+            });
+            Ok(marks.boxed())
+        })
+    }
+
+    /// Streams the unexpired stored recommendations, with their events, of all users without an opt-out.
+    ///
+    /// # Errors
+    /// `Conflict` if the recommendation store is off; otherwise the same as [`ExportHandlers::export_events`].
+    pub fn export_stored_recommendations(
+        self,
+        read_point: ExportReadPoint,
+    ) -> BoxFuture<'a, Result<PageStream<StoredRecommendationPage>>> {
+        Box::pin(async move {
+            let since_ms =
+                RecommendationStore::new(self.gateway).retention_horizon_ms().ok_or_else(store_disabled_error)?;
+            let kind = ExportKind::StoredRecommendations { since_ms };
+            let operation = Operation::ExportStoredRecommendations;
+            let pages =
+                ShardExporter::new(self.gateway).export_keyspace(operation, Keyspace::Users, kind, read_point).await?;
+            let mut ids = self.gateway.id_translator();
+            let presented = pages.map(move |page| {
+                let ExportPage::StoredRecommendations(user_id, mut recommendations) = page? else {
+                    return Err(unexpected_page_error());
+                };
+                ids.present_attributed_events(&mut recommendations)?;
+                Ok(StoredRecommendationPage { user_id: ids.present_user_id(&user_id)?, recommendations })
+            });
+            // An empty page would reveal the id of a user who opted out.
+            Ok(presented.try_filter(|page| std::future::ready(!page.recommendations.is_empty())).boxed())
+        })
+    }
+
+    /// Streams all items.
+    ///
+    /// # Errors
+    /// The same as [`ExportHandlers::export_events`].
+    pub fn export_items(self) -> BoxFuture<'a, Result<PageStream<Vec<ItemState>>>> {
+        Box::pin(async move {
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportItems, Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest)
+                .await?;
+            let mut ids = self.gateway.id_translator();
+            let items = pages.map(move |page| match page? {
+                ExportPage::Items(mut items) => {
+                    items.iter_mut().for_each(|state| ids.present_item(&mut state.item));
+                    Ok(items)
+                }
+                _ => Err(unexpected_page_error()),
+            });
+            Ok(items.boxed())
+        })
+    }
+
+    /// Streams the user or item vectors of a model `version`, where 0 selects the live version.
+    ///
+    /// # Errors
+    /// `NotFound` if no model is live; otherwise the same as [`ExportHandlers::export_events`].
+    pub fn export_vectors(self, keyspace: Keyspace, version: u64) -> BoxFuture<'a, Result<PageStream<VectorPage>>> {
+        Box::pin(async move {
+            let version = if version == 0 { self.gateway.live_version()? } else { version };
+            let kind = ExportKind::Vectors { version };
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportVectors, keyspace, kind, ExportReadPoint::Latest)
+                .await?;
+            let mut ids = self.gateway.id_translator();
+            let vectors = pages.map(move |page| match page? {
+                ExportPage::Vectors(mut vectors) => {
+                    if keyspace == Keyspace::Users {
+                        for (user_id, _) in &mut vectors {
+                            *user_id = ids.present(IdKind::User, user_id)?;
+                        }
+                    }
+                    Ok(VectorPage { version, vectors })
+                }
+                _ => Err(unexpected_page_error()),
+            });
+            Ok(vectors.boxed())
+        })
+    }
+
+    /// Takes a snapshot. It lasts until it is released, and at most `export_deadline_ms`.
+    ///
+    /// # Errors
+    /// `Overloaded` when too many exports are running; `Unavailable` if a user shard has no leader.
+    pub fn create_snapshot(self) -> BoxFuture<'a, Result<UserSnapshot>> {
+        Box::pin(async move {
+            let (snapshot, _permit) = self
+                .gateway
+                .admit_export(Operation::CreateSnapshot, SnapshotAccess::new(self.gateway).take_snapshot())
+                .await?;
+            Ok(snapshot)
+        })
+    }
+
+    /// Frees the disk space and memory that a snapshot holds. Shards that do not respond free theirs when it expires.
+    ///
+    /// # Errors
+    /// `PermissionDenied` without the permission to export.
+    pub fn release_snapshot(self, snapshot_id: u64) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.gateway.principal().authorize(Operation::ReleaseSnapshot)?;
+            SnapshotAccess::new(self.gateway).clean_up_snapshot(snapshot_id, SnapshotStep::Release).await;
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! The admission control that every request passes: permissions, concurrency limits and deadlines.
+
+use super::Gateway;
+use crate::admission::request_count::count_request;
+use docent_api::operations::{AccessKind, Operation};
+use docent_runtime::Deadline;
+use docent_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
+use std::future::Future;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
+
+/// Lists of up to this many items are cheap enough to be computed without waiting for a permit.
+const MAX_SHORT_LIST_ITEMS: u32 = 64;
+
+/// An operation that is running.
+struct AdmittedOperation<'a> {
+    permit: SemaphorePermit<'a>,
+    started_at: Duration,
+}
+
+impl Gateway {
+    /// Rejects a client's `deadline_ms` if it is longer than this node allows.
+    pub fn check_deadline_ms(&self, deadline_ms: u32) -> Result<()> {
+        let max_ms = self.settings().deadline_ms_max;
+        if u64::from(deadline_ms) > max_ms {
+            let message =
+                format!("deadline_ms is {deadline_ms}; it must be at most {max_ms} (gateway.deadline_ms_max)");
+            return Err(Error::invalid("deadline_ms", message));
+        }
+        Ok(())
+    }
+
+    /// Returns the deadline of a query from its `deadline_ms`, where 0 selects the default. The node's own queries,
+    /// such as those of an export, are held to the same maximum as a client's.
+    pub fn query_deadline(&self, deadline_ms: u32) -> Deadline {
+        let timeout_ms = if deadline_ms == 0 { self.settings().deadline_ms_default } else { u64::from(deadline_ms) };
+        Deadline::after(Duration::from_millis(timeout_ms.min(self.settings().deadline_ms_max)))
+    }
+
+    pub fn write_deadline(&self) -> Deadline {
+        Deadline::after(Duration::from_millis(self.settings().write_deadline_ms))
+    }
+
+    /// Runs `work` as `operation`, if the caller has the operation's permission and the node has capacity. Records the
+    /// request metrics under the operation's name.
+    ///
+    /// Writes have their own concurrency limit. Otherwise writes that wait for a lost quorum until their deadline would
+    /// shut out queries, which need no quorum.
+    ///
+    /// # Errors
+    /// `PermissionDenied` without the permission, `Unauthenticated` if the caller's key is no longer active,
+    /// `Overloaded` at the concurrency limit, or the error of `work`.
+    pub fn admit<'a, T: 'a>(
+        &'a self,
+        operation: Operation,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T>> {
+        self.admit_boxed(operation, Box::pin(work))
+    }
+
+    fn admit_boxed<'a, T: 'a>(
+        &'a self,
+        operation: Operation,
+        work: BoxFuture<'a, Result<T>>,
+    ) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            let admitted = self.start_operation(operation)?;
+            let result = work.await;
+            drop(admitted.permit);
+            self.record_request_metrics(operation, admitted.started_at, result.as_ref().err());
+            result
+        })
+    }
+
+    /// Checks the caller's permission, and takes one of the permits for this kind of operation.
+    fn start_operation(&self, operation: Operation) -> Result<AdmittedOperation<'_>> {
+        self.principal.authorize(operation)?;
+        let (permits, limit_setting) = match operation.permission().kind {
+            AccessKind::Write => (&self.inner.write_permits, "gateway.writes_in_flight_max"),
+            _ => (&self.inner.query_permits, "gateway.in_flight_max"),
+        };
+
+        let started_at = self.inner.clock.monotonic();
+        let Ok(permit) = permits.try_acquire() else {
+            let error = self.overloaded_error(limit_setting);
+            self.record_request_metrics(operation, started_at, Some(&error));
+            return Err(error);
+        };
+        Ok(AdmittedOperation { permit, started_at })
+    }
+
+    /// Waits for a permit to compute a list of `n` items. Short lists need none.
+    ///
+    /// Without this limit, one client that requests long lists over many connections could occupy all processors.
+    ///
+    /// # Errors
+    /// `DeadlineExceeded` if no permit becomes free in time.
+    pub async fn acquire_long_list_permit(&self, n: u32, deadline: Deadline) -> Result<Option<SemaphorePermit<'_>>> {
+        if n <= MAX_SHORT_LIST_ITEMS {
+            return Ok(None);
+        }
+        let acquire = async {
+            match self.inner.long_list_permits.acquire().await {
+                Ok(permit) => Ok(Some(permit)),
+                Err(_) => Err(Error::new(ErrorKind::Unavailable, "this node is stopping")),
+            }
+        };
+        deadline.run_with_timeout("waiting for other lists of more than 64 items", acquire).await
+    }
+
+    /// Admits an operation that returns a stream or scans a keyspace, like [`Gateway::admit`]. The caller must keep the
+    /// returned permit for as long as the stream lives.
+    pub async fn admit_export<T>(
+        &self,
+        operation: Operation,
+        open: impl Future<Output = Result<T>>,
+    ) -> Result<(T, OwnedSemaphorePermit)> {
+        self.principal.authorize(operation)?;
+        let started_at = self.inner.clock.monotonic();
+        let result = match self.inner.export_permits.clone().try_acquire_owned() {
+            Ok(permit) => open.await.map(|opened| (opened, permit)),
+            Err(_) => Err(self.overloaded_error("gateway.exports_max")),
+        };
+        self.record_request_metrics(operation, started_at, result.as_ref().err());
+        result
+    }
+
+    fn overloaded_error(&self, setting: &'static str) -> Error {
+        self.inner.recent_alerts.record_limit_reached(setting);
+        Error::overloaded(
+            format!(
+                "this node has reached its limit of concurrent requests ({setting}); try again or ask another node"
+            ),
+            self.settings().retry_after_ms,
+        )
+    }
+
+    fn record_request_metrics(&self, operation: Operation, started_at: Duration, error: Option<&Error>) {
+        let method = operation.name();
+        let code = error.map_or("ok", |error| error.kind.name());
+        let duration = self.inner.clock.monotonic().saturating_sub(started_at);
+        count_request(method, code);
+        metrics::histogram!("docent_request_seconds", "method" => method).record(duration);
+        self.inner.traffic.record_request(operation, duration, error.map(|error| error.kind));
+        if let Some(error) = error
+            && matches!(error.kind, ErrorKind::Internal | ErrorKind::Corrupt)
+        {
+            // These messages never contain user data, so they are safe to log.
+            tracing::warn!(method, %error, "request failed with an internal error");
+        }
+    }
+}

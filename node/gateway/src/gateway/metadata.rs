@@ -1,0 +1,125 @@
+//! Reads this node's copy of the cluster metadata, and changes the metadata through the coordinators.
+
+use super::Gateway;
+use crate::routing::metadata_view::MetadataView;
+use crate::state::metadata_age::LeaderReport;
+use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_types::backup::BackupReport;
+use docent_types::backup::schedule::BackupActivityChange;
+use docent_types::metadata::ClusterMetadata;
+use docent_types::rules::Scenario;
+use docent_types::schema::Schema;
+use docent_types::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum wait for a change to reach this node's copy of the cluster metadata, so that the next read reflects it.
+pub const METADATA_PROPAGATION_TIMEOUT: Duration = Duration::from_millis(2_000);
+
+impl Gateway {
+    /// Sends a change to the coordinators, and waits until this node's copy of the cluster metadata reflects it.
+    pub fn change_cluster_metadata(&self, request: CoordinatorRequest) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            match self.inner.coordinators.call(request, self.write_deadline()).await? {
+                CoordinatorResponse::MetadataIndex(index) => {
+                    self.wait_for_metadata(METADATA_PROPAGATION_TIMEOUT, |metadata| metadata.index >= index).await;
+                    Ok(())
+                }
+                _ => Err(unexpected_coordinator_response()),
+            }
+        })
+    }
+
+    /// Waits until this node's copy of the cluster metadata satisfies `condition`. Returns false after `timeout`.
+    pub fn wait_for_metadata<'a>(
+        &self,
+        timeout: Duration,
+        condition: impl Fn(&ClusterMetadata) -> bool + Send + 'a,
+    ) -> BoxFuture<'a, bool> {
+        self.wait_for_boxed_condition(timeout, Box::new(condition))
+    }
+
+    fn wait_for_boxed_condition<'a>(
+        &self,
+        timeout: Duration,
+        condition: Box<dyn Fn(&ClusterMetadata) -> bool + Send + 'a>,
+    ) -> BoxFuture<'a, bool> {
+        let mut updates = self.inner.router.cluster_metadata.clone();
+        Box::pin(async move {
+            let result = tokio::time::timeout(timeout, updates.wait_for(move |metadata| condition(metadata))).await;
+            matches!(result, Ok(Ok(_)))
+        })
+    }
+
+    /// Records the metadata index with which the coordinators' leader has just responded to a heartbeat.
+    pub fn record_leader_metadata_index(&self, index: u64) {
+        let report = LeaderReport { index, received_at: self.inner.clock.monotonic() };
+        let local_index = self.inner.router.cluster_metadata.borrow().index;
+        self.inner.metadata_confirmations.lock().record(report, local_index);
+    }
+
+    /// Returns the milliseconds since this node's copy was last known to be current, or `None` if it has not been since
+    /// the node started.
+    pub fn metadata_age_ms(&self) -> Option<u64> {
+        let local_index = self.inner.router.cluster_metadata.borrow().index;
+        let confirmed_at = self.inner.metadata_confirmations.lock().confirm(local_index)?;
+        Some(self.inner.clock.monotonic().saturating_sub(confirmed_at).as_millis() as u64)
+    }
+
+    pub fn current_schema(&self) -> Arc<Schema> {
+        self.inner.router.cluster_metadata.borrow().collection.schema.clone()
+    }
+
+    /// Ends this node's attempt at a scheduled backup, with the reason if it has failed.
+    ///
+    /// # Errors
+    /// `Unavailable` if the coordinators have no leader.
+    pub fn finish_backup_attempt(&self, number: u64, error: Option<String>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let now_ms = self.inner.clock.now_ms();
+            self.report_backup_activity(BackupActivityChange::FinishAttempt { number, error, now_ms }).await
+        })
+    }
+
+    pub fn report_backup_activity(&self, change: BackupActivityChange) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.change_cluster_metadata(CoordinatorRequest::ReportBackups(BackupReport::Activity(change))).await
+        })
+    }
+
+    pub fn live_version(&self) -> Result<u64> {
+        match self.metadata_view()?.model_version() {
+            0 => Err(Error::new(ErrorKind::NotFound, "no model is live; train one first")),
+            version => Ok(version),
+        }
+    }
+
+    pub fn metadata_view(&self) -> Result<MetadataView> {
+        self.inner.router.metadata_view()
+    }
+
+    /// Returns this node's copy of the cluster metadata.
+    pub fn newest_metadata(&self) -> Arc<ClusterMetadata> {
+        self.inner.router.cluster_metadata.borrow().clone()
+    }
+
+    /// Returns the cluster metadata by which this gateway routes. Unlike the coordinators' copy, it reflects every
+    /// split that this gateway has met.
+    pub fn routing_metadata(&self) -> Arc<ClusterMetadata> {
+        self.inner.router.routing_metadata()
+    }
+}
+
+pub fn unexpected_coordinator_response() -> Error {
+    Error::new(ErrorKind::Internal, "the coordinator sent an unexpected response")
+}
+
+/// Returns the scenario called `name`, or a `NotFound` error for the field `scenario`.
+pub fn find_scenario<'a>(metadata: &'a ClusterMetadata, name: &str) -> Result<&'a Scenario> {
+    let Some(scenario) = metadata.collection.scenarios.get(name) else {
+        let message = format!("there is no scenario {name:.64}; `docent scenario show` lists them");
+        return Err(Error::new(ErrorKind::NotFound, message).with_field_prefix("scenario"));
+    };
+    Ok(scenario)
+}

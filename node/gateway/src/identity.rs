@@ -1,0 +1,7 @@
+//! Who the caller is, what it may do, and the pseudonyms of the ids that it names.
+
+pub mod authenticator;
+pub mod browser;
+pub mod principal;
+pub mod pseudonyms;
+pub(crate) mod rate_limiter;

@@ -1,0 +1,8 @@
+//! The caches, queues and statistics that a gateway keeps between requests. None of them is durable.
+
+pub mod freshness;
+pub mod known_items;
+pub(crate) mod metadata_age;
+pub mod outbox;
+pub mod traffic;
+pub mod unused_input;

@@ -1,0 +1,92 @@
+//! The bounded queue of served recommendations that wait to be stored.
+
+use docent_types::recommendation_store::StoredRecommendation;
+use docent_types::{ShardId, TenantId, UserId};
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Maximum total of the items in recommendations that are queued or being written: about 30 MB with the longest ids.
+const MAX_QUEUED_ITEMS: usize = 100_000;
+/// The limit for one shard, so that a shard without a leader cannot fill the whole queue.
+const MAX_QUEUED_ITEMS_PER_SHARD: usize = MAX_QUEUED_ITEMS / 4;
+/// How long to wait for a batch to fill. It limits a node to ten batches a second for each shard.
+const LINGER: Duration = Duration::from_millis(100);
+
+pub type OutboxDestination = (TenantId, ShardId);
+
+pub(crate) type RecommendationBatch = Vec<(UserId, StoredRecommendation)>;
+
+/// The bounded queue of recommendations that wait to be written to their users' shards.
+#[derive(Default)]
+pub struct RecommendationOutbox {
+    state: Mutex<OutboxState>,
+    not_empty: Notify,
+}
+
+#[derive(Default)]
+struct OutboxState {
+    queued: BTreeMap<OutboxDestination, RecommendationBatch>,
+    /// Includes the items of batches that are being written.
+    item_counts: BTreeMap<OutboxDestination, usize>,
+}
+
+impl RecommendationOutbox {
+    fn lock(&self) -> MutexGuard<'_, OutboxState> {
+        self.state.lock()
+    }
+
+    /// Queues a non-empty recommendation. Returns false if the queue is full.
+    pub fn push(&self, destination: OutboxDestination, user_id: UserId, recommendation: StoredRecommendation) -> bool {
+        let mut state = self.lock();
+        let total_capacity = MAX_QUEUED_ITEMS - state.item_counts.values().sum::<usize>();
+        let shard_item_count = state.item_counts.entry(destination.clone()).or_default();
+        let shard_capacity = MAX_QUEUED_ITEMS_PER_SHARD - *shard_item_count;
+        if recommendation.items.len() > total_capacity.min(shard_capacity) {
+            return false;
+        }
+
+        *shard_item_count += recommendation.items.len();
+        state.queued.entry(destination).or_default().push((user_id, recommendation));
+        self.not_empty.notify_one();
+        true
+    }
+
+    pub(crate) async fn take_batches(&self) -> BTreeMap<OutboxDestination, RecommendationBatch> {
+        self.not_empty.notified().await;
+        tokio::time::sleep(LINGER).await; // Lets the batches fill.
+        std::mem::take(&mut self.lock().queued)
+    }
+
+    /// Frees the capacity of a batch that has been written or dropped.
+    pub fn release(&self, destination: OutboxDestination, item_count: usize) {
+        self.lock().item_counts.entry(destination).and_modify(|queued_count| *queued_count -= item_count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::recommendation_store::Impression;
+    use docent_types::{ItemId, Keyspace};
+
+    #[tokio::test]
+    async fn the_outbox_is_bounded_in_total_and_per_shard_until_batches_are_written() {
+        let items = vec![Impression { item_id: ItemId::new("i").unwrap(), position: 1, probability: None }; 100];
+        let answer = StoredRecommendation {
+            recommendation_id: "r".into(),
+            timestamp_ms: 0,
+            version: 1,
+            scenario: None,
+            items,
+            is_shown: true,
+        };
+        let outbox = RecommendationOutbox::default();
+        let to = |index| (TenantId::default(), ShardId { keyspace: Keyspace::Users, index });
+        let push = |shard| outbox.push(to(shard), UserId::new("u").unwrap(), answer.clone());
+        assert_eq!([0, 1, 2, 3, 4].map(|shard| (0..1_000).filter(|_| push(shard)).count()), [250, 250, 250, 250, 0]);
+        assert_eq!(outbox.take_batches().await[&to(0)].len(), 250);
+        assert!(!push(0));
+    }
+}

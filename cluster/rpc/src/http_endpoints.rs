@@ -3,7 +3,6 @@
 //! The two probes need neither TLS nor a credential. The metrics need both, unless the port is bound to a loopback
 //! address.
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use docent_runtime::net::is_local_host_name;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
@@ -13,6 +12,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A function that renders the process's metrics in the Prometheus text format.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;

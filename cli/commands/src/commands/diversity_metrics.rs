@@ -85,9 +85,9 @@ async fn sample_likes(cluster: &ClusterClient) -> Result<BTreeMap<String, BTreeS
 #[derive(Debug)]
 pub struct ListDiversity {
     /// The mean distance between two items of the list.
-    intra_list_distance: f64,
+    pub intra_list_distance: f64,
     /// The mean distance between an item of the list and an item that the user likes.
-    unexpectedness: f64,
+    pub unexpectedness: f64,
 }
 
 /// For each item, the indexes of the sampled users who like it.

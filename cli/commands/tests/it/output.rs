@@ -2,6 +2,7 @@
 
 use docent_api::text::{format_bytes, format_count, pluralize};
 use docent_commands::output::{MAX_TABLE_WIDTH, build_table, describe_progress, wrap_text};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 #[test]

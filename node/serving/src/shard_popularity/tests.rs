@@ -1,6 +1,7 @@
 //! Tests that updates give the same counts as full scans, and when each is due.
 
 use super::*;
+use docent_placement::SlotHasher;
 use docent_shard::popularity_counts::{decode_segments, sum_by_item};
 use docent_shard::record::encode;
 use docent_shard::{InMemoryView, Transaction, UserShard};

@@ -100,7 +100,7 @@ async fn a_body_that_arrives_after_the_revocation_is_not_served() {
     let (sender, receiver) = futures::channel::oneshot::channel::<Bytes>();
     let mut call = Box::pin(port.status_with_key("POST /v1/recommend", Body::from_stream(stream::once(receiver))));
     assert_eq!((&mut call).now_or_never(), None);
-    port.keys().revoke_key();
+    port.revoke_key();
     sender.send(Bytes::from_static(br#"{"user_id":"ann"}"#)).unwrap();
     assert_eq!(call.await, 401);
 }
@@ -115,7 +115,7 @@ async fn an_idle_stream_ends_when_its_key_is_revoked() {
 
     let revoke_later = async {
         tokio::time::sleep(Duration::from_secs(2)).await; // on a paused clock
-        port.keys().revoke_key();
+        port.revoke_key();
     };
     let (result, ()) = tokio::join!(responses.message(), revoke_later);
     assert_eq!(result.unwrap_err().code(), tonic::Code::Unauthenticated);

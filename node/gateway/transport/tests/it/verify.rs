@@ -1,6 +1,7 @@
 //! Tests that replica verification asks every replica, and names those that diverge or are unreachable.
 
 use crate::fake_cluster::*;
+use docent_gateway::data::verify::ShardVerifier;
 use docent_runtime::Deadline;
 use docent_transport::HandlerGroups;
 use docent_types::*;
@@ -29,7 +30,7 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
     let replicas = fake.state().metadata.collection.shards[&shard].replicas.clone();
     // The leader must stay up, because it proposes the digest command.
     fake.state().diverged.insert(replicas[1].node);
-    let verdict = fake.gateway().verify_shard(shard, deadline_in_a_minute()).await.unwrap();
+    let verdict = ShardVerifier::new(&fake.gateway()).verify_shard(shard, deadline_in_a_minute()).await.unwrap();
     let found = verdict.divergence().unwrap();
     assert_eq!(
         (found.replicas, found.log_index, found.majority.is_some()),
@@ -38,7 +39,7 @@ async fn a_divergent_replica_is_distinguished_from_an_unreachable_one() {
 
     fake.state().diverged.clear();
     fake.state().down.insert(replicas[2].node);
-    let verdict = fake.gateway().verify_shard(shard, deadline_in_a_minute()).await.unwrap();
+    let verdict = ShardVerifier::new(&fake.gateway()).verify_shard(shard, deadline_in_a_minute()).await.unwrap();
     assert!(verdict.divergence().is_none() && verdict.has_missing_digests() && !verdict.is_consistent());
     assert_eq!(verdict.replicas[2].1.as_ref().unwrap_err().kind, ErrorKind::Unavailable);
 }

@@ -7,12 +7,14 @@
 //! | [`ranker`] | the rankers that order the channels' candidates, and their features, one file each |
 //! | [`composite`] | the training and serving of a model with several channels |
 //! | [`part`] | the file formats of models |
+//! | `first_release` | the frozen layouts of 0.1.0, whose models and queries contain no names |
 //!
 //! Serving has two steps: one node turns a user's history into an encoded query, and every item shard scores its own
 //! items against that query.
 
 pub mod channels;
 pub mod composite;
+mod first_release;
 pub mod part;
 pub mod presets;
 pub mod ranker;

@@ -33,6 +33,7 @@ pub static HYBRID: CompositePreset = CompositePreset {
         &RepeatsChannel,
     ],
     ranker: RankerKind::Learned,
+    extra_features: &[],
     candidates_per_list: 32,
     min_candidates_per_shard: 0,
     // On ID-only data the additional channels contribute nothing, and the blend is cheaper (decision 0050).
@@ -46,6 +47,7 @@ pub static BLEND: CompositePreset = CompositePreset {
     description: "graph, another algorithm and popularity in one ranking",
     channels: &[&GraphChannel, &VectorChannel, &PopularChannel],
     ranker: RankerKind::Blend,
+    extra_features: &[],
     candidates_per_list: 50,
     min_candidates_per_shard: 50,
     id_only_replacement: None,

@@ -251,11 +251,12 @@ impl JobRunner {
             job: job.id,
             job_epoch: job.epoch,
             settings: job_settings(&job.settings),
+            cluster_format: cluster_metadata.format(),
             parent: parent_version(&cluster_metadata, &job.settings.algorithm)?,
             live_baseline: live_baseline(&cluster_metadata, &job.settings, product_attribute),
             assignment: input.assignment,
             checkpoints: Some(CheckpointPlan {
-                input_hash: checkpoint_input_hash(&input.snapshot_hash, &job.settings.algorithm),
+                input_hash: self.checkpoint_input_hash(&input.snapshot_hash, job, cluster_metadata.format()),
                 checkpoint_replicas: input.checkpoint_replicas,
                 nodes: input.nodes,
                 interval: self.checkpoint_interval,
@@ -285,6 +286,18 @@ impl JobRunner {
         let result = driver.run(plan, transport, on_progress, cancel).await.map_err(train_error)?;
         let global_hash = self.part_store.put(&result.global)?;
         to_trained_model(self.node, input.snapshot_positions, &result, global_hash)
+    }
+
+    /// Identifies what a checkpoint depends on: the training snapshot, the parent, which a later attempt may give up,
+    /// and the channels and features of the model, which an upgrade or its finalization may change.
+    fn checkpoint_input_hash(&self, snapshot_hash: &[u8; 32], job: &TrainingJob, cluster_format: u8) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new_keyed(snapshot_hash);
+        hasher.update(&job.settings.algorithm.warm_from().unwrap_or(0).to_le_bytes());
+        hasher.update(&[cluster_format]);
+        for algorithm in self.algorithms.iter() {
+            hasher.update(algorithm.checkpoint_layout().join(",").as_bytes());
+        }
+        *hasher.finalize().as_bytes()
     }
 
     fn algorithm_registry(&self) -> AlgorithmRegistry {
@@ -341,11 +354,6 @@ fn parent_version(cluster_metadata: &ClusterMetadata, algorithm: &AlgorithmSetti
         global: to_part_ref(cluster_metadata, &model.global),
         snapshot_positions: snapshot_positions(cluster_metadata, model).unwrap_or_else(unknown_positions),
     }))
-}
-
-/// Identifies what a checkpoint depends on: the training snapshot, and the parent, which a later attempt may give up.
-fn checkpoint_input_hash(snapshot_hash: &[u8; 32], algorithm: &AlgorithmSettings) -> [u8; 32] {
-    *blake3::keyed_hash(snapshot_hash, &algorithm.warm_from().unwrap_or(0).to_le_bytes()).as_bytes()
 }
 
 /// Describes a part of an earlier version. Its recorded holders are listed first, followed by all alive nodes.

@@ -54,6 +54,12 @@ pub trait TrainableAlgorithm: AlgorithmSpec {
         1
     }
 
+    /// Returns the names of whatever the algorithm's checkpoints identify by position, such as its runs and its ranking
+    /// features. A binary with other names does not resume from them.
+    fn checkpoint_layout(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Drives the whole job. The default trains, evaluates and publishes one model; an algorithm that combines several
     /// models overrides it.
     async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {

@@ -144,6 +144,8 @@ pub struct OpenSessionRequest {
     pub key: SessionKey,
     /// The algorithm's name and settings.
     pub algorithm: AlgorithmSettings,
+    /// See [`crate::JobPlan::cluster_format`].
+    pub cluster_format: u8,
     /// See [`crate::JobSettings::seed`].
     pub seed: u64,
     pub assignment: WorkerAssignment,

@@ -316,6 +316,8 @@ pub struct JobPlan {
     /// The attempt number. It increases whenever the job restarts, and workers reject requests from older attempts.
     pub job_epoch: u64,
     pub settings: JobSettings,
+    /// The cluster's format when the attempt started. Every binary that supports it must be able to read the model.
+    pub cluster_format: u8,
     /// The version from which the final run continues, or every run of an incremental job. Any other evaluation run
     /// starts from scratch, because the earlier version was trained on its holdout.
     pub parent: Option<ParentVersion>,

@@ -25,6 +25,16 @@ impl EncodedQuery {
         codec::decode("a query", &self.0)
     }
 
+    /// Wraps a query that its algorithm has encoded in a layout of its own.
+    pub fn from_bytes(bytes: &[u8]) -> EncodedQuery {
+        EncodedQuery(bytes.into())
+    }
+
+    /// Returns the encoded query.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Returns the encoded length.
     pub fn size_bytes(&self) -> usize {
         self.0.len()

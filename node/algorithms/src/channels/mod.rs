@@ -15,7 +15,9 @@
 //!
 //! To add a channel, implement [`Channel`] in a new folder, add its scores to [`ChannelScores`], give the ranker a
 //! [feature](crate::ranker::features) that reads them, and list the channel in a [preset](crate::presets).
+//! Models that were trained without it do not use it.
 
+mod absent;
 mod candidates;
 pub mod content;
 mod continuation;
@@ -32,6 +34,7 @@ pub mod transitions;
 pub mod trending;
 pub mod vectors;
 
+pub(crate) use absent::AbsentChannel;
 pub use candidates::{Candidate, CandidateList, CandidateRequest};
 pub use continuation::{Continuation, EarlierParts};
 pub(crate) use event_types::EventTypeTable;
@@ -107,7 +110,7 @@ use vectors::ItemVectors;
 /// assert!(EditorsChoice.trainer().is_none());
 /// ```
 pub trait Channel: Sync {
-    /// Returns the channel's name, as metrics show it.
+    /// Returns the channel's name, as metrics show it. Models store it, so it must be unique and must never change.
     fn name(&self) -> &'static str;
 
     /// Returns how the channel's model is trained, or `None` if it only indexes metadata and statistics.
@@ -139,6 +142,12 @@ pub trait ChannelTrainer: Sync {
     /// Creates one worker's side of the run.
     fn worker_trainer(&self, session: Arc<TrainingSession>) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
         self.algorithm(&session.request.algorithm)?.worker_trainer(session)
+    }
+
+    /// Returns true if serving needs the global part of the run's model. It is then stored as the channel's
+    /// [section](ModelParameters::channel_section). That of the vector channel is always stored.
+    fn has_global_section(&self) -> bool {
+        false
     }
 
     /// Returns true if the channel can continue from this kind of earlier model. Otherwise it trains from scratch.

@@ -6,10 +6,13 @@ use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
+use super::query_encoding::decode_query;
 use super::serving_model::CONTENT_UNIT;
 use crate::channels::sequence::SequenceModel;
-use crate::channels::vectors::ItemVectors;
-use crate::channels::{CandidateList, CandidateRequest, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
+use crate::channels::vectors::{ItemVectors, VectorChannel};
+use crate::channels::{
+    AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
 use crate::ranker::RankerKind;
 use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
@@ -22,7 +25,6 @@ use docent_serving::algorithm::{
     excluded_item_ids, to_index_exclusions,
 };
 use docent_shard::Interaction;
-use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::{SLOTS, wire};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
@@ -99,13 +101,9 @@ impl CompositeIndex {
         mut parts: Vec<CompositePart>,
         shard: &ShardItems<'_>,
     ) -> Result<CompositeIndex> {
-        let trained_channel_count = usize::from(preset.model_count());
         let mut vector_parts = Vec::with_capacity(parts.len());
         for part in &parts {
-            if part.channels.len() != trained_channel_count {
-                return Err(PartFormatError::Corrupt("it belongs to a model with other channels").into());
-            }
-            let vector_part = VectorPart::decode(&part.channels[trained_channel_count - 1])?;
+            let vector_part = VectorPart::decode(part.channels.require(VectorChannel.name())?)?;
             if vector_part.items.len() != part.activity.len() {
                 return Err(PartFormatError::Corrupt("its channels have different items").into());
             }
@@ -129,17 +127,19 @@ impl CompositeIndex {
 
         let slot_count = usize::from(shard.slots.end - shard.slots.first);
         let catalog_share = slot_count as f64 / f64::from(SLOTS);
-        let mut channels = Vec::with_capacity(preset.channels.len());
-        let mut trained_channel = 0;
+        let mut channels: Vec<Box<dyn ChannelIndex>> = Vec::with_capacity(preset.channels.len());
         for channel in preset.channels {
+            if model.channel_section(channel.name()).is_none() {
+                channels.push(Box::new(AbsentChannel));
+                continue;
+            }
             let mut ranges = Vec::new();
             if channel.trainer().is_some() {
                 for ((part, vector_part), &first_number) in parts.iter().zip(&vector_parts).zip(&first_numbers) {
-                    let bytes = &part.channels[trained_channel];
+                    let bytes = part.channels.require(channel.name())?;
                     let in_shard = items_in_slots(vector_part, shard.slots);
                     ranges.push(PartRange { bytes, items: &vector_part.items, in_shard, first_number });
                 }
-                trained_channel += 1;
             }
             let input = ChannelInput { model: &model, items: &items, parts: &ranges, vectors: &vectors, catalog_share };
             channels.push(channel.build_index(&input)?);
@@ -202,7 +202,7 @@ impl CompositeIndex {
     }
 
     fn top_items(&self, encoded: &EncodedQuery, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
-        let query: CompositeQuery = encoded.decode()?;
+        let query = decode_query(encoded)?;
         let locked = self.lock();
         let search = locked.search(&query);
         let numbers = search.candidates(exclusions, limit)?;
@@ -215,7 +215,7 @@ impl CompositeIndex {
                 .filter_map(|(id, score)| Some((id, score?)))
                 .collect()
         } else {
-            ids.zip(self.model.ranker.scores(&query, &search.features(&numbers))).collect()
+            ids.zip(self.model.ranker.scores(&self.model.features, &query, &search.features(&numbers))).collect()
         };
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
         scored.truncate(limit);
@@ -228,7 +228,7 @@ impl CompositeIndex {
     /// Scores candidates as additions to an order. An item that was never in one with the query's items gets `None`.
     fn bought_together_scores(&self, search: &IndexSearch<'_>, numbers: &[u32]) -> Vec<Option<f32>> {
         let candidates = search.features(numbers);
-        let ranker_scores = self.model.ranker.scores(search.query, &candidates);
+        let ranker_scores = self.model.ranker.scores(&self.model.features, search.query, &candidates);
         let mut scores = Vec::with_capacity(candidates.len());
         for (features, ranker_score) in candidates.iter().zip(ranker_scores) {
             let orders = features[BuiltInFeature::Orders as usize];
@@ -360,7 +360,7 @@ impl IndexSearch<'_> {
         for &number in numbers {
             let scores = self.channel_scores(number);
             let input = FeatureInput { query: self.query, item: self.items.entry(number), scores };
-            features.push(self.index.preset.ranker.features(&input, windows));
+            features.push(self.index.model.features.compute(&input, windows));
         }
         features
     }
@@ -395,7 +395,7 @@ impl Retriever for CompositeIndex {
     }
 
     fn score_scale(&self, encoded: &EncodedQuery) -> Result<ScoreScale> {
-        Ok(self.model.ranker.score_scale(&encoded.decode()?))
+        Ok(self.model.ranker.score_scale(&decode_query(encoded)?))
     }
 
     /// Returns the query of a user whose history is this one item.
@@ -405,7 +405,7 @@ impl Retriever for CompositeIndex {
         let rows = RowsByItem::from([(item_id.clone(), payload)]);
         let liked = vec![Interaction::new(item_id, 1.0, 0)];
         let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
-        query.into_similar_items_query(evidence).encode()
+        query.into_similar_items_query(evidence).encode(&self.model)
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
@@ -417,12 +417,16 @@ impl Retriever for CompositeIndex {
     }
 
     fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<FeatureContribution>> {
-        let query: CompositeQuery = encoded.decode()?;
+        let query = decode_query(encoded)?;
         let Some((number, _)) = self.lock().look_up(&[id]).pop().flatten() else { return Ok(Vec::new()) };
         let values = self.lock().search(&query).features(&[number])[0];
         let Some(contributions) = self.model.ranker.contributions(&query, &values) else { return Ok(Vec::new()) };
-        let named = features::names(&self.model.statistics.windows).zip(values).zip(contributions);
-        Ok(named.map(|((name, value), contribution)| FeatureContribution { name, value, contribution }).collect())
+        let named = self.model.features.named_indexes().map(|(name, index)| FeatureContribution {
+            name: name.to_owned(),
+            value: values[index],
+            contribution: contributions[index],
+        });
+        Ok(named.collect())
     }
 
     fn len(&self) -> usize {
@@ -441,7 +445,7 @@ impl Retriever for CompositeIndex {
 
     fn probe_query(&self) -> EncodedQuery {
         let vector = self.model.vectors.means.all.clone();
-        EncodedQuery::new(&CompositeQuery {
+        self.model.query_layout.encode(&CompositeQuery {
             history_len: 1,
             has_trained_item: true,
             vector,

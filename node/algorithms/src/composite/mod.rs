@@ -7,8 +7,9 @@
 //! | module | contents |
 //! |---|---|
 //! | `preset` | a list of channels and a kind of ranker, as an algorithm that can be trained and served |
-//! | `parameters` | the global part: statistics of the catalog, the ranker and the vector model's parameters |
+//! | `parameters` | the global part: statistics of the catalog, the ranker and a section for each channel |
 //! | `query` | the query, built from a user's history and the request's context |
+//! | `query_encoding` | the named sections in which a query travels between nodes |
 //! | `own_history` | the visits and repeats of a history |
 //! | `like_counts` | the items' decayed likes, live or as they were during a replay |
 //! | `serving_model` | building queries and explaining scores, on any node |
@@ -24,12 +25,14 @@ mod own_history;
 mod parameters;
 mod preset;
 mod query;
+pub(crate) mod query_encoding;
 mod serving_model;
 mod training;
 
 pub use items::{IndexedItems, ItemEntry};
 pub(crate) use like_counts::{CountsAtRequest, LEADER_HORIZONS};
 pub use own_history::PastLikes;
+pub(crate) use parameters::{CatalogStatistics, SearchLimits};
 pub use parameters::{CompositeGlobal, ModelParameters};
 pub use preset::CompositePreset;
 pub use query::CompositeQuery;

@@ -1,13 +1,18 @@
 //! The global part of a composite model, which every node holds.
 
+use super::CompositePreset;
+use super::query_encoding::QueryLayout;
+use crate::channels::Channel;
 use crate::channels::content::{ItemAttributeTypes, extract_terms};
 use crate::channels::gradient::SequenceGlobal;
-use crate::channels::sequence::SequenceModel;
+use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
-use crate::part::{GlobalPart, ItemContent, PartFormatError};
-use crate::ranker::ModelRanker;
+use crate::first_release::{self, PositionalGlobal};
+use crate::part::{ChannelSections, GlobalPart, ItemContent, PartFormatError, algorithm_code};
 use crate::ranker::features::windows::FeatureWindows;
+use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
+use bytes::Bytes;
 use docent_model::content::{SparseVector, Vocabulary};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::ContextPrior;
@@ -18,6 +23,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What a version has learned about content, context and time. It is empty for a model that uses only ids.
+///
+/// This layout is released. What a new channel learns belongs in that channel's section.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CatalogStatistics {
     /// False if the model ignores the items' metadata.
@@ -95,48 +102,126 @@ impl SearchLimits {
 pub struct CompositeGlobal {
     pub(crate) statistics: CatalogStatistics,
     pub(crate) search_limits: SearchLimits,
-    pub ranker: ModelRanker,
-    /// The global part of the vector channel's model.
-    pub vectors: Vec<u8>,
-    /// The global part of the sequence channel's model, if the version has one.
-    pub sequence: Option<Vec<u8>>,
+    /// A section for each of the model's channels. It is empty if the channel has no global parameters.
+    pub channels: ChannelSections,
+    /// The names of the ranker's features, in the order of its weights. The window features follow them.
+    pub features: Vec<String>,
+    pub ranker: StoredRanker,
 }
 
 impl GlobalPart for CompositeGlobal {
-    const CODE: u8 = 8;
+    const CODE: u8 = 11;
 
+    /// The ranker is validated when it is converted from or to a [`ModelRanker`].
     fn validate(&self) -> Result<(), PartFormatError> {
         let CatalogStatistics { projection, vocabulary, priors, .. } = &self.statistics;
-        let dim = VectorChannel::load_parameters(&self.vectors)?.encoder.dim();
-        self.sequence.as_deref().map(SequenceGlobal::decode).transpose()?;
-        let is_valid = projection.is_valid()
-            && vocabulary.is_valid(dim)
-            && priors.values().all(ContextPrior::is_valid)
-            && self.ranker.is_valid();
+        let dim = self.vector_parameters()?.encoder.dim();
+        self.sequence_parameters()?;
+        let is_valid = projection.is_valid() && vocabulary.is_valid(dim) && priors.values().all(ContextPrior::is_valid);
         if !is_valid {
-            return Err(PartFormatError::Corrupt("a value in the vocabulary or the ranker is out of range"));
+            return Err(PartFormatError::Corrupt("a value in the vocabulary or the priors is out of range"));
         }
         Ok(())
     }
 }
 
-/// The decoded global part.
+impl CompositeGlobal {
+    /// Builds the global part of a new version, with the preset's channels and features that `cluster_format` allows.
+    pub(super) fn new(
+        preset: &CompositePreset,
+        cluster_format: u8,
+        statistics: CatalogStatistics,
+        search_limits: SearchLimits,
+        ranker: &ModelRanker,
+        trained_sections: &ChannelSections,
+    ) -> Result<CompositeGlobal, PartFormatError> {
+        let mut channels = ChannelSections::default();
+        for name in preset.channel_names(cluster_format) {
+            channels.insert(name, Bytes::new());
+        }
+        channels.update(trained_sections);
+        let features: Vec<String> = preset.feature_names(cluster_format).into_iter().map(str::to_owned).collect();
+        let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
+        let ranker = StoredRanker::new(ranker, &resolved)?;
+        Ok(CompositeGlobal { statistics, search_limits, channels, features, ranker })
+    }
+
+    /// Validates the part, and encodes it in the newest layout that the cluster's format allows.
+    ///
+    /// # Errors
+    /// Fails if the part is invalid, or if that layout cannot express its channels and features.
+    pub fn encode_for_format(self, cluster_format: u8) -> Result<Vec<u8>, PartFormatError> {
+        if !first_release::is_required(cluster_format) {
+            return self.encode();
+        }
+        self.validate()?;
+        PositionalGlobal::from_named(self)?.encode()
+    }
+
+    /// Decodes and validates a part of any release.
+    ///
+    /// # Errors
+    /// Any [`PartFormatError`]; never panics.
+    pub fn decode_any_format(bytes: &[u8]) -> Result<CompositeGlobal, PartFormatError> {
+        if algorithm_code(bytes)? != PositionalGlobal::CODE {
+            return CompositeGlobal::decode(bytes);
+        }
+        let global = PositionalGlobal::decode(bytes)?.into_named();
+        global.validate()?;
+        Ok(global)
+    }
+
+    fn vector_parameters(&self) -> Result<VectorParameters, PartFormatError> {
+        VectorChannel::load_parameters(self.channels.require(VectorChannel.name())?)
+    }
+
+    /// Returns `None` if the version has no sequence model.
+    fn sequence_parameters(&self) -> Result<Option<SequenceGlobal>, PartFormatError> {
+        self.channels.non_empty(SequenceChannel.name()).map(SequenceGlobal::decode).transpose()
+    }
+}
+
+/// The decoded global part, whose names have been matched with the channels and features of this binary.
 #[derive(Debug)]
 pub struct ModelParameters {
     pub(crate) statistics: CatalogStatistics,
     pub(crate) search_limits: SearchLimits,
+    channels: ChannelSections,
+    pub(crate) features: ModelFeatures,
     pub(crate) ranker: ModelRanker,
     pub(crate) vectors: Arc<VectorParameters>,
     pub(crate) sequence: Option<SequenceModel>,
+    pub(super) query_layout: QueryLayout,
 }
 
 impl ModelParameters {
-    pub(super) fn decode(global: &[u8]) -> Result<Arc<ModelParameters>, PartFormatError> {
-        let CompositeGlobal { statistics, search_limits, ranker, vectors, sequence } = CompositeGlobal::decode(global)?;
-        let vectors = Arc::new(VectorChannel::load_parameters(&vectors)?);
-        let sequence = sequence.as_deref().map(SequenceGlobal::decode).transpose()?;
-        let sequence = sequence.as_ref().map(SequenceModel::new).transpose()?;
-        Ok(Arc::new(ModelParameters { statistics, search_limits, ranker, vectors, sequence }))
+    /// Loads a global part. Fails if the model has a channel or a feature that `preset` lacks.
+    pub(super) fn decode(preset: &CompositePreset, bytes: &[u8]) -> Result<Arc<ModelParameters>, PartFormatError> {
+        let global = CompositeGlobal::decode_any_format(bytes)?;
+        if global.ranker.kind() != preset.ranker {
+            return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker"));
+        }
+        if let Some(unknown) = global.channels.names().find(|name| preset.channel_index(name).is_none()) {
+            return Err(PartFormatError::UnknownChannel(unknown.to_owned()));
+        }
+        let windows = &global.statistics.windows;
+        let features = ModelFeatures::resolve(preset.ranker, preset.extra_features, &global.features, windows)?;
+        let is_positional = algorithm_code(bytes)? == PositionalGlobal::CODE;
+        Ok(Arc::new(ModelParameters {
+            ranker: global.ranker.load(&features)?,
+            features,
+            vectors: Arc::new(global.vector_parameters()?),
+            sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
+            statistics: global.statistics,
+            search_limits: global.search_limits,
+            channels: global.channels,
+            query_layout: if is_positional { QueryLayout::FirstRelease } else { QueryLayout::Sections },
+        }))
+    }
+
+    /// Returns a channel's section of the global part, or `None` if the model was trained without the channel.
+    pub fn channel_section(&self, channel: &str) -> Option<&Bytes> {
+        self.channels.get(channel)
     }
 
     /// Returns those `features` that have a prior, in ascending order.

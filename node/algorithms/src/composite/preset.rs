@@ -8,8 +8,9 @@ use crate::channels::graph::GraphAlgorithm;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::{ContinuedVectorOptions, VectorChannel, VectorModelChoice};
 use crate::channels::{Channel, ChannelTrainer, Continuation};
-use crate::part::PartFormatError;
+use crate::first_release;
 use crate::ranker::RankerKind;
+use crate::ranker::features::ExtraFeature;
 use crate::ranker::learned::LearnedRankerOptions;
 use async_trait::async_trait;
 use docent_serving::algorithm::{ServableAlgorithm, ServingModel};
@@ -19,6 +20,7 @@ use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::{MatrixSide, OpenSessionRequest};
 use docent_train::worker::TrainingSession;
 use docent_train::{JobResult, SLOTS, TrainError};
+use docent_types::codec::FORMAT_VERSION;
 use docent_types::training::SettingDefault::Fixed;
 use docent_types::training::{
     AlgorithmSettings, AlgorithmSpec, CONTINUATION_SETTINGS, RawSettings, SettingValue, SettingsTable, TrainSettings,
@@ -51,10 +53,12 @@ pub struct CompositePreset {
     /// The algorithm's name, as `--algorithm` takes it.
     pub name: &'static str,
     pub description: &'static str,
-    /// The channels. They are trained in this order, and the last trained one must be the [`VectorChannel`]. The
-    /// first must not be the [`SequenceChannel`].
+    /// The channels, which must include the [`VectorChannel`]. That one is trained last, and the others in this order.
+    /// The first must not be the [`SequenceChannel`].
     pub channels: &'static [&'static dyn Channel],
     pub ranker: RankerKind,
+    /// The features that a learned ranker has in this preset only.
+    pub extra_features: &'static [ExtraFeature],
     /// The length of a list of candidates across all shards. The graph filter and the vector channel propose twice as
     /// many.
     ///
@@ -74,25 +78,51 @@ impl std::fmt::Debug for CompositePreset {
 }
 
 impl CompositePreset {
-    /// Iterates over the trainers of the channels that have one.
+    /// Returns the channels of a model that is trained in a cluster of this format.
+    pub(super) fn channel_names(&self, cluster_format: u8) -> Vec<&'static str> {
+        if first_release::is_required(cluster_format) {
+            return first_release::channel_names(self.ranker).to_vec();
+        }
+        self.channels.iter().map(|channel| channel.name()).collect()
+    }
+
+    /// Returns the ranking features of a model that is trained in a cluster of this format.
+    pub(super) fn feature_names(&self, cluster_format: u8) -> Vec<&'static str> {
+        if first_release::is_required(cluster_format) {
+            return first_release::feature_names(self.ranker).to_vec();
+        }
+        self.ranker.feature_names(self.extra_features)
+    }
+
+    /// Returns the index of the channel with this name in [`Self::channels`].
+    pub(super) fn channel_index(&self, name: &str) -> Option<usize> {
+        self.channels.iter().position(|channel| channel.name() == name)
+    }
+
+    /// Iterates over the channels that have a trainer, in the order of their runs.
+    pub(super) fn trained_channels(&self) -> impl Iterator<Item = &'static dyn Channel> + use<> {
+        let trained = self.channels.iter().copied().filter(|channel| channel.trainer().is_some());
+        let last: &'static dyn Channel = &VectorChannel;
+        trained.filter(|channel| channel.name() != VectorChannel.name()).chain([last])
+    }
+
     fn trainers(&self) -> impl Iterator<Item = &'static dyn ChannelTrainer> + use<> {
-        self.channels.iter().filter_map(|channel| channel.trainer())
+        self.trained_channels().filter_map(|channel| channel.trainer())
     }
 
-    /// Returns the index, among the trained channels, of the one that a run trains. A job has an evaluation run for
-    /// each of them, and then a final run for each.
-    pub(super) fn trained_channel_index(&self, run: u8) -> usize {
-        usize::from(run % self.model_count())
+    /// Returns the channel that a run trains. A job has an evaluation run for each trained channel, and then a final
+    /// run for each.
+    pub(super) fn channel_for_run(&self, run: u8) -> &'static dyn Channel {
+        self.trained_channels().nth(usize::from(run % self.model_count())).unwrap_or(&VectorChannel)
     }
 
-    /// Returns the index of the [`SequenceChannel`] among the trained channels. Its runs may be skipped.
-    pub(super) fn sequence_channel_index(&self) -> Option<usize> {
-        let mut trained = self.channels.iter().filter(|channel| channel.trainer().is_some());
-        trained.position(|channel| channel.name() == SequenceChannel.name())
+    /// Returns true if `run` trains the [`SequenceChannel`]. Such a run may be skipped.
+    pub(super) fn is_sequence_run(&self, run: u8) -> bool {
+        self.channel_for_run(run).name() == SequenceChannel.name()
     }
 
-    fn trainer_for_run(&self, run: u8) -> &'static dyn ChannelTrainer {
-        self.trainers().nth(self.trained_channel_index(run)).unwrap_or(&VectorChannel)
+    pub(super) fn trainer_for_run(&self, run: u8) -> &'static dyn ChannelTrainer {
+        self.channel_for_run(run).trainer().unwrap_or(&VectorChannel)
     }
 
     /// Returns true if the final run of the channel that `run` trains continues from its evaluation run.
@@ -115,7 +145,7 @@ impl CompositePreset {
 
     /// Returns the index of the [`VectorChannel`] in [`Self::channels`].
     pub(super) fn vector_channel_index(&self) -> usize {
-        self.channels.iter().rposition(|channel| channel.trainer().is_some()).unwrap_or(0)
+        self.channel_index(VectorChannel.name()).unwrap_or(0)
     }
 
     /// Returns the length of a list of candidates on a shard of `slot_count` slots, for a response of `limit` items. It
@@ -221,7 +251,7 @@ impl TrainableAlgorithm for CompositePreset {
         let trainer = self.trainer_for_run(run);
         let channel_worker = match self.continuation(&session.request) {
             Some(continuation) => {
-                let earlier = EarlierChannelParts::new(session.clone(), self.trained_channel_index(run))?;
+                let earlier = EarlierChannelParts::new(session.clone(), *self, self.channel_for_run(run).name())?;
                 trainer.continued_worker_trainer(session.clone(), continuation, Arc::new(earlier))?
             }
             None => trainer.worker_trainer(session.clone())?,
@@ -253,6 +283,10 @@ impl TrainableAlgorithm for CompositePreset {
         self.trainers().count() as u8
     }
 
+    fn checkpoint_layout(&self) -> Vec<&'static str> {
+        [self.channel_names(FORMAT_VERSION), self.feature_names(FORMAT_VERSION)].concat()
+    }
+
     async fn run_job(&self, job: &mut JobContext<'_>) -> Result<JobResult, TrainError> {
         run_job(self, job).await
     }
@@ -260,10 +294,7 @@ impl TrainableAlgorithm for CompositePreset {
 
 impl ServableAlgorithm for CompositePreset {
     fn load(&self, global: &[u8]) -> Result<Box<dyn ServingModel>> {
-        let parameters = ModelParameters::decode(global)?;
-        if parameters.ranker.kind() != self.ranker {
-            return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker").into());
-        }
+        let parameters = ModelParameters::decode(self, global)?;
         Ok(Box::new(CompositeModel { preset: *self, parameters }))
     }
 }

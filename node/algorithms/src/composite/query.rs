@@ -171,6 +171,8 @@ fn relative_weights(liked: &[Interaction]) -> Vec<f32> {
 }
 
 /// Everything that a shard needs to compute a candidate's features.
+///
+/// Serving encodes it with `query_encoding`. The derived encoding is only for the workers of one training job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CompositeQuery {
     /// The number of liked items that the version knows.
@@ -350,8 +352,8 @@ impl CompositeQuery {
         self.history_len == 0 && self.attributes.is_empty() && !self.has_context()
     }
 
-    pub(super) fn encode(&self) -> Option<EncodedQuery> {
-        (!self.is_blank()).then(|| EncodedQuery::new(self))
+    pub(super) fn encode(&self, model: &ModelParameters) -> Option<EncodedQuery> {
+        (!self.is_blank()).then(|| model.query_layout.encode(self))
     }
 }
 

@@ -4,6 +4,7 @@ use super::index::CompositeIndex;
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{self, CompositeQuery, ContentPayload, LONG_TERM, LikedItem};
+use super::query_encoding::decode_query;
 use crate::channels::graph::serving::{graph_contributions, weights_payload};
 use crate::part::CompositePart;
 use crate::ranker::features::{embedding_log_dot, graph, log_scale, transitions_long_term};
@@ -42,7 +43,7 @@ impl ServingModel for CompositeModel {
     }
 
     fn build_query(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<EncodedQuery>> {
-        Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode())
+        Ok(CompositeQuery::new(&self.parameters, feedback, rows)?.encode(&self.parameters))
     }
 
     fn ranks_repeats(&self) -> bool {
@@ -54,7 +55,7 @@ impl ServingModel for CompositeModel {
             return Err(no_orders_error());
         }
         Ok(CompositeQuery { is_bought_together: true, ..CompositeQuery::new(&self.parameters, feedback, rows)? }
-            .encode())
+            .encode(&self.parameters))
     }
 
     fn apply_context(
@@ -70,13 +71,13 @@ impl ServingModel for CompositeModel {
         if query.is_none() && context.is_empty() && !statistics.has_clock {
             return Ok(Vec::new());
         }
-        let decoded: CompositeQuery = query.as_ref().map(EncodedQuery::decode).transpose()?.unwrap_or_default();
+        let decoded: CompositeQuery = query.as_ref().map(decode_query).transpose()?.unwrap_or_default();
         let mut decoded = decoded.with_request_time(&self.parameters, now_ms);
         let pairs = context.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let time_ms = statistics.has_clock.then_some(now_ms);
         let encoded_context = query::with_time_features(context_features::encode_context(pairs.clone()), time_ms);
         decoded.apply_context(&self.parameters, &encoded_context);
-        *query = decoded.encode();
+        *query = decoded.encode(&self.parameters);
 
         let mut unused_keys = Vec::new();
         for (key, value) in pairs.filter(|(_, value)| !value.is_empty()) {
@@ -100,7 +101,7 @@ impl ServingModel for CompositeModel {
         now_ms: i64,
     ) -> Result<Option<EncodedQuery>> {
         let query = CompositeQuery::new(&self.parameters, feedback, rows)?.with_request_time(&self.parameters, now_ms);
-        Ok(CompositeQuery { counts_time_ms: None, ..query }.encode())
+        Ok(CompositeQuery { counts_time_ms: None, ..query }.encode(&self.parameters))
     }
 
     fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {

@@ -1,11 +1,18 @@
 //! The item part of a composite model, which holds the parts of its trained channels.
-use super::{KIND_ITEMS, LAYOUT_COMPOSITE, PartFormatError, PartItem, decode_exact, expect_header, header, truncated};
+use super::{
+    ChannelSections, KIND_ITEMS, LAYOUT_COMPOSITE, LAYOUT_POSITIONAL_COMPOSITE, PartFormatError, PartItem,
+    decode_exact, header, parse_header, truncated,
+};
+use crate::first_release;
 use bytes::Bytes;
 use docent_model::content::TermFrequencies;
 use docent_model::embedding::{PcaProjection, QuantizedEmbedding};
 use docent_train::wire::{self, ByteReader};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+
+/// A job numbers its runs with one byte, and has two runs for each trained channel.
+const MAX_TRAINED_CHANNELS: usize = 127;
 
 /// The features that the content channel extracts from an item's metadata.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -35,7 +42,7 @@ pub type ItemActivity = Vec<(u32, u32)>;
 pub struct CompositePart {
     /// The encoded part of each trained channel. They list the same items in the same order, and each channel validates
     /// its own when it builds its index.
-    pub channels: Vec<Bytes>,
+    pub channels: ChannelSections,
     /// One entry per item. Every entry is empty unless the schema declares a window feature over items.
     pub activity: Vec<ItemActivity>,
     /// For each item, the number of users who liked it at more than one time.
@@ -43,18 +50,36 @@ pub struct CompositePart {
 }
 
 impl CompositePart {
-    /// Encodes the part.
-    pub fn encode(&self) -> Vec<u8> {
+    /// Encodes the part in the newest layout that the cluster's format allows.
+    ///
+    /// # Errors
+    /// Fails if that layout cannot express the part's channels.
+    pub fn encode(&self, cluster_format: u8) -> Result<Vec<u8>, PartFormatError> {
+        let channel_count = self.channels.names().count();
+        let mut fields: Vec<&[u8]> = Vec::new();
+        let layout = if first_release::is_required(cluster_format) {
+            for name in first_release::item_section_names(channel_count)? {
+                fields.push(self.channels.require(name)?);
+            }
+            LAYOUT_POSITIONAL_COMPOSITE
+        } else {
+            for (name, section) in self.channels.iter() {
+                fields.push(name.as_bytes());
+                fields.push(section);
+            }
+            LAYOUT_COMPOSITE
+        };
+
         let statistics = wire::encode(&(&self.activity, &self.repeaters));
-        let mut bytes = header(KIND_ITEMS, LAYOUT_COMPOSITE).to_vec();
-        bytes.reserve_exact(4 + 8 * self.channels.len() + self.channel_bytes() + statistics.len());
-        bytes.extend((self.channels.len() as u32).to_le_bytes());
-        for channel in &self.channels {
-            bytes.extend((channel.len() as u64).to_le_bytes());
-            bytes.extend_from_slice(channel);
+        let mut bytes = header(KIND_ITEMS, layout).to_vec();
+        bytes.reserve_exact(4 + fields.iter().map(|field| 8 + field.len()).sum::<usize>() + statistics.len());
+        bytes.extend((channel_count as u32).to_le_bytes());
+        for field in fields {
+            bytes.extend((field.len() as u64).to_le_bytes());
+            bytes.extend_from_slice(field);
         }
         bytes.extend(statistics);
-        bytes
+        Ok(bytes)
     }
 
     /// Splits a part into those of its channels, without copying them.
@@ -62,10 +87,24 @@ impl CompositePart {
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
     pub fn decode(bytes: &Bytes) -> Result<Self, PartFormatError> {
-        let mut reader = ByteReader(expect_header(bytes, KIND_ITEMS, LAYOUT_COMPOSITE)?);
-        let mut channels = Vec::new();
-        for _ in 0..reader.u32().ok_or_else(truncated)? {
-            channels.push(bytes.slice_ref(read_nested_part(&mut reader)?));
+        let (layout, body) = parse_header(bytes, KIND_ITEMS)?;
+        if layout != LAYOUT_COMPOSITE && layout != LAYOUT_POSITIONAL_COMPOSITE {
+            return Err(PartFormatError::Kind { kind: KIND_ITEMS, algorithm: layout });
+        }
+        let mut reader = ByteReader(body);
+        let channel_count = reader.u32().ok_or_else(truncated)? as usize;
+        if channel_count > MAX_TRAINED_CHANNELS {
+            return Err(PartFormatError::Corrupt("it has too many channels"));
+        }
+        let mut channels = ChannelSections::default();
+        for index in 0..channel_count {
+            let name = if layout == LAYOUT_COMPOSITE {
+                let name = std::str::from_utf8(read_length_prefixed(&mut reader)?);
+                name.map_err(|_| PartFormatError::Corrupt("the name of a channel is not UTF-8"))?
+            } else {
+                first_release::item_section_names(channel_count)?[index]
+            };
+            channels.insert(name, bytes.slice_ref(read_length_prefixed(&mut reader)?));
         }
         let (activity, repeaters): (Vec<ItemActivity>, Vec<u32>) = decode_exact(reader.0)?;
         if activity.len() != repeaters.len() {
@@ -79,7 +118,7 @@ impl CompositePart {
 
     /// Returns the size of the channels' parts.
     pub(crate) fn channel_bytes(&self) -> usize {
-        self.channels.iter().map(Bytes::len).sum()
+        self.channels.iter().map(|(_, section)| section.len()).sum()
     }
 }
 
@@ -110,8 +149,7 @@ impl PartRange<'_> {
     }
 }
 
-/// Reads one length-prefixed part.
-fn read_nested_part<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], PartFormatError> {
+fn read_length_prefixed<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], PartFormatError> {
     let len = reader.u64().and_then(|len| usize::try_from(len).ok()).ok_or_else(truncated)?;
     reader.take(len).ok_or_else(truncated)
 }
@@ -119,26 +157,31 @@ fn read_nested_part<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], PartFor
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
     use proptest::prelude::*;
 
     fn part() -> CompositePart {
-        let channels = vec![Bytes::from_static(b"first"), Bytes::new(), Bytes::from_static(b"third")];
+        let mut channels = ChannelSections::default();
+        channels.insert("graph", Bytes::new());
+        channels.insert("vectors", Bytes::from_static(b"rows"));
         CompositePart { channels, activity: vec![vec![(3, 1), (5, 4)], Vec::new()], repeaters: vec![2, 0] }
     }
 
     #[test]
     fn a_part_round_trips_and_a_truncated_one_is_rejected() {
-        let bytes = Bytes::from(part().encode());
-        assert_eq!(CompositePart::decode(&bytes).unwrap(), part());
-        for end in 0..bytes.len() {
-            assert!(CompositePart::decode(&bytes.slice(..end)).is_err(), "truncated to {end} bytes");
+        for format in [BASE_FORMAT, FORMAT_VERSION] {
+            let bytes = Bytes::from(part().encode(format).unwrap());
+            assert_eq!(CompositePart::decode(&bytes).unwrap(), part());
+            for end in 0..bytes.len() {
+                assert!(CompositePart::decode(&bytes.slice(..end)).is_err(), "truncated to {end} bytes");
+            }
         }
     }
 
     proptest! {
         #[test]
         fn no_bytes_make_the_reader_panic(index in any::<prop::sample::Index>(), flipped_bits in any::<u8>()) {
-            let mut bytes = part().encode();
+            let mut bytes = part().encode(FORMAT_VERSION).unwrap();
             *index.get_mut(&mut bytes) ^= flipped_bits;
             let _ = CompositePart::decode(&bytes.into());
         }

@@ -6,15 +6,18 @@
 //! ```text
 //! item part    "DOCM" version=1 kind=0 layout 0, followed by, for each layout:
 //!   1 (vectors)     item table | count x dim f32
-//!   8 (composite)   count u32 | count x (length u64 | the part of a trained channel) | item activity (postcard)
+//!   8 (composite)   as 11, but without the names (0.1.0)
 //!  10 (neighbours)  item table | count x (pairs u64, factor f64)
 //!                   | sources u32 | edges u32 | sources x fingerprint u64 | edges x (target, weight f32)
+//!  11 (composite)   count u32 | count x (length u64 | name of a trained channel | length u64 | its part)
+//!                   | item activity (postcard)
 //! global part  "DOCM" version=1 kind=1 code 0 | the algorithm's GlobalPart
 //! ```
 mod composite;
 mod global;
 mod item_table;
 mod neighbours;
+mod sections;
 mod vectors;
 
 pub use composite::{CompositePart, ItemActivity, ItemContent, PartRange};
@@ -23,6 +26,7 @@ pub(crate) use global::{algorithm_code, decode_exact};
 pub use item_table::PartItem;
 pub(crate) use neighbours::EncodedNeighbours;
 pub use neighbours::{CountingRecord, NeighbourPart, NeighbourWeight};
+pub use sections::ChannelSections;
 pub use vectors::VectorPart;
 
 use docent_serving::algorithm::PartBytes;
@@ -33,8 +37,9 @@ const VERSION: u8 = 1;
 const KIND_ITEMS: u8 = 0;
 const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
-const LAYOUT_COMPOSITE: u8 = 8;
+const LAYOUT_POSITIONAL_COMPOSITE: u8 = 8;
 const LAYOUT_NEIGHBOURS: u8 = 10;
+const LAYOUT_COMPOSITE: u8 = 11;
 /// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 
@@ -59,6 +64,21 @@ pub enum PartFormatError {
     /// The part is truncated or its fields are inconsistent.
     #[error("the model part is corrupt: {0}")]
     Corrupt(&'static str),
+    /// The part lacks the section of one of its model's channels.
+    #[error("the model part is corrupt: it has no section for the channel {0:?}")]
+    MissingSection(String),
+    /// The model has a channel that this binary lacks.
+    #[error("the model needs the channel {0:?}, which this binary lacks; use a newer docent, or train a new version")]
+    UnknownChannel(String),
+    /// The model has a ranking feature that this binary lacks.
+    #[error("the model needs the feature {0:?}, which this binary lacks; use a newer docent, or train a new version")]
+    UnknownFeature(String),
+    /// The model's window features and the preset's extra features do not fit into one feature vector.
+    #[error("the model has more window features than its algorithm has room for; remove some from the schema")]
+    TooManyFeatures,
+    /// The cluster's format cannot express the model's channels or features.
+    #[error("the cluster's format cannot store the model's channels and features; run `docent upgrade finalize`")]
+    NeedsFinalizedUpgrade,
 }
 
 fn header(kind: u8, algorithm: u8) -> [u8; HEADER_BYTES] {
@@ -106,9 +126,18 @@ pub(crate) fn decode_all<T>(
 }
 
 impl PartFormatError {
+    fn error_kind(&self) -> ErrorKind {
+        match self {
+            Self::UnknownChannel(_) | Self::UnknownFeature(_) | Self::TooManyFeatures | Self::NeedsFinalizedUpgrade => {
+                ErrorKind::Unsupported
+            }
+            _ => ErrorKind::Corrupt,
+        }
+    }
+
     /// Converts a failure to decode the stored part called `name`.
     pub(crate) fn in_part(self, name: &str) -> docent_types::Error {
-        docent_types::Error::new(ErrorKind::Corrupt, format!("cannot load model part {name}: {self}"))
+        docent_types::Error::new(self.error_kind(), format!("cannot load model part {name}: {self}"))
     }
 
     /// Converts a failure to encode a newly trained model, which usually means that a value is not finite.
@@ -125,7 +154,7 @@ impl From<PartFormatError> for docent_train::TrainError {
 
 impl From<PartFormatError> for docent_types::Error {
     fn from(error: PartFormatError) -> Self {
-        Self::new(ErrorKind::Corrupt, error.to_string())
+        Self::new(error.error_kind(), error.to_string())
     }
 }
 

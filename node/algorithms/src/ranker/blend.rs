@@ -16,7 +16,7 @@ use docent_types::training::AlgorithmSettings;
 use std::collections::BTreeMap;
 
 /// The names of the blended scores, in the order in which they start a feature vector.
-const SCORE_NAMES: [&str; 3] = ["graph", "embeddings", "popularity"];
+pub(super) const SCORE_NAMES: [&str; 3] = ["graph", "embeddings", "popularity"];
 const SCORE_COUNT: usize = SCORE_NAMES.len();
 /// The number of scores that come from a model. Popularity follows them.
 const MODEL_COUNT: usize = 2;
@@ -63,6 +63,12 @@ pub(super) fn score_scale(blend: &Blend, history_len: u32) -> ScoreScale {
     let user = blend.for_user(history_len as usize);
     let weight_sum: f64 = user.weights().iter().take(MODEL_COUNT).map(|weight| weight.max(0.0)).sum();
     ScoreScale::LogOdds { unit: (weight_sum as f32).max(MIN_SCORE_UNIT) }
+}
+
+/// Returns a blend in which no score has any effect.
+pub(super) fn without_weights() -> Blend {
+    let unused = BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights: NO_WEIGHT };
+    Blend { channels: vec![unused; SCORE_COUNT] }
 }
 
 pub(super) fn is_valid(blend: &Blend) -> bool {

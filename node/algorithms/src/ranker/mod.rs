@@ -5,6 +5,7 @@
 //! | [`features`] | the features of the learned ranker, one file each |
 //! | `learned` | a linear model plus boosted trees over those features |
 //! | `blend` | a weighted sum of two channels and popularity |
+//! | `model_features`, `stored` | matching a stored model's features and weights with this binary's, by name |
 //!
 //! A ranker scores each candidate by itself, so the results of several shards can be merged by score.
 
@@ -12,17 +13,20 @@ pub(crate) mod blend;
 mod examples;
 pub mod features;
 pub(crate) mod learned;
+mod model_features;
+mod stored;
 
 pub use examples::{LoggedExample, ReplayedRequest, ReplayedUser};
 pub use learned::LearnedScorer;
+pub(crate) use model_features::ModelFeatures;
+pub use stored::{StoredRanker, StoredScorer};
 
 use crate::composite::CompositeQuery;
 use docent_model::blend::Blend;
 use docent_model::ranker::FeatureVector;
 use docent_serving::algorithm::ScoreScale;
 use docent_train::message::AlgorithmMessage;
-use features::FeatureInput;
-use features::windows::FeatureWindows;
+use features::ExtraFeature;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -37,16 +41,16 @@ pub enum RankerKind {
 }
 
 impl RankerKind {
-    /// Computes what a ranker of this kind needs to know about a candidate.
-    pub(crate) fn features(self, input: &FeatureInput<'_>, windows: &FeatureWindows) -> FeatureVector {
+    /// Returns the names of the features that this binary computes for the ranker, in the order of a feature vector.
+    pub(crate) fn feature_names(self, extra: &[ExtraFeature]) -> Vec<&'static str> {
         match self {
-            RankerKind::Learned => features::compute(input, windows),
-            RankerKind::Blend => blend::features(input),
+            RankerKind::Learned => features::built_in_names().chain(extra.iter().map(|feature| feature.name)).collect(),
+            RankerKind::Blend => blend::SCORE_NAMES.to_vec(),
         }
     }
 }
 
-/// The ranker of a model version.
+/// The ranker of a model version, for this binary's feature vectors. A global part holds it as a [`StoredRanker`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ModelRanker {
     Learned(Box<LearnedScorer>),
@@ -61,10 +65,15 @@ impl ModelRanker {
         }
     }
 
-    /// Scores the candidates of a query by their [features](RankerKind::features).
-    pub(crate) fn scores(&self, query: &CompositeQuery, candidates: &[FeatureVector]) -> Vec<f32> {
+    /// Scores the candidates of a query by their [features](ModelFeatures::compute).
+    pub(crate) fn scores(
+        &self,
+        model: &ModelFeatures,
+        query: &CompositeQuery,
+        candidates: &[FeatureVector],
+    ) -> Vec<f32> {
         match self {
-            ModelRanker::Learned(fitted) => scorer_for(fitted, query).scores(query.features(), candidates),
+            ModelRanker::Learned(fitted) => scorer_for(fitted, query).scores(model, query.features(), candidates),
             ModelRanker::Blend(weights) => blend::scores(weights, query.history_len, candidates),
         }
     }

@@ -5,7 +5,7 @@ use crate::{
 };
 use docent_algorithms::composite::{CompositeGlobal, CompositeRequest};
 use docent_algorithms::part::{self, CompositePart, GlobalPart};
-use docent_algorithms::ranker::ModelRanker;
+use docent_algorithms::ranker::{ModelRanker, StoredRanker};
 use docent_model::blend::{Blend, ChannelWeights};
 use docent_train::{
     JobPlan, TrainError, WorkerAssignment,
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Returns the weights of a trained blend.
 fn fitted_blend(outcome: &docent_train::JobResult) -> Blend {
-    let ModelRanker::Blend(blend) = CompositeGlobal::decode(&outcome.global).unwrap().ranker else {
+    let StoredRanker::Blend(blend) = CompositeGlobal::decode(&outcome.global).unwrap().ranker else {
         panic!("the model has another kind of ranker")
     };
     blend
@@ -54,9 +54,10 @@ async fn a_blend_contains_the_parts_of_its_models_and_beats_the_graph_filter() {
     let stored = cluster.parts.lock().unwrap();
     for ((blended, graph), ials) in blended.parts.iter().zip(&graph.parts).zip(&ials.parts).take(64) {
         let part = CompositePart::decode(&stored[&blended.blake3].clone().into()).unwrap();
-        assert_eq!(part.channels, [&stored[&graph.blake3][..], &stored[&ials.blake3][..]]);
+        let sections: Vec<_> = part.channels.iter().map(|(name, bytes)| (name, &bytes[..])).collect();
+        assert_eq!(sections, [("graph", &stored[&graph.blake3][..]), ("vectors", &stored[&ials.blake3][..])]);
     }
-    assert_eq!(CompositeGlobal::decode(&blended.global).unwrap().vectors, ials.global);
+    assert_eq!(CompositeGlobal::decode(&blended.global).unwrap().channels.get("vectors"), Some(&ials.global));
     let blend = fitted_blend(&blended);
     let [graph_channel, ..] = &blend.channels[..] else { panic!("no channels") };
     assert_eq!(graph_channel.weights, ChannelWeights { base: 1.0, slope: 0.0 });
@@ -89,8 +90,8 @@ async fn without_retraining_the_evaluated_models_are_published() {
     assert!(outcome.counts.held_out > 0 && outcome.parts.len() == 65);
     let stored = cluster.parts.lock().unwrap();
     let part = CompositePart::decode(&stored[&outcome.parts[0].blake3].clone().into()).unwrap();
-    let graph = part::NeighbourPart::decode(&part.channels[0]).unwrap();
-    assert_eq!(graph.items, part::VectorPart::decode(&part.channels[1]).unwrap().items);
+    let graph = part::NeighbourPart::decode(part.channels.get("graph").unwrap()).unwrap();
+    assert_eq!(graph.items, part::VectorPart::decode(part.channels.get("vectors").unwrap()).unwrap().items);
 }
 
 #[tokio::test]

@@ -57,7 +57,7 @@ fn graph_edges(cluster: &TrainingFixture, outcome: &JobResult) -> BTreeMap<(u64,
     let mut edges = BTreeMap::new();
     for part in &outcome.parts[..64] {
         let channels = CompositePart::decode(&stored[&part.blake3].clone().into()).unwrap().channels;
-        let part = NeighbourPart::decode(&channels[0]).unwrap();
+        let part = NeighbourPart::decode(channels.get("graph").unwrap()).unwrap();
         for edge in &part.neighbours {
             edges.insert((edge.source, fingerprint(&part.items[edge.target_index as usize].id)), edge.weight);
         }

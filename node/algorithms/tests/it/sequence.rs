@@ -72,7 +72,7 @@ fn status(outcome: &JobResult) -> SequenceStatus {
 fn sequence_parts(cluster: &TrainingFixture, outcome: &JobResult) -> Vec<Bytes> {
     let stored = cluster.parts.lock().unwrap();
     let decode = |part: &PublishedPart| part::CompositePart::decode(&stored[&part.blake3].clone().into()).unwrap();
-    outcome.parts[..64].iter().map(|part| decode(part).channels.swap_remove(SEQUENCE_RUN.into())).collect()
+    outcome.parts[..64].iter().map(|part| decode(part).channels.get("sequence").unwrap().clone()).collect()
 }
 
 /// The evaluation run of a hybrid's sequence channel.
@@ -85,7 +85,7 @@ async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and
     let cluster = TrainingFixture::healthy(1, &data);
     let kept = cluster.run(sequence_hybrid_plan(WorkerAssignment::single_node(1))).await.unwrap();
     assert_eq!(status(&kept), SequenceStatus::Kept, "{:?}", kept.metrics);
-    let global = CompositeGlobal::decode(&kept.global).unwrap().sequence.unwrap();
+    let global = CompositeGlobal::decode(&kept.global).unwrap().channels.get("sequence").unwrap().clone();
     assert_eq!(SequenceGlobal::decode(&global).unwrap().settings.base.epochs, 5, "the budget limits the epochs");
 
     let is_mid_refit = |request: &TrainRequest| {
@@ -103,7 +103,7 @@ async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and
     grown.parts.lock().unwrap().clone_from(&cluster.parts.lock().unwrap());
     grown.parts.lock().unwrap().insert(*blake3::hash(&kept.global).as_bytes(), kept.global.to_vec());
     let child = grown.run(continuing(sequence_hybrid_plan(random_assignment(2, 0)), 6, &kept, 0)).await.unwrap();
-    assert_eq!(CompositeGlobal::decode(&child.global).unwrap().sequence, Some(global));
+    assert_eq!(CompositeGlobal::decode(&child.global).unwrap().channels.get("sequence"), Some(&global));
     assert_eq!(sequence_parts(&grown, &child), sequence_parts(&cluster, &kept));
 }
 
@@ -122,7 +122,7 @@ async fn a_sequence_model_that_is_skipped_or_dropped_leaves_nothing_in_the_versi
         let cluster = TrainingFixture::healthy(1, &data);
         let outcome = cluster.run(plan).await.unwrap();
         assert_eq!(status(&outcome), expected);
-        assert_eq!(CompositeGlobal::decode(&outcome.global).unwrap().sequence, None);
+        assert_eq!(CompositeGlobal::decode(&outcome.global).unwrap().channels.non_empty("sequence"), None);
         assert!(sequence_parts(&cluster, &outcome).iter().all(Bytes::is_empty), "{settings}");
     }
 }

@@ -6,16 +6,21 @@
 
 mod feature_array;
 mod feature_columns;
+mod feature_list;
 mod linear;
 
+pub use feature_list::{BUILT_IN_FEATURE_COUNT, BuiltInFeature};
 pub use linear::{LinearRanker, WeightPrior};
 
 use crate::arithmetic::{dot, exp};
 use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
 
+/// The number of features that may follow the built-in ones, such as the window features of a schema.
+pub const MAX_CUSTOM_FEATURES: usize = 8;
 /// The number of features of a candidate.
-pub const FEATURE_COUNT: usize = 47;
+pub const FEATURE_COUNT: usize = BUILT_IN_FEATURE_COUNT + MAX_CUSTOM_FEATURES;
+const _: () = assert!(FEATURE_COUNT <= 256, "a tree stores the index of a feature in one byte");
 /// The number of splits between a tree's root and each of its leaves.
 pub const TREE_DEPTH: usize = 4;
 /// The number of inner nodes of a tree.
@@ -25,6 +30,11 @@ pub const NDCG_CUTOFF: usize = 20;
 
 /// One finite number for each feature.
 pub type FeatureVector = [f32; FEATURE_COUNT];
+
+/// Iterates over the values at `indexes`. An index beyond the end gives 0.
+pub fn select_features(features: &FeatureVector, indexes: &[usize]) -> impl Iterator<Item = f32> {
+    indexes.iter().map(|index| features.get(*index).copied().unwrap_or(0.0))
+}
 
 /// What the choice of a ranker and its weights depend on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,7 +214,27 @@ impl Ranker {
     /// Scores the candidates of a query.
     pub fn scores(&self, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
         let weights = self.linear.weights_for(query);
-        let mut scores: Vec<f32> = candidates.iter().map(|features| dot(&weights, features)).collect();
+        self.add_trees(candidates.iter().map(|features| dot(&weights, features)).collect(), candidates)
+    }
+
+    /// Scores the candidates as if their feature vectors consisted of the features with these `indexes`, in this order.
+    /// An index beyond the end stands for a feature that is always 0.
+    ///
+    /// The rounding of a sum depends on the positions of its terms. This gives a model exactly the scores that it had
+    /// before features were inserted between its own.
+    pub fn scores_in_order(&self, query: QueryFeatures, candidates: &[FeatureVector], indexes: &[usize]) -> Vec<f32> {
+        let weights: Vec<f32> = select_features(&self.linear.weights_for(query), indexes).collect();
+        let mut selected = Vec::with_capacity(indexes.len());
+        let mut scores = Vec::with_capacity(candidates.len());
+        for features in candidates {
+            selected.clear();
+            selected.extend(select_features(features, indexes));
+            scores.push(dot(&weights, &selected));
+        }
+        self.add_trees(scores, candidates)
+    }
+
+    fn add_trees(&self, mut scores: Vec<f32>, candidates: &[FeatureVector]) -> Vec<f32> {
         for tree in &self.trees {
             tree.add_to(&mut scores, candidates);
         }

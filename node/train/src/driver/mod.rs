@@ -280,6 +280,7 @@ impl<'a> JobContext<'a> {
             key: SessionKey { job: plan.job, job_epoch: plan.job_epoch, run },
             algorithm: plan.settings.algorithm.clone(),
             history_max: plan.settings.history_max,
+            cluster_format: plan.cluster_format,
             seed: plan.settings.seed,
             assignment: plan.assignment.clone(),
             live_baseline: plan.live_baseline.clone().filter(|_| is_evaluation),

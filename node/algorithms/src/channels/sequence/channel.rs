@@ -7,7 +7,8 @@ use super::budget::{EventCounts, SequenceBudget, SequencePlan};
 use super::{SequenceAlgorithm, run_settings};
 use crate::channels::gradient::GradientRunSettings;
 use crate::channels::{
-    CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
+    AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
+    ChannelTrainer,
 };
 use crate::composite::{CompositeQuery, IndexedItems};
 use crate::part::{PartFormatError, VectorPart};
@@ -67,7 +68,7 @@ impl Channel for SequenceChannel {
     }
 
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        let Some(model) = &input.model.sequence else { return Ok(Box::new(NoSequenceModel)) };
+        let Some(model) = &input.model.sequence else { return Ok(Box::new(AbsentChannel)) };
         Ok(Box::new(SequenceIndex::build(input, model.row_len(), model.temperature())?))
     }
 }
@@ -85,6 +86,10 @@ impl ChannelTrainer for SequenceChannel {
         Ok(budgeted_run_settings(&session.request)?.worker_trainer(session))
     }
 
+    fn has_global_section(&self) -> bool {
+        true
+    }
+
     /// A channel that is likely to be skipped needs no memory. The events of all workers are extrapolated from this
     /// one.
     fn estimate_memory(&self, settings: &AlgorithmSettings, share: &WorkerShare) -> Result<MemoryEstimate, TrainError> {
@@ -95,24 +100,6 @@ impl ChannelTrainer for SequenceChannel {
         }
         SequenceAlgorithm.estimate_memory(&default_settings()?, share)
     }
-}
-
-/// The index of a version without a sequence model, and the search of a query without a sequence vector.
-#[derive(Debug)]
-struct NoSequenceModel;
-
-impl ChannelIndex for NoSequenceModel {
-    fn search<'a>(&'a self, _: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        Box::new(NoSequenceModel)
-    }
-}
-
-impl ChannelSearch for NoSequenceModel {
-    fn propose(&self, _: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        Ok(Vec::new())
-    }
-
-    fn score(&self, _: u32, _: &mut ChannelScores) {}
 }
 
 /// The sequence model's rows on one shard.
@@ -161,7 +148,7 @@ impl SequenceIndex {
 impl ChannelIndex for SequenceIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
         if query.sequence_vector.is_empty() {
-            return Box::new(NoSequenceModel);
+            return Box::new(AbsentChannel);
         }
         Box::new(SequenceSearch { index: self, vector: &query.sequence_vector })
     }

@@ -5,10 +5,13 @@
 //! and sequence model.
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use crate::channels::Channel;
 use crate::channels::sequence::{EventCounts, SequenceChannel};
+use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
-use crate::part::decode_exact;
+use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
+use bytes::Bytes;
 use docent_train::algorithm::TrainableAlgorithm;
 use docent_train::driver::{JobContext, PhaseProgressRange, SavedCheckpoint, TrainedModel, unexpected_response};
 use docent_train::message::{AlgorithmMessage, SessionKey};
@@ -33,7 +36,7 @@ pub(in crate::composite) async fn run_job(
     let mut saved = job.find_latest_checkpoint().await;
     if job.plan.settings.is_incremental() {
         let trained = train_channels(preset, job, 0, &mut saved).await?;
-        return finish_incremental_job(job, trained.last).await;
+        return finish_incremental_job(job, trained).await;
     }
     let mut evaluated = None;
     if let Some(results) = saved.as_ref().map(SavedCheckpoint::evaluation_results)
@@ -66,13 +69,14 @@ pub(in crate::composite) async fn run_job(
 
 /// Combines the updated channels with the parent's ranker, evaluates the version on the new likes that were held out,
 /// and publishes it.
-async fn finish_incremental_job(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobResult, TrainError> {
+async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChannels) -> Result<JobResult, TrainError> {
+    let TrainedChannels { last: trained, mut sections } = channels;
     let key = trained.input.key;
     let assignment = &job.plan.assignment;
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&assignment.item_nodes(), &CompositeRequest::ListPositives.to_request(key)).await?;
-    let vectors = job.build_global_part(&trained).await?;
-    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { vectors }).await?;
+    sections.insert(VectorChannel.name(), job.build_global_part(&trained).await?.into());
+    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { sections }).await?;
     job.evaluation_results.metrics.extend(metrics);
 
     if trained.input.counts.held_out > 0 {
@@ -97,8 +101,8 @@ async fn publish(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobR
 struct TrainedChannels {
     /// The last channel's model, whose session is still open.
     last: TrainedModel,
-    /// The global part of the sequence model, if this job has trained one and not dropped it.
-    sequence: Option<Vec<u8>>,
+    /// The global sections of the earlier channels that have one. That of a dropped sequence model is empty.
+    sections: ChannelSections,
 }
 
 /// Trains each channel as a separate run, starting with `first_run`, and asks the owners to combine the channels' parts.
@@ -108,23 +112,29 @@ async fn train_channels(
     first_run: u8,
     saved: &mut Option<SavedCheckpoint>,
 ) -> Result<TrainedChannels, TrainError> {
-    let mut trained = train_channel(job, first_run, saved).await?;
-    let mut sequence = None;
-    for run in first_run + 1..first_run + preset.model_count() {
-        if preset.sequence_channel_index() != Some(preset.trained_channel_index(run)) {
-            trained = train_channel(job, run, saved).await?;
-        } else if should_train_sequence(job, run, trained.input.key).await? {
-            trained = train_channel(job, run, saved).await?;
-            sequence = Some(job.build_global_part(&trained).await?);
+    let mut last: Option<TrainedModel> = None;
+    let mut sections = ChannelSections::default();
+    for run in first_run..first_run + preset.model_count() {
+        if preset.is_sequence_run(run)
+            && let Some(open_session) = last.as_ref().map(|trained| trained.input.key)
+            && !should_train_sequence(job, run, open_session).await?
+        {
+            continue;
         }
+        let trained = train_channel(job, run, saved).await?;
+        if preset.trainer_for_run(run).has_global_section() {
+            sections.insert(preset.channel_for_run(run).name(), job.build_global_part(&trained).await?.into());
+        }
+        last = Some(trained);
     }
+    let trained = last.ok_or_else(|| TrainError::Internal("the preset has no trained channel".into()))?;
 
     let key = trained.input.key;
     for request in [CompositeRequest::CountLikes, CompositeRequest::ShareContextLikes] {
         job.exchange(&job.plan.assignment.user_nodes(), &request.to_request(key)).await?;
     }
     job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::AssembleParts.to_request(key)).await?;
-    Ok(TrainedChannels { last: trained, sequence })
+    Ok(TrainedChannels { last: trained, sections })
 }
 
 /// Decides whether the sequence channel's `run` takes place. The evaluation run depends on the budget, and the refit on
@@ -173,10 +183,9 @@ async fn build_global_part(
     ranker: Option<ModelRanker>,
 ) -> Result<StatisticsReport, TrainError> {
     let trained = &channels.last;
-    let sequence = channels.sequence.clone();
-    let vectors = job.build_global_part(trained).await?;
-    let request =
-        CompositeRequest::BuildGlobalPart { vectors, sequence, ranker, item_count: trained.input.counts.items };
+    let mut sections = channels.sections.clone();
+    sections.insert(VectorChannel.name(), job.build_global_part(trained).await?.into());
+    let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await
 }
 
@@ -215,8 +224,8 @@ async fn fit_and_evaluate(
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
     job.evaluate(trained).await?;
-    if channels.sequence.is_some() && !fitted.ranker.uses_sequence_model() {
-        channels.sequence = None;
+    if channels.sections.get(SequenceChannel.name()).is_some() && !fitted.ranker.uses_sequence_model() {
+        channels.sections.insert(SequenceChannel.name(), Bytes::new());
         SequenceStatus::Dropped.record(&mut job.evaluation_results.metrics);
         job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::DropSequenceParts.to_request(key)).await?;
     }

@@ -89,7 +89,8 @@ impl EvaluationRanker for CompositeRanker {
                 let tasks = batch.into_iter().zip(queries).zip(candidates).collect();
                 parallel::map(evaluation.threads, tasks, |((row, query), ScoredCandidates { numbers, features })| {
                     let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
-                    let scores = ranker.rankers[usize::from(half)].scores(&query.query, &features);
+                    let scores =
+                        ranker.rankers[usize::from(half)].scores(&ranker.model.features, &query.query, &features);
                     let top = top_n(numbers.into_iter().zip(scores).collect(), limit);
                     top.into_iter().map(|(number, _)| number).collect::<Vec<u32>>()
                 })

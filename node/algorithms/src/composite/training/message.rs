@@ -1,5 +1,6 @@
 //! The messages of a composite model's training job.
 
+use crate::part::ChannelSections;
 use crate::ranker::ModelRanker;
 use docent_train::WorkerAssignment;
 use docent_train::message::AlgorithmMessage;
@@ -18,10 +19,8 @@ pub enum CompositeRequest {
     AssembleParts,
     /// Asks the chief worker to build [`CompositeBlob::Global`]. The response is a [`StatisticsReport`].
     BuildGlobalPart {
-        /// The global part of the vector channel's model.
-        vectors: Vec<u8>,
-        /// The global part of the sequence channel's model, if the version has one.
-        sequence: Option<Vec<u8>>,
+        /// The global sections of the channels that the job has trained.
+        sections: ChannelSections,
         /// The fitted ranker, or `None` for the version on which it is going to be fitted.
         ranker: Option<ModelRanker>,
         item_count: u64,
@@ -48,8 +47,8 @@ pub enum CompositeRequest {
     ListPositives,
     /// Takes the place of [`Self::BuildGlobalPart`] in an incremental job, and has the same response.
     UpdateGlobalPart {
-        /// The global part of the vector channel's model.
-        vectors: Vec<u8>,
+        /// The global sections of the channels that the job has trained.
+        sections: ChannelSections,
     },
     /// Takes the place of [`Self::SetRankers`] in an incremental job.
     UseParentRanker,

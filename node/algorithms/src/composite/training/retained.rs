@@ -1,6 +1,7 @@
 //! The model parts that an owner keeps in memory from one run of an attempt to the next.
 
 use crate::channels::EarlierParts;
+use crate::composite::CompositePreset;
 use crate::part::CompositePart;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,8 +11,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Encoded parts, by virtual worker and by the index of their channel among the trained ones.
-type PartsByChannel = BTreeMap<(u16, usize), Bytes>;
+/// Encoded parts, by virtual worker and by the name of their channel.
+type PartsByChannel = BTreeMap<(u16, &'static str), Bytes>;
 
 /// What earlier runs of an attempt retain for later ones.
 #[derive(Default)]
@@ -24,22 +25,22 @@ pub(super) struct RetainedParts {
 
 impl RetainedParts {
     /// Keeps a channel's new parts for its refit.
-    pub(super) fn keep_for_refit(&self, channel: usize) {
+    pub(super) fn keep_for_refit(&self, channel: &str) {
         let parts = self.parts.lock();
-        let of_channel = parts.iter().filter(|((_, index), _)| *index == channel);
+        let of_channel = parts.iter().filter(|((_, name), _)| *name == channel);
         self.earlier.lock().extend(of_channel.map(|(key, bytes)| (*key, bytes.clone())));
     }
 
     /// Frees the parts from which a channel has continued.
-    pub(super) fn release_earlier(&self, channel: usize) {
-        self.earlier.lock().retain(|(_, index), _| *index != channel);
+    pub(super) fn release_earlier(&self, channel: &str) {
+        self.earlier.lock().retain(|(_, name), _| *name != channel);
     }
 }
 
 /// Retains one channel's parts instead of storing them.
 pub(super) struct RetainingPartSink {
     pub(super) retained: Arc<RetainedParts>,
-    pub(super) channel: usize,
+    pub(super) channel: &'static str,
 }
 
 impl PartSink for RetainingPartSink {
@@ -58,13 +59,18 @@ impl PartSink for RetainingPartSink {
 pub(in crate::composite) struct EarlierChannelParts {
     session: Arc<TrainingSession>,
     retained: Arc<RetainedParts>,
-    channel: usize,
+    preset: CompositePreset,
+    channel: &'static str,
 }
 
 impl EarlierChannelParts {
-    pub(in crate::composite) fn new(session: Arc<TrainingSession>, channel: usize) -> Result<Self, TrainError> {
+    pub(in crate::composite) fn new(
+        session: Arc<TrainingSession>,
+        preset: CompositePreset,
+        channel: &'static str,
+    ) -> Result<Self, TrainError> {
         let retained = session.shared_job_state()?;
-        Ok(Self { session, retained, channel })
+        Ok(Self { session, retained, preset, channel })
     }
 
     async fn fetch_part(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
@@ -80,16 +86,22 @@ impl EarlierChannelParts {
     async fn fetch_from_parent(&self, virtual_worker: u16) -> Result<Bytes, TrainError> {
         let stored = Bytes::from(self.session.fetch_parent_part(virtual_worker).await?);
         let retained = self.retained.clone();
+        let preset = self.preset;
         let own_channel = self.channel;
         let work = move || {
             let channels = CompositePart::decode(&stored)?.channels;
             let mut earlier = retained.earlier.lock();
-            for (channel, bytes) in channels.iter().enumerate().skip(own_channel) {
-                // A copy can be freed as soon as its channel has been updated.
-                earlier.insert((virtual_worker, channel), Bytes::copy_from_slice(bytes));
+            let names = preset.trained_channels().map(|channel| channel.name());
+            for name in names.skip_while(|name| *name != own_channel) {
+                if let Some(bytes) = channels.get(name) {
+                    // A copy can be freed as soon as its channel has been updated.
+                    earlier.insert((virtual_worker, name), Bytes::copy_from_slice(bytes));
+                }
             }
             let part = earlier.get(&(virtual_worker, own_channel)).cloned();
-            part.ok_or_else(|| TrainError::Input("the version to continue from has other channels".into()))
+            part.ok_or_else(|| {
+                TrainError::Input(format!("the version to continue from lacks the channel {own_channel:?}"))
+            })
         };
         self.session.compute(work).await?
     }

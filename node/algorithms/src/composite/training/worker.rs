@@ -11,11 +11,13 @@ use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
 use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{RetainedParts, RetainingPartSink};
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
-use crate::channels::EventTypeTable;
+use crate::channels::sequence::SequenceChannel;
+use crate::channels::vectors::VectorChannel;
+use crate::channels::{Channel, EventTypeTable};
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
-use crate::part::{CompositePart, GlobalPart, ItemActivity, PartFormatError, VectorPart, decode_exact};
+use crate::part::{ChannelSections, CompositePart, ItemActivity, PartFormatError, VectorPart, decode_exact};
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::features::windows::{self, DailyLikes};
 use crate::ranker::learned::{LearnedRankerOptions, fit_ranker};
@@ -24,7 +26,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use docent_model::parallel;
 use docent_placement::hash::fingerprint;
-use docent_train::algorithm::{EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
+use docent_train::algorithm::{EvaluationRanker, WorkerTrainer};
 use docent_train::blob::BlobContent;
 use docent_train::message::{AlgorithmMessage, EncodedMessage, MatrixSide, PartialSums};
 use docent_train::shuffle::ItemSide;
@@ -243,7 +245,9 @@ impl CompositeWorker {
             repeater_counts = self.sum_over_users(&side, CompositeBlob::Repeaters, add).await?;
         }
         let inherited_sequence_parts = self.inherited_sequence_parts(&side).await?;
-        let preset = self.preset;
+        let mut channel_names: Vec<&str> = self.preset.trained_channels().map(|channel| channel.name()).collect();
+        let allowed_names = self.preset.channel_names(self.session.request.cluster_format);
+        channel_names.retain(|name| allowed_names.contains(name));
         // An incremental job keeps its parent's ranker and vocabulary.
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
@@ -259,17 +263,20 @@ impl CompositeWorker {
                     ids.clone().map(|id| repeater_counts.get(&fingerprint(id)).copied().unwrap_or(0)).collect();
                 let activity: Vec<ItemActivity> =
                     ids.map(|id| windows::item_activity(&days, id, &schema.features, is_replayed)).collect();
-                let keys = (virtual_worker, 0)..(virtual_worker + 1, 0);
-                let mut channels: Vec<Bytes> =
-                    retained.parts.lock().range(keys).map(|(_, bytes)| bytes.clone()).collect();
-                let was_run_skipped = channels.len() + 1 == usize::from(preset.model_count());
-                if let Some(index) = preset.sequence_channel_index().filter(|_| was_run_skipped) {
-                    channels.insert(index, inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default());
+                let mut channels = ChannelSections::default();
+                for &name in &channel_names {
+                    let section = match retained.parts.lock().get(&(virtual_worker, name)) {
+                        Some(trained) => trained.clone(),
+                        None if name == SequenceChannel.name() => {
+                            inherited_sequence_parts.get(&virtual_worker).cloned().unwrap_or_default()
+                        }
+                        None => return Err(too_early()),
+                    };
+                    channels.insert(name, section);
                 }
-                let vector_part = channels.last().ok_or_else(too_early)?;
                 let mut summary = Vec::new();
                 if has_statistics {
-                    let rows = VectorPart::decode(vector_part)?;
+                    let rows = VectorPart::decode(channels.require(VectorChannel.name())?)?;
                     summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
                 }
                 Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity, repeaters }, summary))
@@ -287,8 +294,7 @@ impl CompositeWorker {
     /// Fits the catalog statistics and encodes the global part.
     async fn build_global_part(
         &self,
-        vectors: Vec<u8>,
-        sequence: Option<Vec<u8>>,
+        sections: ChannelSections,
         ranker: Option<ModelRanker>,
         item_count: u64,
     ) -> Result<TrainResponse, TrainError> {
@@ -310,8 +316,13 @@ impl CompositeWorker {
             let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
             (statistics, metrics) = session.compute(fit).await?;
         }
-        let global = CompositeGlobal { statistics, search_limits, ranker, vectors, sequence };
-        let encoded = session.compute(move || global.encode()).await?.map_err(PartFormatError::into_diverged)?;
+        let preset = self.preset;
+        let format = session.request.cluster_format;
+        let encode = move || {
+            let global = CompositeGlobal::new(&preset, format, statistics, search_limits, &ranker, &sections)?;
+            global.encode_for_format(format)
+        };
+        let encoded = session.compute(encode).await?.map_err(PartFormatError::into_diverged)?;
         self.serve(CompositeBlob::Global, encoded);
         Ok(TrainResponse::Algorithm(StatisticsReport(metrics).to_encoded()))
     }
@@ -321,13 +332,13 @@ impl CompositeWorker {
         let session = &self.session;
         let assignment = &session.request.assignment;
         let global = session.pull(chief_worker(assignment), CompositeBlob::Global).await?;
-        let model = session.compute(move || ModelParameters::decode(&global)).await??;
+        let preset = self.preset;
+        let model = session.compute(move || ModelParameters::decode(&preset, &global)).await??;
         self.results.lock().model = Some(model.clone());
         if !assignment.items.contains(&session.node()) {
             return Ok(());
         }
 
-        let preset = self.preset;
         let side = session.items()?;
         let metadata = session.item_input()?;
         let likes = self.pull_like_logs(&side).await?;
@@ -411,11 +422,12 @@ impl CompositeWorker {
     /// Stores the parts that [`Self::assemble_parts`] built.
     async fn store_parts(&self) -> Result<TrainResponse, TrainError> {
         let writer = self.session.part_writer()?;
+        let cluster_format = self.session.request.cluster_format;
         let results = self.results.clone();
         let work = move || {
             writer.write_parts(|virtual_worker, _| {
                 let part = results.lock().parts.get(&virtual_worker).cloned().ok_or_else(too_early)?;
-                Ok((part.encode(), ()))
+                Ok((part.encode(cluster_format).map_err(PartFormatError::into_diverged)?, ()))
             })
         };
         let stored = self.session.compute(work).await??;
@@ -455,8 +467,8 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::CountLikes => self.count_likes().await?,
             CompositeRequest::ShareContextLikes => self.share_context_likes().await?,
             CompositeRequest::AssembleParts => self.assemble_parts().await?,
-            CompositeRequest::BuildGlobalPart { vectors, sequence, ranker, item_count } => {
-                return self.build_global_part(vectors, sequence, ranker, item_count).await;
+            CompositeRequest::BuildGlobalPart { sections, ranker, item_count } => {
+                return self.build_global_part(sections, ranker, item_count).await;
             }
             CompositeRequest::LoadVersion { item_counts, keeps_parts } => {
                 self.load_version(ItemNumbering::new(&item_counts)?, keeps_parts).await?;
@@ -466,7 +478,7 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::SetRankers(rankers) => self.set_rankers(rankers)?,
             CompositeRequest::Publish => return self.store_parts().await,
             CompositeRequest::ListPositives => self.list_positives().await?,
-            CompositeRequest::UpdateGlobalPart { vectors } => return self.update_global_part(vectors).await,
+            CompositeRequest::UpdateGlobalPart { sections } => return self.update_global_part(sections).await,
             CompositeRequest::UseParentRanker => self.use_parent_ranker()?,
             CompositeRequest::CountSequenceEvents => return self.count_sequence_events().await,
             CompositeRequest::DropSequenceParts => self.drop_sequence_parts(),
@@ -495,7 +507,7 @@ impl WorkerTrainer for CompositeWorker {
 
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {
         let request = &self.session.request;
-        let channel = self.preset.trained_channel_index(request.key.run);
+        let channel = self.preset.channel_for_run(request.key.run).name();
         writer.sink = Arc::new(RetainingPartSink { retained: self.retained.clone(), channel });
         let output = self.channel.publish(writer).await?;
         self.retained.release_earlier(channel);

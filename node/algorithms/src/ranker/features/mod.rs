@@ -1,7 +1,8 @@
 //! The features of the learned ranker, one file each. docs/recommending.md explains them to users.
 //!
-//! Training and serving compute features with the same code. To add one, write a file like `content.rs`, add a line to
-//! the list below, and raise `docent_model::ranker::FEATURE_COUNT`.
+//! Training and serving compute features with the same code. To add one, write a file like `content.rs`, declare its
+//! module below, and add a line to the list in `node/model/src/ranker/feature_list.rs`. Models that were trained
+//! without it are not affected.
 
 mod content;
 mod content_recent;
@@ -47,20 +48,19 @@ pub(crate) mod windows;
 use crate::channels::ChannelScores;
 use crate::composite::{CompositeQuery, ItemEntry};
 use docent_model::arithmetic::ln;
-use docent_model::ranker::{FEATURE_COUNT, FeatureVector, LinearRanker};
+pub(crate) use docent_model::ranker::BuiltInFeature;
+use docent_model::ranker::{BUILT_IN_FEATURE_COUNT, FEATURE_COUNT, FeatureVector, LinearRanker, MAX_CUSTOM_FEATURES};
 use docent_model::trend::ItemLikeTrend;
 use docent_types::schema::feature::MAX_FEATURES;
 use std::ops::RangeInclusive;
-use windows::FeatureWindows;
 
-/// The number of features that every version has. The schema's window features follow them in a feature vector.
-const BUILT_IN_FEATURE_COUNT: usize = FEATURE_COUNT - MAX_FEATURES;
+const _: () = assert!(MAX_FEATURES <= MAX_CUSTOM_FEATURES, "a feature vector must have room for all window features");
 
 /// Everything that is known about one candidate of one query.
-pub(crate) struct FeatureInput<'a> {
-    pub(crate) query: &'a CompositeQuery,
-    pub(crate) item: &'a ItemEntry,
-    pub(crate) scores: ChannelScores,
+pub struct FeatureInput<'a> {
+    pub query: &'a CompositeQuery,
+    pub item: &'a ItemEntry,
+    pub scores: ChannelScores,
 }
 
 impl FeatureInput<'_> {
@@ -73,7 +73,7 @@ impl FeatureInput<'_> {
 
 /// A number that describes a candidate to the ranker.
 struct RankingFeature {
-    /// The name that users see.
+    /// The name that users see and that models store. It must never change, and neither must the meaning of the value.
     name: &'static str,
     /// The feature's weight unless a fitted ranker is significantly better. The defaults are an equal blend of the
     /// graph filter and iALS, plus the other channels with small weights.
@@ -84,59 +84,24 @@ struct RankingFeature {
     value: fn(&FeatureInput<'_>) -> f32,
 }
 
-/// Lists the features in the order of a feature vector.
-macro_rules! features {
-    ($($variant:ident => $module:ident,)*) => {
-        /// A built-in feature. Its discriminant is its index in a [`FeatureVector`].
-        #[derive(Clone, Copy)]
-        #[expect(dead_code, reason = "only the features that the ranker treats specially are named in other files")]
-        pub(crate) enum BuiltInFeature { $($variant),* }
+/// A feature that one preset adds to the built-in ones. Its default weight is 0, and it takes the room of one of the
+/// schema's window features.
+#[derive(Clone, Copy, Debug)]
+pub struct ExtraFeature {
+    /// The name that users see and that models store.
+    pub name: &'static str,
+    /// Computes the feature. The result must be finite, and must not depend on other candidates.
+    pub value: fn(&FeatureInput<'_>) -> f32,
+}
 
+macro_rules! collect_features {
+    ($($variant:ident => $module:ident,)*) => {
+        /// The built-in features, in the order of a feature vector.
         const FEATURES: [RankingFeature; BUILT_IN_FEATURE_COUNT] = [$($module::FEATURE),*];
     };
 }
 
-features! {
-    Graph => graph,
-    TransitionsShortTerm => transitions_short_term,
-    TransitionsLongTerm => transitions_long_term,
-    EmbeddingDot => embedding_dot,
-    EmbeddingLogDot => embedding_log_dot,
-    EmbeddingCosine => embedding_cosine,
-    EmbeddingShortTerm => embedding_short_term,
-    EmbeddingLongTerm => embedding_long_term,
-    GraphRecent => graph_recent,
-    Orders => orders,
-    Content => content,
-    ContentRecent => content_recent,
-    Popularity => popularity,
-    LiftAttributes => lift_attributes,
-    LiftContext => lift_context,
-    ProximityRequest => proximity_request,
-    ProximityHistory => proximity_history,
-    HistoryLength => history_length,
-    VisitLength => visit_length,
-    VisitIdleTime => visit_idle_time,
-    PopularityWeek => popularity_week,
-    TrendHours => trend_hours,
-    TrendDay => trend_day,
-    TrendWeek => trend_week,
-    TrendMonth => trend_month,
-    TrendSurge => trend_surge,
-    Repeat => repeat,
-    RepeatCount => repeat_count,
-    RepeatFrequency => repeat_frequency,
-    RepeatLast => repeat_last,
-    RepeatDistance => repeat_distance,
-    RepeatInVisit => repeat_in_visit,
-    RepeatAge => repeat_age,
-    RepeatDue => repeat_due,
-    RepeatPurchased => repeat_purchased,
-    RepeatUserRate => repeat_user_rate,
-    RepeatItemRate => repeat_item_rate,
-    SequenceNew => sequence_new,
-    SequenceRepeat => sequence_repeat,
-}
+docent_model::with_built_in_features!(collect_features);
 
 /// The indexes of the features that come from live counts.
 pub(crate) const LIVE_COUNT_FEATURES: RangeInclusive<usize> =
@@ -151,23 +116,18 @@ pub(crate) fn is_repeat(features: &FeatureVector) -> bool {
     features[BuiltInFeature::Repeat as usize] != 0.0
 }
 
-/// Computes all features of a candidate.
-pub(crate) fn compute(input: &FeatureInput<'_>, windows: &FeatureWindows) -> FeatureVector {
+/// Computes the built-in features of a candidate, and leaves the rest of the vector at 0.
+pub(super) fn compute_built_in(input: &FeatureInput<'_>) -> FeatureVector {
     let mut values = [0.0; FEATURE_COUNT];
     for (value, feature) in values.iter_mut().zip(&FEATURES) {
         *value = (feature.value)(input);
     }
-    let window_values = windows.candidate_values(&input.query.window_values, &input.item.groups, &input.item.activity);
-    for (value, window_value) in values[BUILT_IN_FEATURE_COUNT..].iter_mut().zip(window_values) {
-        *value = window_value;
-    }
     values
 }
 
-/// Returns the names of the features, in the order of a feature vector.
-pub(crate) fn names(windows: &FeatureWindows) -> impl Iterator<Item = String> {
-    let built_in = FEATURES.iter().map(|feature| feature.name.to_owned());
-    built_in.chain(windows.features.keys().map(|name| format!("window.{name}")))
+/// Returns the names of the built-in features, in the order of a feature vector.
+pub(super) fn built_in_names() -> impl Iterator<Item = &'static str> {
+    FEATURES.iter().map(|feature| feature.name)
 }
 
 /// Returns the weights that are used unless a fitted ranker is significantly better.

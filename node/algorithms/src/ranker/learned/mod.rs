@@ -15,6 +15,7 @@ mod scorer;
 mod sequence_selection;
 mod training;
 
+pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
 pub(crate) use training::{fit_ranker, standalone_ndcg};
 

@@ -1,5 +1,6 @@
 //! Scores feature vectors with a learned ranker, including those of cold-start items.
 
+use crate::ranker::ModelFeatures;
 use crate::ranker::features::{
     BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat, log_scale,
 };
@@ -68,15 +69,17 @@ fn history_bucket(history_len: u32) -> usize {
 /// odds are multiplied by 1 plus its popularity relative to those candidates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LearnedScorer {
-    rankers: VisitRankers,
+    pub(in crate::ranker) rankers: VisitRankers,
     /// That regression for each history bucket, within a visit and at the start of one. Scores have no common zero, and
     /// the two kinds of queries have different weights.
-    cold_start_lines: [[ColdStartLine; HISTORY_BUCKETS]; 2],
+    pub(in crate::ranker) cold_start_lines: ColdStartLines,
 }
+
+pub(in crate::ranker) type ColdStartLines = [[ColdStartLine; HISTORY_BUCKETS]; 2];
 
 /// What a trained candidate typically has, in the queries of one history bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct ColdStartLine {
+pub(in crate::ranker) struct ColdStartLine {
     /// The score at an affinity of 0.
     intercept: f32,
     /// The rise of the score per unit of affinity.
@@ -143,9 +146,16 @@ impl LearnedScorer {
     }
 
     /// Scores the candidates of a query.
-    pub(crate) fn scores(&self, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
-        let scored = self.rankers.scores(query, candidates).into_iter().zip(candidates);
-        scored
+    pub(crate) fn scores(&self, model: &ModelFeatures, query: QueryFeatures, candidates: &[FeatureVector]) -> Vec<f32> {
+        let ranker = self.rankers.get(query.is_visit_start);
+        let scores = if model.is_in_vector_order() {
+            ranker.scores(query, candidates)
+        } else {
+            ranker.scores_in_order(query, candidates, model.indexes())
+        };
+        scores
+            .into_iter()
+            .zip(candidates)
             .map(|(score, features)| {
                 self.cold_start_contributions(query, features).map_or(score, |parts| parts.iter().sum())
             })

@@ -6,7 +6,7 @@
 use super::{CompositeWorker, too_early};
 use crate::composite::CompositeGlobal;
 use crate::composite::training::message::{CompositeBlob, StatisticsReport};
-use crate::part::{GlobalPart, PartFormatError};
+use crate::part::{ChannelSections, PartFormatError};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use docent_train::{TrainError, TrainResponse, wire};
@@ -41,12 +41,13 @@ impl CompositeWorker {
         self.session.compute(work).await?
     }
 
-    /// Builds the global part from the parent's and from `vectors`, the new global part of the vector channel.
-    pub(super) async fn update_global_part(&self, vectors: Vec<u8>) -> Result<TrainResponse, TrainError> {
+    /// Builds the global part from the parent's and from the new `sections` of the channels that were trained.
+    pub(super) async fn update_global_part(&self, sections: ChannelSections) -> Result<TrainResponse, TrainError> {
         let session = &self.session;
         let parent = session.fetch_parent_global().await?;
-        let mut global = session.compute(move || CompositeGlobal::decode(&parent)).await??;
-        global.vectors = vectors;
+        let mut global = session.compute(move || CompositeGlobal::decode_any_format(&parent)).await??;
+        // The parent's ranker knows only the parent's channels, so a newer channel waits for the next full run.
+        global.channels.update(&sections);
 
         let mut report = StatisticsReport::default();
         if self.options.is_some() {
@@ -60,7 +61,9 @@ impl CompositeWorker {
             let positives = summaries.into_iter().flat_map(|summary| summary.positives);
             global.statistics.priors = session.compute(move || context_likes.counts.fit(positives.collect())).await?;
         }
-        let encoded = session.compute(move || global.encode()).await?.map_err(PartFormatError::into_diverged)?;
+        let cluster_format = session.request.cluster_format;
+        let encoded = session.compute(move || global.encode_for_format(cluster_format)).await?;
+        let encoded = encoded.map_err(PartFormatError::into_diverged)?;
         self.serve(CompositeBlob::Global, encoded);
         Ok(TrainResponse::Algorithm(report.to_encoded()))
     }

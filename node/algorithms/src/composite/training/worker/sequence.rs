@@ -1,7 +1,8 @@
 //! The worker's phases for the sequence channel, which a job may skip, drop or take over from its parent.
 
 use super::CompositeWorker;
-use crate::channels::EarlierParts;
+use crate::channels::sequence::SequenceChannel;
+use crate::channels::{Channel, EarlierParts};
 use crate::composite::training::EarlierChannelParts;
 use bytes::Bytes;
 use docent_model::reduction_tree::ReductionNode;
@@ -36,9 +37,11 @@ impl CompositeWorker {
 
     /// Returns the sequence parts that an incremental job takes over from its parent, by virtual worker.
     pub(super) async fn inherited_sequence_parts(&self, side: &ItemSide) -> Result<BTreeMap<u16, Bytes>, TrainError> {
-        let channel = self.preset.sequence_channel_index().filter(|_| self.session.request.is_incremental());
-        let Some(channel) = channel else { return Ok(BTreeMap::new()) };
-        let parent = EarlierChannelParts::new(self.session.clone(), channel)?;
+        let channel = SequenceChannel.name();
+        if !self.session.request.is_incremental() || self.preset.channel_index(channel).is_none() {
+            return Ok(BTreeMap::new());
+        }
+        let parent = EarlierChannelParts::new(self.session.clone(), self.preset, channel)?;
         let parts = parent.fetch().await?;
         parent.release();
         Ok(side.virtual_workers.iter().map(|(virtual_worker, _)| *virtual_worker).zip(parts).collect())
@@ -46,9 +49,8 @@ impl CompositeWorker {
 
     /// Empties the sequence channel of the assembled parts.
     pub(super) fn drop_sequence_parts(&self) {
-        let Some(channel) = self.preset.sequence_channel_index() else { return };
         for part in self.results.lock().parts.values_mut() {
-            part.channels[channel] = Bytes::new();
+            part.channels.insert(SequenceChannel.name(), Bytes::new());
         }
     }
 }

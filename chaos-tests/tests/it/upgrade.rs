@@ -3,6 +3,7 @@
 
 use crate::backup::digests;
 use crate::support::{eventually, must};
+use docent_chaos::client::item_ids;
 use docent_chaos::gateway_pool::GatewayPool;
 use docent_chaos::grpc::BlockingClient;
 use docent_chaos::leaders::{self, GaugesByGroup};
@@ -114,6 +115,7 @@ fn replica_gauges(cluster: &TestCluster, index: usize) -> GaugesByGroup {
 /// would. Asserts that the ready node has applied everything that the others had applied when it started, and serves
 /// the live model.
 fn restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, index: usize, binary: Option<&Path>) {
+    let version = served_version(cluster, index);
     gateways.mark_down(index);
     let start = Instant::now();
     let status = cluster.nodes[index].terminate().unwrap();
@@ -131,7 +133,7 @@ fn restart_node(cluster: &mut TestCluster, gateways: &GatewayPool, index: usize,
     assert!(leaders::has_caught_up(&own, &others), "the node is ready but has not caught up: {own:?}\n{others:?}");
     let response = cluster.client(index).recommend("u5", 10).unwrap();
     assert!(
-        response["model"]["version"] == 1 && response["coverage"]["asked"] == response["coverage"]["answered"],
+        response["model"]["version"] == version && response["coverage"]["asked"] == response["coverage"]["answered"],
         "{response}"
     );
     let startup_time = start.elapsed() - shutdown_time;
@@ -174,16 +176,77 @@ fn restart_coordinator(cluster: &mut TestCluster, index: usize, binary: Option<&
     }
 }
 
-fn seed_and_train(cluster: &TestCluster) {
+fn served_version(cluster: &TestCluster, node_index: usize) -> u64 {
+    cluster.client(node_index).recommend("u5", 10).unwrap()["model"]["version"].as_u64().unwrap_or(0)
+}
+
+fn seed_histories(cluster: &TestCluster) {
     let gateways = GatewayPool::new(&[]);
     TrafficGenerator::new("seed", &gateways, LOAD).seed_histories(&cluster.client(0), 8).unwrap();
-    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+}
+
+/// Gives the items metadata, without which the default model would be a blend.
+fn seed_items(cluster: &TestCluster) {
+    let items: Vec<Value> = (0..LOAD.item_count)
+        .map(|number| json!({ "item_id": format!("i{number}"), "categories": [format!("c{}", number % 7)] }))
+        .collect();
+    must(cluster.client(0).put("/v1/items", &json!({ "items": items })));
+}
+
+/// Trains without naming an algorithm, waits until every node serves the version, and asserts that it is a hybrid.
+fn train_default_model(cluster: &TestCluster, extra_flags: &[&str]) {
+    let earlier_version = served_version(cluster, 0);
+    let arguments = ["train", "--dim", "8", "--epochs", "2", "--replay-points", "512", "--force", "--wait"];
+    cluster.run_cli(&[&arguments[..], extra_flags].concat()).unwrap();
+    eventually("every node serves the new version", || {
+        (0..cluster.nodes.len()).all(|index| served_version(cluster, index) > earlier_version)
+    });
+    for model in must(cluster.client(0).get("/v1/models"))["models"].as_array().unwrap() {
+        assert_eq!(model["settings"]["algorithm"], "hybrid", "{model}");
+    }
+}
+
+/// Returns the lists of some baskets, and asserts that every node gives the same ones from the model alone. The requests
+/// date from before all events, so the live counts that the load changes have no effect.
+fn basket_lists(cluster: &TestCluster) -> Vec<Value> {
+    let mut lists = Vec::new();
+    for first in 0..5 {
+        let item_ids = [format!("i{first}"), format!("i{}", first + 20)];
+        let request = json!({ "item_ids": item_ids, "n": 10, "at": "2020-01-01T00:00:00Z", "backfill": false });
+        let mut by_node = Vec::new();
+        for index in 0..cluster.nodes.len() {
+            let response = cluster.client(index).recommend_with(request.clone()).unwrap();
+            let items = response["items"].as_array().unwrap();
+            assert_eq!(items.len(), 10, "{response}");
+            by_node.push(items.iter().map(|item| json!([item["id"], item["score"]])).collect::<Value>());
+        }
+        by_node.dedup();
+        assert_eq!(by_node.len(), 1, "the nodes give different lists: {by_node:?}");
+        lists.extend(by_node);
+    }
+    lists
+}
+
+/// Asserts that each user gets the same list from the model through every node. The leader of the user's shard builds
+/// the query, so in a mixed cluster each binary has to decode those of the other.
+fn assert_nodes_exchange_queries(cluster: &TestCluster) {
+    for user in 0..24 {
+        let request = json!({ "user_id": format!("u{user}"), "at": "2020-01-01T00:00:00Z", "backfill": false });
+        // The load may add to the user's history between two requests.
+        eventually(&format!("all nodes give u{user} the same list"), || {
+            let lists: Vec<Vec<String>> = (0..cluster.nodes.len())
+                .map(|index| item_ids(&cluster.client(index).recommend_with(request.clone()).unwrap()))
+                .collect();
+            lists.iter().all(|list| !list.is_empty() && *list == lists[0])
+        });
+    }
 }
 
 #[test]
 fn a_rolling_restart_under_load_fails_no_query_and_no_event() {
     let mut cluster = TestCluster::start(&TestClusterOptions::default()).unwrap();
-    seed_and_train(&cluster);
+    seed_histories(&cluster);
+    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
     under_load(&mut cluster, "restart", |cluster, traffic, gateways| restart_all(cluster, traffic, gateways, None));
     cluster.run_cli(&["verify"]).unwrap();
     assert_members_report_this_binary(&cluster);
@@ -224,10 +287,10 @@ fn wait_until_all_members_run(cluster: &TestCluster, format: u64) {
     });
 }
 
-/// Returns the top 20 of some users, with their scores, at a fixed time.
-fn sample_lists(cluster: &TestCluster, at_ms: u64) -> Vec<Value> {
+/// Returns the top 20 of some users, with their scores, at a time before all events, for which live counts have no effect.
+fn sample_lists(cluster: &TestCluster) -> Vec<Value> {
     let list = |user: u32| {
-        let request = json!({ "user_id": format!("u{user}"), "n": 20, "at": at_ms });
+        let request = json!({ "user_id": format!("u{user}"), "n": 20, "at": "2020-01-01T00:00:00Z" });
         cluster.client(0).recommend_with(request).unwrap()["items"].clone()
     };
     (0..10).map(list).collect()
@@ -259,11 +322,12 @@ fn upgrade_one_node(cluster: &mut TestCluster, gateways: &GatewayPool, new_binar
     restart_node(cluster, gateways, 0, Some(new_binary));
     eventually("the upgrade is reported", || cluster_status(cluster).to_string().contains("upgrade_not_finalized"));
     assert_old_format_is_written(cluster, "mixed");
+    assert_nodes_exchange_queries(cluster);
 
     let refusal = cluster.run_cli(&["upgrade", "finalize"]).unwrap_err().to_string();
     assert!(refusal.contains("cannot be finalized") && refusal.contains("coordinator 1 runs"), "{refusal}");
 
-    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0"]).unwrap();
+    cluster.run_cli(&["train"]).unwrap();
     eventually("the job says why it waits", || {
         must(cluster.client(0).get("/v1/jobs/2")).to_string().contains("the nodes are being upgraded")
     });
@@ -289,7 +353,9 @@ fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, ne
     assert!(old_format < new_format, "both binaries have format {new_format}; choose an earlier release with PREV");
 
     under_load(cluster, "upgrade", |cluster, traffic, gateways| {
+        let mut lists = basket_lists(cluster);
         upgrade_one_node(cluster, gateways, new_binary);
+        assert_eq!(basket_lists(cluster), lists, "mixed");
         let stages = [
             ("upgraded", new_binary, new_format),
             ("gone-back", old_binary, old_format),
@@ -300,11 +366,18 @@ fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, ne
             wait_until_all_members_run(cluster, format);
             assert_eq!(cluster_status(cluster)["format"], old_format);
             assert_old_format_is_written(cluster, stage);
+            assert_eq!(basket_lists(cluster), lists, "{stage}");
+            if stage == "upgraded" {
+                // The old binary has to serve this version in the next stage.
+                train_default_model(cluster, &[]);
+                lists = basket_lists(cluster);
+            }
         }
 
         println!("{}", cluster.run_cli(&["upgrade", "status"]).unwrap());
         println!("{}", cluster.run_cli(&["upgrade", "finalize"]).unwrap());
         assert_eq!(cluster_status(cluster)["format"], new_format);
+        assert_eq!(basket_lists(cluster), lists, "finalized");
         let item = take_down_new_item(cluster, 0, "finalized");
         assert!(item["taken_down_at"].is_string(), "{item}");
         wait_for_more_acks(traffic);
@@ -319,15 +392,16 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restor
     let new_binary = docent_binary().unwrap();
     let options = TestClusterOptions { binary: Some(old_binary.clone()), ..TestClusterOptions::default() };
     let mut cluster = TestCluster::start(&options).unwrap();
-    seed_and_train(&cluster);
+    seed_items(&cluster);
+    seed_histories(&cluster);
+    train_default_model(&cluster, &[]);
     take_down_new_item(&cluster, 0, "before");
 
     let backups = tempfile::tempdir().unwrap();
     let mut backup_command = std::process::Command::new(&old_binary);
     backup_command.args(["backup", "create", "--name", "old", "--node", &cluster.addresses()[0]]).arg(backups.path());
     assert!(backup_command.status().unwrap().success());
-    let at_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
-    let lists_at_backup = sample_lists(&cluster, at_ms);
+    let lists_at_backup = sample_lists(&cluster);
     let digests_at_backup = digests(&cluster).unwrap();
 
     upgrade_go_back_and_finalize(&mut cluster, &old_binary, &new_binary);
@@ -337,7 +411,11 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restor
     cluster.kill_all_and_restart().unwrap();
     assert_eq!(must(cluster.client(1).get("/v1/items/before"))["is_taken_down"], true);
     assert!(must(cluster.client(1).get("/v1/items/finalized"))["taken_down_at"].is_string());
-    cluster.run_cli(&["train", "--dim", "8", "--epochs", "2", "--holdout", "0", "--wait"]).unwrap();
+    // The parent of the incremental version has the old format.
+    train_default_model(&cluster, &["--incremental"]);
+    assert_nodes_exchange_queries(&cluster);
+    train_default_model(&cluster, &[]);
+    assert_nodes_exchange_queries(&cluster);
     digests(&cluster).unwrap();
     drop(cluster);
 
@@ -345,5 +423,5 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load_and_its_backup_is_restor
         TestCluster::start(&TestClusterOptions { coordinators: 1, ..TestClusterOptions::default() }).unwrap();
     restored.run_cli(&["backup", "restore", backups.path().join("old").to_str().unwrap()]).unwrap();
     assert_eq!(digests(&restored).unwrap(), digests_at_backup);
-    assert_eq!(sample_lists(&restored, at_ms), lists_at_backup);
+    assert_eq!(sample_lists(&restored), lists_at_backup);
 }

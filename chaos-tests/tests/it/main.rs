@@ -66,6 +66,7 @@ mod python_client;
 mod quorum;
 mod readme;
 mod recovery;
+mod released_data;
 mod reported_problems;
 mod reranking;
 mod restored_service;

@@ -665,7 +665,8 @@ pub(crate) fn algorithm_registry() -> AlgorithmRegistry {
 }
 
 fn trainable_algorithms() -> TrainableAlgorithms {
-    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
+    let extended: &dyn docent_algorithms::Algorithm = &*crate::released_models::EXTENDED_HYBRID;
+    ALGORITHMS.iter().chain([&extended]).map(|algorithm| *algorithm as _).collect()
 }
 
 /// Parses settings of the form `key=value key=value`. If a key is repeated, the later value wins.

@@ -12,6 +12,7 @@ mod live_comparison;
 mod memory_budget;
 mod progress;
 mod pruned_retrieval;
+mod released_models;
 mod sequence;
 mod settings;
 mod warm_start;

@@ -1,0 +1,126 @@
+//! Tests that the data directories and a backup of 0.1.0 serve what they served then. `chaos-tests/fixtures` has them.
+
+use crate::support::{eventually, must};
+use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
+use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+
+fn fixture_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/0.1.0").join(name)
+}
+
+fn read_json_lines(name: &str) -> Vec<Value> {
+    let text = std::fs::read_to_string(fixture_path(name)).unwrap();
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn unpack(archive: &str, dir: &Path) {
+    let status = Command::new("tar").arg("-xzf").arg(fixture_path(archive)).current_dir(dir).status().unwrap();
+    assert!(status.success(), "cannot unpack {archive}");
+}
+
+/// Returns the options of the cluster that wrote the fixtures.
+fn fixture_options() -> TestClusterOptions {
+    TestClusterOptions {
+        nodes: 1,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 2,
+        item_shards: 1,
+        coordinator_settings: "purge_interval_s = 0".to_owned(),
+        ..TestClusterOptions::default()
+    }
+}
+
+/// Asserts that each recorded request gets the same items with the same scores.
+fn assert_same_lists(cluster: &TestCluster, file: &str, stage: &str) {
+    let client = cluster.client(0);
+    let start = Instant::now();
+    for recorded in read_json_lines(file) {
+        let path = recorded["path"].as_str().unwrap();
+        // The previous version, and the live counts after a restore, are loaded in the background.
+        loop {
+            let (_, response) = match recorded.get("body") {
+                Some(body) => client.post(path, body).unwrap(),
+                None => client.get(path).unwrap(),
+            };
+            let items = response["items"].as_array().into_iter().flatten();
+            let served: Value = items.map(|item| json!([item["id"], item["score"]])).collect();
+            if served == recorded["items"] {
+                break;
+            }
+            assert!(start.elapsed() < WAIT_TIMEOUT, "{stage}: expected {recorded}\nbut got {response}");
+            std::thread::sleep(Duration::from_millis(200)); // between polls of the node
+        }
+    }
+}
+
+/// Asserts that `actual` equals `expected`, except for the fields that the API has added since.
+fn assert_includes(actual: &Value, expected: &Value, location: &str) {
+    match (actual, expected) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (name, field) in fields {
+                assert_includes(&actual[name], field, &format!("{location}.{name}"));
+            }
+        }
+        (Value::Array(actual), Value::Array(expected)) if actual.len() == expected.len() => {
+            for (index, element) in expected.iter().enumerate() {
+                assert_includes(&actual[index], element, &format!("{location}[{index}]"));
+            }
+        }
+        _ => assert_eq!(actual, expected, "{location}"),
+    }
+}
+
+fn assert_same_responses(cluster: &TestCluster, file: &str, stage: &str) {
+    for recorded in read_json_lines(file) {
+        let path = recorded["path"].as_str().unwrap();
+        assert_includes(&must(cluster.client(0).get(path)), &recorded["response"], &format!("{stage}: {path}"));
+    }
+}
+
+fn assert_serves_as_recorded(cluster: &TestCluster, format: u8, stage: &str) {
+    eventually(&format!("the cluster reports format {format}"), || {
+        cluster.client(0).get("/v1/cluster").unwrap().1["format"] == format
+    });
+    assert_same_lists(cluster, "lists.jsonl", stage);
+    assert_same_lists(cluster, "previews.jsonl", stage);
+    assert_same_responses(cluster, "records.jsonl", stage);
+    assert_same_responses(cluster, "metadata.jsonl", stage);
+}
+
+#[test]
+fn the_data_directories_of_the_first_release_serve_the_same_before_and_after_finalizing() {
+    let mut cluster = TestCluster::create(&fixture_options()).unwrap();
+    for archive in ["coordinator.tar.gz", "node.tar.gz", "node-parts.tar.gz"] {
+        unpack(archive, cluster.dir());
+    }
+    cluster.members().try_for_each(MemberProcess::start).unwrap();
+    cluster.wait_ready(WAIT_TIMEOUT).unwrap();
+    assert_serves_as_recorded(&cluster, BASE_FORMAT, "upgraded");
+
+    eventually("both members have reported their new binary", || {
+        let status = must(cluster.client(0).get("/v1/cluster"));
+        ["coordinators", "nodes"].into_iter().all(|role| status[role][0]["build"]["format"] == FORMAT_VERSION)
+    });
+    eventually("the upgrade is finalized", || cluster.run_cli(&["upgrade", "finalize"]).is_ok());
+    assert_serves_as_recorded(&cluster, FORMAT_VERSION, "finalized");
+
+    cluster.kill_all_and_restart().unwrap();
+    assert_serves_as_recorded(&cluster, FORMAT_VERSION, "restarted");
+}
+
+#[test]
+fn a_backup_of_the_first_release_is_restored_and_serves_the_same() {
+    let cluster = TestCluster::start(&fixture_options()).unwrap();
+    unpack("backup.tar.gz", cluster.dir());
+    let backup = cluster.dir().join("backups/release");
+    cluster.run_cli(&["backup", "restore", backup.to_str().unwrap(), "--with-api-keys"]).unwrap();
+    assert_same_lists(&cluster, "lists.jsonl", "restored");
+    assert_same_responses(&cluster, "records.jsonl", "restored");
+}

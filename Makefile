@@ -24,6 +24,14 @@ export CARGO_PROFILE_DEV_INCREMENTAL := false
 export CARGO_PROFILE_DEV_CODEGEN_UNITS := 1
 endif
 
+# Lets rustc's allocator use huge pages and keep freed memory, which spares it most page faults (decision 0099).
+export MALLOC_CONF ?= thp:always,metadata_thp:always,dirty_decay_ms:-1,narenas:1
+
+# The packages of `make test`, which leaves librdkafka to `make test-long`, and the fewer ones of `make test-unit`.
+# Cargo unifies features over the selected packages. The layout test checks that these share one build with --workspace.
+TEST_PACKAGES := --workspace --exclude docent-kafka --exclude docent-kafka-tests --no-default-features --features docent/faiss
+UNIT_TEST_PACKAGES := $(TEST_PACKAGES) --exclude docent-bench --exclude docent-chaos --exclude docent-sim
+
 # Shortens a build of the tests. Cargo does not notice these variables, so calls without them reuse the results.
 QUICK_BUILD := MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/.ci/unoptimised-tests)"
 
@@ -33,8 +41,13 @@ NPM_PACKAGES := node_modules/.package-lock.json
 
 .PHONY: help setup build programs demo test-unit test quality bench bench-scale bench-training bench-failover bench-drain soak test-upgrade check
 
+EVERYDAY_TARGETS := demo test-unit check test test-long build dist quality bench chaos-smoke
 help: ## List the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/'
+	@describe() { sed -nE "s/^($$1):.*## /\1\t/p" Makefile | awk -F '\t' '{ printf "  %-24s %s\n", $$1, $$2 }'; }
+	echo "Everyday targets:"
+	for target in $(EVERYDAY_TARGETS); do describe "$$target"; done
+	printf '\nOther targets:\n'
+	describe '[a-z0-9-]+' | grep -v $(foreach target,$(EVERYDAY_TARGETS),-e '^  $(target) ') | sort
 
 setup: ## Install missing system packages
 	@.ci/setup
@@ -60,73 +73,55 @@ test-packages: dist ## Install the packages into minimal Debian systems and run 
 programs: setup ## Build docent, the benchmarks and the chaos tools: target/release
 	cargo build --release --locked --workspace --bins
 
-# Without the feature `kafka`, because librdkafka takes minutes to compile.
+# Without the feature `kafka`, because librdkafka takes minutes to compile. zstd would inline even without optimisation.
 demo: ## Start six processes, import, train, recommend from every node. DATA=DIR for MovieLens, KEEP=1 to leave it running
 	@.ci/setup demo
-	cargo build --profile demo --locked -p docent --no-default-features --features faiss
+	CFLAGS="$${CFLAGS:-} -DZSTD_NO_INLINE" cargo build --profile demo --locked -p docent --no-default-features --features faiss
 	target/demo/docent demo $(if $(DATA),--data "$(DATA)") $(if $(KEEP),--keep)
 
-# Runs the tests of the targets $(1) on $(2) threads with the further arguments $(3).
-# Always with --workspace: cargo unifies features over the selected packages, so another selection would rebuild dependencies.
-define run-tests
-if cargo nextest --version >/dev/null 2>&1; then
-  cargo nextest run --locked --workspace --profile ci $(1) --test-threads $(2) -- $(3)
-else
-  cargo test --locked --workspace --no-fail-fast $(1) -- --test-threads $(2) $(3)
-fi
-endef
-RUN_DOCTESTS := cargo test --locked --workspace --doc --quiet
+HAS_NEXTEST := $(shell cargo nextest --version >/dev/null 2>&1 && echo yes)
 
+# Runs the tests of the packages $(1) on $(2) threads, with the name filters $(3). The optional $(4) narrows them to some
+# test programs, as a filterset of nextest. Without nextest, the target flags $(5) do that, and compile more.
+ifdef HAS_NEXTEST
+run-tests = cargo nextest run --locked $(1) --tests --profile ci --test-threads $(2) $(if $(4),-E '$(4)') -- $(3)
+else
+run-tests = cargo test --locked $(1) $(or $(5),--tests) --no-fail-fast -- --test-threads $(2) $(3)
+endif
+
+LONG_TESTS := $(shell grep '^[a-z]' .config/long-tests.txt)
 # In-process tests that take several seconds each. They are left to `make test`.
 SLOW_TESTS := \
-  an_isolated_leader_gives_no_reads \
-  from_any_state_with_living_majorities \
-  members_that_ask_all_at_once \
+  a_join_moves_the_new_nodes_share \
+  a_new_cluster_is_stable \
+  an_isolated_leader_rejects_new_reads \
+  concurrent_requests_never_deadlock \
+  exported_recommendations_equal_those_of_online_queries \
   our_stores_pass_the_suite_of_openraft \
-  recommendations_are_those_of_the_query_port
+  reducing_along_the_tree_equals \
+  replanning_after_any_prefix
 
 # More threads than cores, because many of these tests wait for timers.
-test-unit: setup ## Unit tests, quick in-process tests, doctests and the layout test; no cluster of processes
-	export $(QUICK_BUILD)
-	$(call run-tests,--lib --test it --test tidy,6,$(addprefix --skip ,$(SLOW_TESTS)))
-	$(RUN_DOCTESTS)
-
-# The longest tests of faults on real processes. They would take `make test` past its 40 minutes (decision 0053).
-LONG_TESTS := \
-  clients::abusive_clients_crash_no_process \
-  drills::a_drill_needs_confirmation \
-  grpcio::a_stock_client_sees_no_error_in_a_rolling_restart \
-  hybrid::a_hybrid_has_the_same_bytes_after_a_kill \
-  member_security::certificates_renew_under_load \
-  membership::a_fourth_node_joins \
-  membership::a_wiped_node_is_replaced \
-  moves::a_move_ends_and_loses_nothing \
-  moves::random_moves_under_load \
-  proof::the_proof_passes \
-  python_client::no_error_reaches_the_caller \
-  quorum::losing_the_coordinator_quorum \
-  sharding::one_and_five_nodes_give_the_same_model \
-  splits::all_shards_are_split_under_load \
-  storage::a_node_with_a_full_disk \
-  storage::damaged_files_are_found \
-  training::a_job_whose_driver_is_killed \
-  training::duplicating_every_training_request
+test-unit: setup ## Unit tests, quick in-process tests and the layout test; no cluster of processes
+	@export $(QUICK_BUILD)
+	$(call run-tests,$(UNIT_TEST_PACKAGES),6,$(addprefix --skip ,$(SLOW_TESTS) $(LONG_TESTS)),not binary(training),--lib --test it --test tidy)
 
 # For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
-TEST_THREADS ?= $(shell cargo nextest --version >/dev/null 2>&1 && echo 3 || echo 2)
+TEST_THREADS ?= $(if $(HAS_NEXTEST),3,2)
 # Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
 test test-long: export MIMALLOC_ALLOW_THP := 0
 test: setup ## All tests but those of `make test-long`, real and simulated clusters included. TEST_THREADS=N for a larger machine
-	$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
-	$(call run-tests,--tests,$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
+	@$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
+	$(call run-tests,$(TEST_PACKAGES),$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
 	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
 
-test-long: test-binary test-tools ## The longest tests of faults on real processes, which `make test` leaves out
-	$(call run-tests,--tests,$(TEST_THREADS),$(LONG_TESTS))
+test-long: test-binary-kafka test-tools ## Further faults and variations, and the Kafka connector. CI runs it after `make test`
+	@$(call run-tests,--workspace,$(TEST_THREADS),$(LONG_TESTS))
+	$(call run-tests,--workspace,$(TEST_THREADS),,package(~docent-kafka),--lib --test kafka)
 
-.PHONY: test-long test-doc test-tools setup-web test-binary console-screenshots typescript-examples typescript-types
+.PHONY: test-long test-doc test-tools setup-web test-binary test-binary-kafka console-screenshots typescript-examples typescript-types
 test-doc: test-binary
-	$(RUN_DOCTESTS)
+	cargo test --locked $(TEST_PACKAGES) --doc --quiet
 
 # What the tests would otherwise download when they need it. `make test` does this during the build.
 test-tools: setup-web clients/typescript/$(NPM_PACKAGES) node/console/e2e/$(NPM_PACKAGES)
@@ -138,6 +133,9 @@ setup-web: # Only the targets below need Node.js and Chromium.
 
 # Builds target/debug/docent with the features that the tests unify, so that nothing is built twice.
 test-binary: setup
+	$(QUICK_BUILD) cargo test --locked $(TEST_PACKAGES) --tests --no-run --quiet
+
+test-binary-kafka: setup
 	$(QUICK_BUILD) cargo test --locked --workspace --tests --no-run --quiet
 
 %/$(NPM_PACKAGES): %/package-lock.json | setup-web
@@ -156,7 +154,7 @@ test-console: node/console/e2e/$(NPM_PACKAGES) test-binary
 
 test-typescript: typescript-examples test-binary
 	(cd clients/typescript && npm test)
-	cargo test --locked --workspace --test cluster -- --ignored typescript_client::a_restart
+	cargo test --locked $(TEST_PACKAGES) --test cluster -- --ignored typescript_client::a_restart
 
 # The console's build tools need a newer Node.js than Debian 12 has, and its end-to-end test does not.
 test-console-code: setup-web
@@ -174,7 +172,7 @@ test-collector: setup-web test-binary ## Segment's and RudderStack's SDKs agains
 	.ci/pip target/collector-sdks --no-deps --requirement $(COLLECTOR_SDKS)/requirements.txt
 	# A network namespace that has only loopback keeps the SDKs and Chromium from reaching their makers.
 	PYTHONPATH="$(CURDIR)/target/collector-sdks" PATH="$$PATH:/usr/sbin" unshare --map-root-user --net sh -ec \
-	  'ip link set lo up; cargo test --frozen --workspace --test cluster collector_sdks:: -- --ignored --nocapture --test-threads 1'
+	  'ip link set lo up; cargo test --frozen $(TEST_PACKAGES) --test cluster collector_sdks:: -- --ignored --nocapture --test-threads 1'
 
 console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots
 	rm -rf target/screenshots
@@ -186,7 +184,7 @@ typescript-types: setup-web test-binary ## Generate the TypeScript client's type
 
 .PHONY: test-clients python-types bench-frames
 test-clients: setup-web test-binary ## The Python and TypeScript clients send 100,000 events each while nodes restart and crash; mypy, Jupyter
-	cargo test --locked --workspace --tests --quiet -- _client:: --ignored --nocapture --test-threads 1
+	cargo test --locked $(TEST_PACKAGES) --tests --quiet -- _client:: --ignored --nocapture --test-threads 1
 
 python-types: test-binary ## Generate the Python client's types from the OpenAPI document
 	python_path=$$(.ci/python-client slow target/python-client)
@@ -232,13 +230,13 @@ PREV ?= $(shell sed -n 's/^Released from commit `\([0-9a-f]*\)`.*/\1/p' CHANGELO
 test-upgrade: test-binary ## Upgrade a cluster of the last release to this tree under load, go back, and finalize. PREV=REF or PREV_BINARY=PATH
 	previous="$(PREV_BINARY)"
 	[ -n "$$previous" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
-	DOCENT_PREVIOUS=$$(realpath "$$previous") cargo test --locked --workspace --test cluster -- upgrade:: --ignored --nocapture
+	DOCENT_PREVIOUS=$$(realpath "$$previous") cargo test --locked $(TEST_PACKAGES) --test cluster -- upgrade:: --ignored --nocapture
 
 bench-drain: programs ## Drains of the node that leads most shards, and its return, under load
 	target/release/docent-bench failover --drain $(ARGS)
 
 .PHONY: test-kafka bench-kafka
-test-kafka: test-binary ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
+test-kafka: test-binary-kafka ## The Kafka connector through 54 kills of connectors and nodes, with rebalances
 	DOCENT_ROUNDS=36 cargo test --locked --workspace --test kafka -- faults:: --nocapture --test-threads 1
 
 bench-kafka: programs ## The Kafka connector's rate beside that of `docent import`. DOCENT_EVENTS=N, DOCENT_ROUNDS=N
@@ -295,7 +293,7 @@ fuzz: setup ## Fuzz each parser of outside input, with checks on time and memory
 
 .PHONY: test-s3
 test-s3: test-binary ## Imports, exports and backups against a real S3 server. S3_SERVER=PATH of minio or weed; otherwise it needs micromamba
-	.ci/with-s3 cargo test --locked --workspace --test cluster -- object_storage:: --include-ignored --test-threads 2
+	.ci/with-s3 cargo test --locked $(TEST_PACKAGES) --test cluster -- object_storage:: --include-ignored --test-threads 2
 
 PROMETHEUS_DIR ?= target/prometheus/usr/bin
 .PHONY: test-monitoring
@@ -311,6 +309,12 @@ test-deploy: test-binary ## The image, the Compose file, and the chart on a real
 	@.ci/setup test-deploy
 	sudo=$$([ "$$(id -u)" -eq 0 ] || echo sudo --preserve-env)
 	$$sudo env PATH="$$PATH" chaos-tests/deploy/run target/debug $(ARGS)
+
+.PHONY: proto
+proto: ## Regenerate proto/generated, which is committed, from the .proto files
+	cargo run --profile demo --locked -p docent-proto-generator --features generator
+	cd proto
+	sha256sum docent/*/*.proto generator/src/*.rs >generated/sources.sha256
 
 .PHONY: console
 console: ## Check the web console and rebuild its bundle, node/console/dist, which is committed. Needs Node.js 20.19 or later
@@ -332,4 +336,4 @@ deny: ## Licences, sources and security advisories of all dependencies. Needs ca
 
 check: setup ## Lints and formatting
 	cargo fmt --all --check
-	cargo clippy --locked --workspace --all-targets -- -D warnings
+	MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" cargo clippy --locked --workspace --all-targets -- -D warnings

@@ -1,7 +1,7 @@
 //! Estimates the memory that a gRPC request will take, without decoding it.
 //!
 //! An empty entry of a list has two bytes on the wire and up to hundreds in memory, so the length of a message says
-//! little. `build.rs` generates the size of every list entry from the `.proto` file, so a new field is covered
+//! little. `make proto` generates the size of every list entry from the `.proto` file, so a new field is covered
 //! automatically.
 
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
@@ -15,7 +15,7 @@ struct FieldLayout {
     layout: Option<usize>,
 }
 
-include!(concat!(env!("OUT_DIR"), "/layouts.rs"));
+include!("../generated/layouts.rs");
 
 /// The layout of the request message of one method of `docent.v1`.
 #[derive(Clone, Copy, Debug)]

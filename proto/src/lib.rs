@@ -23,7 +23,7 @@ pub mod server;
 /// The public gRPC API.
 #[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod v1 {
-    tonic::include_proto!("docent.v1");
+    include!("../generated/docent.v1.rs");
 
     /// The client, under the path that tonic would give it.
     pub mod docent_client {
@@ -32,12 +32,12 @@ pub mod v1 {
 }
 
 /// [`v1`] as an encoded `FileDescriptorSet`.
-pub const V1_DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("docent.v1");
+pub const V1_DESCRIPTORS: &[u8] = include_bytes!("../generated/docent.v1.bin");
 
 /// The envelope for messages between cluster members.
 #[allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, unreachable_pub, reason = "generated code")]
 pub mod transport {
-    tonic::include_proto!("docent.internal");
+    include!("../generated/docent.internal.rs");
 }
 
 /// Encodes a message that is sent outside gRPC.

@@ -16,7 +16,7 @@ use tonic::codegen::{Service, http};
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 
-include!(concat!(env!("OUT_DIR"), "/server_methods.rs"));
+include!("../generated/server_methods.rs");
 
 /// The name of the service, with which the path of each method begins.
 pub const SERVICE_NAME: &str = "docent.v1.Docent";

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod build;
 mod folders;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
@@ -15,6 +16,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("docent-api", &["types"]),
     ("docent-placement", &["types"]),
     ("docent-proto", &["types"]),
+    ("docent-proto-generator", &[]),
     ("docent-runtime", &["types"]),
     ("docent-security", &["types", "runtime"]),
     ("docent-storage", &["runtime", "security"]),
@@ -178,15 +180,14 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// Returns cargo's metadata for the host platform only, because crates for other platforms may not be available
-/// offline.
+/// Returns cargo's metadata for the host platform only, so that crates for other platforms are not downloaded.
 fn metadata() -> Metadata {
     let version = Command::new("rustc").arg("-vV").output().unwrap().stdout;
     let version = String::from_utf8(version).unwrap();
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
     MetadataCommand::new()
         .manifest_path(root().join("Cargo.toml"))
-        .other_options(["--offline", "--filter-platform", host].map(String::from))
+        .other_options(["--locked", "--filter-platform", host].map(String::from))
         .exec()
         .unwrap()
 }
@@ -268,7 +269,9 @@ fn sources() -> Vec<PathBuf> {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
             match path.is_dir() {
-                true if name != "target" && name != "node_modules" && !name.starts_with('.') => walk(&path, found),
+                true if !["target", "node_modules", "generated"].contains(&name.as_str()) && !name.starts_with('.') => {
+                    walk(&path, found)
+                }
                 false if name.ends_with(".rs") => found.push(path),
                 _ => {}
             }

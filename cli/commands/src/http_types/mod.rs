@@ -1,5 +1,5 @@
 //! Converts gRPC messages to the serde types of the HTTP API, so that `--output json` has the shape that the OpenAPI
-//! document describes. The messages in `proto/json_messages.rs` have that shape already, and are printed as they are.
+//! document describes. The messages in `proto/generator/src/json_messages.rs` have that shape already, and are printed as they are.
 //!
 //! gRPC writes an absent value as 0 or as the empty string, and the variant of an enum as its name. A conversion fails
 //! if it meets a name that this binary does not know.

@@ -1,4 +1,4 @@
-//! Compiles the `.proto` files with protox (pure Rust): no `protoc` is needed on the machine.
+//! `make proto`: compiles the `.proto` files into `proto/generated`. It uses protox, so no `protoc` is needed.
 
 mod json_messages;
 
@@ -7,17 +7,17 @@ use std::fmt::Write;
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
+    let output_dir = Path::new("generated");
     let files = ["docent/v1/docent.proto", "docent/internal/internal.proto"];
-    for file in files {
-        println!("cargo:rerun-if-changed={file}");
-    }
     let set = protox::compile(files, ["."])?;
     let pool = DescriptorPool::from_file_descriptor_set(set)?;
-    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("layouts.rs"), layouts(&pool)?)?;
-    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("client_methods.rs"), client_methods(&pool)?)?;
-    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("server_methods.rs"), server_methods(&pool)?)?;
+    std::fs::write(output_dir.join("layouts.rs"), layouts(&pool)?)?;
+    std::fs::write(output_dir.join("client_methods.rs"), client_methods(&pool)?)?;
+    std::fs::write(output_dir.join("server_methods.rs"), server_methods(&pool)?)?;
     // Packed rows and bodies are taken out of the receive buffer without a copy.
-    let builder = tonic_prost_build::configure().bytes(".").btree_map(".");
+    let builder =
+        tonic_prost_build::configure().out_dir(output_dir).emit_rerun_if_changed(false).bytes(".").btree_map(".");
     builder.clone().compile_fds(protox::compile([files[1]], ["."])?)?;
     json_messages::derive_serialize(builder)
         .build_client(false)
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .include_imports(true)
         .open_file(files[0])?
         .encode_file_descriptor_set();
-    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("docent.v1.bin"), descriptors)?;
+    std::fs::write(output_dir.join("docent.v1.bin"), descriptors)?;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A part of the build script: the messages of `docent.v1` that serialize as their JSON in the HTTP API.
+//! The messages of `docent.v1` that serialize as their JSON in the HTTP API.
 //!
 //! The gateway builds these from the JSON types of the same names, and the CLI prints them without converting them back.
 //! `cli/tests/it/json_messages.rs` compares them with the OpenAPI document.

@@ -212,6 +212,8 @@ pub(crate) struct DatasetHistory {
     pub(crate) full_scans: AtomicUsize,
     /// The schema revision.
     pub(crate) schema: AtomicU64,
+    /// The number of window features to leave out of the schema, which otherwise has as many as are allowed.
+    pub(crate) omitted_window_features: AtomicU64,
 }
 
 impl DatasetHistory {
@@ -342,7 +344,8 @@ impl ItemInput for DatasetView {
         schema.attributes.items.insert("look".to_owned(), AttributeType::Vector(3));
         let measures = ["count", "rate", "recency"].into_iter().cycle();
         let scopes = ["item", "item", "item", "user", "user", "user x category", "user x at", "user x category"];
-        for (scope, measure) in scopes.into_iter().zip(measures) {
+        let omitted = self.states.omitted_window_features.load(Ordering::Relaxed) as usize;
+        for (scope, measure) in scopes.into_iter().zip(measures).skip(omitted) {
             let feature = FeatureSpec { scope: scope.into(), measure: measure.into(), days: 3 };
             schema.features.insert(format!("{measure} of {scope}"), feature.try_into().unwrap());
         }

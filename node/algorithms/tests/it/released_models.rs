@@ -23,6 +23,7 @@ use docent_types::{ErrorKind, ItemId, Result, SLOTS, SlotRange};
 use serde_json::Value;
 use std::path::Path;
 use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 
 /// A trained channel that changes every score of a model that uses it.
 #[derive(Debug)]
@@ -198,7 +199,10 @@ fn small_plan(cluster_format: u8) -> JobPlan {
 }
 
 fn small_cluster() -> TrainingFixture {
-    TrainingFixture::healthy(1, &TestDataset::planted(25, 60).cyclic())
+    let cluster = TrainingFixture::healthy(1, &TestDataset::planted(25, 60).cyclic());
+    // The added feature takes the place of a window feature.
+    cluster.states.omitted_window_features.store(1, Ordering::Relaxed);
+    cluster
 }
 
 async fn train_extended(cluster_format: u8) -> JobResult {

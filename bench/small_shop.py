@@ -90,6 +90,7 @@ class SmallCluster:
     def __init__(self, binary: Path, directory: Path) -> None:
         self.binary = binary.resolve()
         self.directory = directory
+        self.process_ids: dict[str, int] = {}
         coordinator, internal, self.address = free_addresses(3)
         self.settings: dict[str, dict[str, Any]] = {
             "coordinator": {
@@ -132,6 +133,7 @@ class SmallCluster:
                 command = [self.binary, role, "--config", f"{role}.toml", "--set", "telemetry.log=warn,openraft=off"]
                 process = stack.enter_context(subprocess.Popen(command, cwd=self.directory))
                 stack.callback(process.terminate)
+                self.process_ids[role] = process.pid
             wait_until("the node is ready", self.is_ready)
             yield
 

@@ -188,8 +188,10 @@ async fn import_data(args: &DemoArgs, cluster: &ClusterClient, node: &str) -> Re
 
 async fn train_model(args: &DemoArgs, cluster: &ClusterClient) -> Result<()> {
     print_heading("Training a model across the nodes");
-    // The ranker gets no trees, because in the unoptimized build they would take longer than the rest of the job.
-    let mut settings = RawSettings::default().with("trees", SettingValue::Integer(0));
+    // The ranker gets no trees and fewer examples. In the unoptimized build it would take longer than the rest of the job.
+    let mut settings = RawSettings::default()
+        .with("trees", SettingValue::Integer(0))
+        .with("replay_points", SettingValue::Integer(2_048));
     if let Some(dim) = args.dim {
         settings = settings.with("dim", SettingValue::Integer(dim.into()));
     }

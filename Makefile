@@ -27,10 +27,11 @@ endif
 # Lets rustc's allocator use huge pages and keep freed memory, which spares it most page faults (decision 0099).
 export MALLOC_CONF ?= thp:always,metadata_thp:always,dirty_decay_ms:-1,narenas:1
 
-# The packages of `make test`, which leaves librdkafka to `make test-long`, and the fewer ones of `make test-unit`.
+# The packages that only `make test-long` tests: those that need librdkafka, the simulation, and other tools for testing.
+LONG_TEST_PACKAGES := docent-kafka docent-kafka-tests docent-sim docent-checker docent-fuzz docent-bench
 # Cargo unifies features over the selected packages. The layout test checks that these share one build with --workspace.
-TEST_PACKAGES := --workspace --exclude docent-kafka --exclude docent-kafka-tests --no-default-features --features docent/faiss
-UNIT_TEST_PACKAGES := $(TEST_PACKAGES) --exclude docent-bench --exclude docent-chaos --exclude docent-sim
+TEST_PACKAGES := --workspace $(addprefix --exclude ,$(LONG_TEST_PACKAGES)) --no-default-features --features docent/faiss
+UNIT_TEST_PACKAGES := $(TEST_PACKAGES) --exclude docent-chaos
 
 # Shortens a build of the tests. Cargo does not notice these variables, so calls without them reuse the results.
 QUICK_BUILD := MAKEFILES="$(CURDIR)/.ci/unoptimised-librdkafka.mk" RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/.ci/unoptimised-tests)"
@@ -90,9 +91,9 @@ run-tests = cargo test --locked $(1) $(or $(5),--tests) --no-fail-fast -- --test
 endif
 
 LONG_TESTS := $(shell grep '^[a-z]' .config/long-tests.txt)
+LONG_TEST_FILTERSET := $(foreach name,$(LONG_TEST_PACKAGES),package($(name)) or) none()
 # In-process tests that take several seconds each. They are left to `make test`.
 SLOW_TESTS := \
-  a_join_moves_the_new_nodes_share \
   a_new_cluster_is_stable \
   an_isolated_leader_rejects_new_reads \
   concurrent_requests_never_deadlock \
@@ -107,17 +108,19 @@ test-unit: setup ## Unit tests, quick in-process tests and the layout test; no c
 	$(call run-tests,$(UNIT_TEST_PACKAGES),6,$(addprefix --skip ,$(SLOW_TESTS) $(LONG_TESTS)),not binary(training),--lib --test it --test tidy)
 
 # For two cores. A cluster under load needs about half a core, and only nextest knows which tests need more.
-TEST_THREADS ?= $(if $(HAS_NEXTEST),3,2)
+test-long: TEST_THREADS ?= $(if $(HAS_NEXTEST),3,2)
+# These tests put little load on their clusters, and often wait for timers.
+test: TEST_THREADS ?= $(if $(HAS_NEXTEST),4,3)
 # Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
 test test-long: export MIMALLOC_ALLOW_THP := 0
-test: setup ## All tests but those of `make test-long`, real and simulated clusters included. TEST_THREADS=N for a larger machine
+test: setup ## All tests but those of `make test-long`, clusters of real processes included. TEST_THREADS=N for a larger machine
 	@$(MAKE) --no-print-directory --jobs=2 test-binary test-tools
 	$(call run-tests,$(TEST_PACKAGES),$(TEST_THREADS),$(addprefix --skip ,$(LONG_TESTS)))
 	$(MAKE) --no-print-directory --jobs=2 --output-sync --keep-going test-web test-openapi-boundaries test-doc
 
-test-long: test-binary-kafka test-tools ## Further faults and variations, and the Kafka connector. CI runs it after `make test`
+test-long: test-binary-kafka test-tools ## Further faults and variations, simulations and the Kafka connector. CI runs it after `make test`
 	@$(call run-tests,--workspace,$(TEST_THREADS),$(LONG_TESTS))
-	$(call run-tests,--workspace,$(TEST_THREADS),,package(~docent-kafka),--lib --test kafka)
+	$(call run-tests,--workspace,$(TEST_THREADS),,$(LONG_TEST_FILTERSET),--lib --bins --test kafka --test simulation)
 
 .PHONY: test-long test-doc test-tools setup-web test-binary test-binary-kafka console-screenshots typescript-examples typescript-types
 test-doc: test-binary

@@ -308,7 +308,7 @@ test-monitoring: test-binary ## The alert rules and the board with a real Promet
 	  python3 -B chaos-tests/monitoring/check_alerts.py target/debug/docent "$(PROMETHEUS_DIR)" target/monitoring $(ARGS)
 
 .PHONY: test-deploy
-test-deploy: test-binary ## The image, the Compose file, and the chart on a real control plane; needs micromamba, and root or sudo. ARGS="-k NAME"
+test-deploy: test-binary-kafka ## The image, the Compose file, and the chart on a real control plane; needs micromamba, and root or sudo. ARGS="-k NAME"
 	@.ci/setup test-deploy
 	sudo=$$([ "$$(id -u)" -eq 0 ] || echo sudo --preserve-env)
 	$$sudo env PATH="$$PATH" chaos-tests/deploy/run target/debug $(ARGS)

@@ -199,11 +199,9 @@ pub fn cancel_job(&mut self, request: impl IntoRequest<crate::v1::CancelJobReque
 pub fn set_schedule(&mut self, request: impl IntoRequest<crate::v1::SetScheduleRequest>) -> GrpcCall<crate::v1::Schedule> {
     self.unary("/docent.v1.Docent/SetSchedule", request.into_request())
 }
-#[doc = ""]
 pub fn list_schedules(&mut self, request: impl IntoRequest<crate::v1::ListSchedulesRequest>) -> GrpcCall<crate::v1::ListSchedulesResponse> {
     self.unary("/docent.v1.Docent/ListSchedules", request.into_request())
 }
-#[doc = ""]
 pub fn remove_schedule(&mut self, request: impl IntoRequest<crate::v1::RemoveScheduleRequest>) -> GrpcCall<crate::v1::RemoveScheduleResponse> {
     self.unary("/docent.v1.Docent/RemoveSchedule", request.into_request())
 }
@@ -231,7 +229,6 @@ pub fn get_data_quality(&mut self, request: impl IntoRequest<crate::v1::GetDataQ
 pub fn start_study(&mut self, request: impl IntoRequest<crate::v1::StartStudyRequest>) -> GrpcCall<crate::v1::Study> {
     self.unary("/docent.v1.Docent/StartStudy", request.into_request())
 }
-#[doc = ""]
 pub fn list_studies(&mut self, request: impl IntoRequest<crate::v1::ListStudiesRequest>) -> GrpcCall<crate::v1::ListStudiesResponse> {
     self.unary("/docent.v1.Docent/ListStudies", request.into_request())
 }

@@ -87,7 +87,9 @@ fn client_methods(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
         for method in service.methods() {
             assert!(!method.is_client_streaming(), "the client cannot stream the requests of {}", method.name());
             let mut locations = file.source_code_info.iter().flat_map(|info| &info.location);
-            if let Some(location) = locations.find(|location| location.path == method.path()) {
+            if let Some(location) = locations.find(|location| location.path == method.path())
+                && !location.leading_comments().is_empty()
+            {
                 writeln!(code, "#[doc = {:?}]", location.leading_comments())?;
             }
 

@@ -110,7 +110,7 @@ fn session_feedback(request: &Value) -> UserFeedback {
 #[derive(PartialEq)]
 struct ModelFiles {
     global: Vec<u8>,
-    /// In the order of their slots.
+    /// The model's encoded item parts, sorted by the first slot that each covers.
     item_parts: Vec<Bytes>,
 }
 

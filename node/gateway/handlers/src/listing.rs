@@ -67,7 +67,7 @@ pub(crate) struct PageReader<'a> {
 }
 
 impl<'a> PageReader<'a> {
-    /// Acts for the caller of `gateway`.
+    /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub(crate) fn new(gateway: &'a Gateway) -> Self {
         Self { gateway }
     }

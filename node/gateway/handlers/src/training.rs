@@ -42,7 +42,7 @@ pub struct TrainingHandlers<'a> {
 }
 
 impl<'a> TrainingHandlers<'a> {
-    /// Acts for the caller of `gateway`.
+    /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub fn new(gateway: &'a Gateway) -> Self {
         Self { gateway }
     }

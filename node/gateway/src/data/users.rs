@@ -24,7 +24,7 @@ pub struct UserAccess<'a> {
 }
 
 impl<'a> UserAccess<'a> {
-    /// Acts for the caller of `gateway`.
+    /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub fn new(gateway: &'a Gateway) -> Self {
         Self { gateway }
     }

@@ -1,5 +1,8 @@
 //! Stored recommendations, and the events that followed them.
 
+use crate::click_model::ClickPrediction;
+use crate::codec::FieldSince34;
+use crate::context::RequestContext;
 use crate::id::{EventId, ItemId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -16,6 +19,12 @@ pub struct StoredRecommendation {
     pub items: Vec<Impression>,
     /// False if the user may not have seen the list, which then does not count towards fatigue.
     pub is_shown: bool,
+    /// `None` unless the click model ranked the list.
+    #[serde(with = "FieldSince34::<7>")]
+    pub prediction: Option<ClickPrediction>,
+    /// The request's context, from which the ranker learns. It is empty until the cluster has format 34.
+    #[serde(with = "FieldSince34::<8>")]
+    pub context: RequestContext,
 }
 
 /// One item of a stored recommendation.

@@ -38,6 +38,7 @@
 //! | [`erasure_list`] | the list of erasures and opt-outs, and its effect on a restore |
 //! | [`split`] | the phases of a split, and the copying of records from a parent to its children |
 //! | [`recommendation_store`] | stored recommendations and their expiry |
+//! | [`exposure`] | what users were shown and clicked on, and its counts |
 //! | [`fatigue`] | the items that a user keeps ignoring |
 //! | [`enrollments`] | the arms of users, and the counts of experiments |
 //! | `attribution` | one user's clicks, purchases and revenue in an experiment |
@@ -54,6 +55,7 @@ pub mod erasure_list;
 mod event_details;
 pub mod event_expiry;
 pub mod event_view;
+pub mod exposure;
 pub mod fatigue;
 mod feedback;
 mod forwarded_writes;

@@ -1,0 +1,73 @@
+//! The inputs and weights of the click model, which corrects a ranking by what users did with the items that they were
+//! shown (decision 0100).
+//!
+//! The logarithm of an item's click rate is a weighted sum of its [`ClickFeature`]s. Item shards compute that sum, stored
+//! recommendations keep its terms, and the clicks on them fit the next weights.
+
+use crate::codec::NUMBERED_FIELDS_FORMAT;
+use serde::{Deserialize, Serialize};
+use std::ops::{Index, IndexMut};
+
+/// The format from which a cluster counts exposure and ranks by it.
+pub const EXPOSURE_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
+/// The number of days, including today (UTC), for which an impression or a served list counts.
+pub const EXPOSURE_DAYS: u32 = 28;
+
+/// An input of the click model. Stored recommendations hold them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClickFeature {
+    /// The model's score as log odds, or 0 in a list that no model ranked.
+    ModelScore,
+    /// `ln(1 + likes)` in a list that a model ranked. A negative weight takes out of the model's score what it owes to
+    /// the item's past exposure.
+    Popularity,
+    /// `ln(1 + likes)` in a list that no model ranked.
+    FallbackPopularity,
+    /// The logarithm of the item's clicks over its expected clicks.
+    ItemRate,
+    /// The share of that rate that comes from the prior, from 0 to 1. Its weight is the prior's logarithmic mean.
+    Uncertainty,
+    /// The logarithm of the user's clicks over expected clicks in the item's categories.
+    CategoryRate,
+    /// `ln(1 + n)`, where the user has looked at the item about n times since last liking it.
+    Ignored,
+    /// `-ln(position)`. It is 0 while items are being ranked.
+    Position,
+}
+
+impl ClickFeature {
+    pub const COUNT: usize = ClickFeature::Position as usize + 1;
+}
+
+/// A value or a weight for each [`ClickFeature`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ClickVector(pub [f32; ClickFeature::COUNT]);
+
+impl ClickVector {
+    /// Returns the inner product, summed in a fixed order.
+    pub fn dot(&self, other: &ClickVector) -> f32 {
+        self.0.iter().zip(&other.0).map(|(a, b)| a * b).sum()
+    }
+}
+
+impl Index<ClickFeature> for ClickVector {
+    type Output = f32;
+
+    fn index(&self, feature: ClickFeature) -> &f32 {
+        &self.0[feature as usize]
+    }
+}
+
+impl IndexMut<ClickFeature> for ClickVector {
+    fn index_mut(&mut self, feature: ClickFeature) -> &mut f32 {
+        &mut self.0[feature as usize]
+    }
+}
+
+/// What the click model knew when it ranked a stored recommendation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ClickPrediction {
+    pub weights: ClickVector,
+    /// The features of the first items of the recommendation, with `None` for one that was pinned or backfilled.
+    pub features: Vec<Option<ClickVector>>,
+}

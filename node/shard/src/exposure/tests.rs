@@ -1,0 +1,1 @@
+//! Tests of showings and their counts.

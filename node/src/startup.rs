@@ -30,6 +30,7 @@ use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
 use crate::models::staging::ModelStager;
 use crate::queries::histories::{HistoryCache, HistoryReader};
+use crate::queries::user_exposure::ExposureCache;
 use crate::queries::user_query::UserQueryService;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::replica_manager::ReplicaManager;
@@ -89,10 +90,11 @@ fn trainable_algorithms() -> TrainableAlgorithms {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
-/// Creates what the services keep for one replica of a user shard. Queries and histories share `cache_bytes` equally.
+/// Creates what the services keep for one replica of a user shard. Its caches share `cache_bytes`.
 fn new_service_states(cache_bytes: u64, changes: &Arc<ChangeTracker>) -> ServiceStates {
     ServiceStates::default()
-        .with(QueryCache::new(cache_bytes / 2, changes.clone()))
+        .with(QueryCache::new(cache_bytes / 16 * 7, changes.clone()))
+        .with(ExposureCache::new(cache_bytes / 16, changes.clone()))
         .with(HistoryCache::new(cache_bytes / 2, changes.clone()))
         .with(ShardPopularity::default())
         .with(ExperimentCountCache::default())

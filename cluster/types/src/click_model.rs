@@ -31,6 +31,8 @@ pub enum ClickFeature {
     CategoryRate,
     /// `ln(1 + n)`, where the user has looked at the item about n times since last liking it.
     Ignored,
+    /// 1 if the user has already clicked on the item in a list, and otherwise 0.
+    Clicked,
     /// `-ln(position)`. It is 0 while items are being ranked.
     Position,
 }

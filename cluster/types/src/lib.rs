@@ -17,6 +17,7 @@
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
+//! | [`click_model`] | the features and weights by which lists learn from what was shown |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
 //! | [`experiment`] | experiments, the enrollment of users, and results |
 //! | [`audience`] | the limits of an item's audience |

@@ -245,6 +245,8 @@ pub enum ItemSource {
     Pinned,
     /// Exploration drew the item from those that have no likes yet.
     Explored,
+    /// The item's click rate is still uncertain, and it is shown to learn that rate.
+    Trial,
 }
 
 /// The contribution of one history item to a recommendation.

@@ -23,7 +23,7 @@ use std::fmt;
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
 ///
-/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<15>"`.
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<16>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {
@@ -59,9 +59,14 @@ macro_rules! with_request_options {
                 /// only.
                 backfill: bool { allowed: Boolean, scope: AllLists }
 
-                /// Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when
-                /// fetching ahead. Default: true, but false with `candidates`.
+                /// Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the
+                /// list, as when fetching ahead. Default: true, but false with `candidates`.
                 shown: bool { allowed: Boolean, scope: AllLists }
+                /// Largest fraction of positions that go to items whose click rate is still uncertain, once impressions
+                /// or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`.
+                trials: f64 {
+                    allowed: Number { min: 0.0, max: 1.0 }, scope: UserLists, stored: "crate::codec::FieldSince34::<15>"
+                }
             ]
             $($($arguments)+)?
         }

@@ -73,11 +73,12 @@ pub async fn explain_item(
         finding.message.extend(rerank_note(context, item_id));
     }
     add_reasons(context, &query, finding.scored.as_mut_slice()).in_span("reasons").await;
-    let features = fetch_feature_contributions(context, &query, item_id).await.unwrap_or_else(|error| {
+    let mut features = fetch_feature_contributions(context, &query, item_id).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "could not read an item's ranking features; the explanation has none");
         Vec::new()
     });
 
+    report.exposure.explain(item_id, &mut features);
     Ok(ItemExplanation {
         verdict: finding.verdict,
         message: finding.message,
@@ -230,6 +231,7 @@ fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, posi
     let cause = match scored.source {
         ItemSource::Pinned => "by a pin",
         ItemSource::Explored => "by exploration",
+        ItemSource::Trial => "as a trial, because its click rate is still uncertain",
         ItemSource::Popular => "by its popularity",
         ItemSource::History => "by the user's earlier purchases",
         ItemSource::Model | ItemSource::Similar | ItemSource::BoughtTogether => "by the model's score",
@@ -266,7 +268,8 @@ fn explain_unselected_item(
     let has_worse_item = page
         .items()
         .iter()
-        .any(|placed| placed.source != ItemSource::Pinned && RetrievalOrder::new(placed, query, report) > item_order);
+        .filter(|placed| !matches!(placed.source, ItemSource::Pinned | ItemSource::Trial))
+        .any(|placed| RetrievalOrder::new(placed, query, report) > item_order);
     let was_skipped = page.remaining_positions() > 0 || has_worse_item;
     if was_skipped && let Some((cap, value)) = page.exhausted_cap(item) {
         let message = format!("the list has reached its cap of {} for {} {value:?}", cap.max, cap.by);

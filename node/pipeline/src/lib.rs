@@ -8,6 +8,7 @@
 //! | retrieve and rank | `retrieve.rs` | the best candidates of all item shards, ordered by score |
 //! | apply business rules | `business_rules.rs` | pinned items, fatigued items, and a page that respects the caps |
 //! | fill reserves | `reserves.rs` | the items of the positions that are reserved for a filter |
+//! | try uncertain items | `trials.rs` | the items of the positions that go to trials |
 //! | re-rank | `rerank.rs` | the candidate for each position, as chosen by the [`rerankers`] |
 //! | hydrate | `hydrate.rs` | item metadata |
 //! | explain | `explain.rs` | the history items that contributed most to each score |
@@ -30,6 +31,7 @@
 //! | [`backend`] | the interface to the cluster, which the gateway implements |
 //! | [`session`] | the session token |
 //! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
+//! | `exposure` | which lists the click model ranks, and what it said about their items |
 //! | `page` | the results, as the stages pass them to each other |
 //! | `user_rules` | the business rules with the values of the user's attributes |
 //! | `basket`, `exclusions` | the meaning of a basket's events, and the items that a scan must skip |
@@ -39,6 +41,7 @@ mod basket;
 mod context;
 mod coverage;
 mod exclusions;
+mod exposure;
 mod item_explanation;
 mod page;
 mod pipeline;

@@ -1,5 +1,6 @@
 //! The page of results, as the stages pass it to each other.
 
+use crate::stages::trials::TrialPlan;
 use docent_rules::cursor::PageCursor;
 use docent_rules::page::PageBuilder;
 use docent_runtime::Deadline;
@@ -12,6 +13,8 @@ pub(crate) struct PageFetchState {
     pub(crate) deadline: Deadline,
     /// The items not to retrieve again: those that are pinned or reserved, and those that hydration has dropped.
     pub(crate) skipped_ids: Vec<ItemId>,
+    /// The trials that the next round places. It leaves an empty plan behind.
+    pub(crate) trials: TrialPlan,
 }
 
 /// The reason why the fetch rounds ended.

@@ -5,6 +5,7 @@ use crate::context::QueryContext;
 use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_ids};
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
+use crate::stages::trials::TrialPlan;
 use crate::stages::{assign, business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
 use docent_rules::filter::ItemFilter;
 use docent_rules::page::{FillProgress, PageBuilder};
@@ -75,10 +76,15 @@ pub(crate) async fn fill_page<B: PipelineBackend>(
 
     let deadline = context.partial_deadline(70);
     let pins = business_rules::fetch_pinned_items(context, query, report).in_span("pins").await?;
-    let mut fetch = PageFetchState { deadline, skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect() };
+    let mut fetch = PageFetchState {
+        deadline,
+        skipped_ids: pins.values().map(|pin| pin.item_id.clone()).collect(),
+        trials: TrialPlan::default(),
+    };
     let mut page = business_rules::new_page(context, pins);
 
     let outcome = if context.rules.reserves.is_empty() {
+        fetch.trials = TrialPlan::new(context, query, &page);
         fill_positions(context, query, &ItemFilter::default(), &mut page, &mut fetch, report).await?
     } else {
         // The future is boxed so that the future of a request without reserves stays small.
@@ -119,13 +125,25 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
         let limit = retrieve::candidate_limit(context, page.remaining_positions(), round);
         let round_filter = filter.clone() & page.uncapped_filter();
         let scans_all_items = is_first_round && round_filter.is_empty();
-        let used_ids: Vec<ItemId> = fetch.skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
+        let mut used_ids: Vec<ItemId> = fetch.skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
+        let mut trials = std::mem::take(&mut fetch.trials);
+        report.exposure.wanted_trial_count = trials.candidate_count();
         let mut candidates =
             retrieve::retrieve_candidates(context, query, round_filter.clone(), &used_ids, limit, report)
                 .in_span("retrieve")
                 .await?;
         let retrieved_count = candidates.len();
         let is_last_batch = retrieved_count < limit as usize;
+
+        // Give some positions to trials. They are hydrated with the other candidates, unless a re-ranker does that later.
+        trials.choose(page, &mut candidates, &std::mem::take(&mut report.exposure.trials));
+        if context.rerank_requirements.is_some() {
+            let dropped_or_placed =
+                Box::pin(trials.hydrate_and_place(context, query, page, &mut candidates, report)).await?;
+            used_ids.extend_from_slice(&dropped_or_placed);
+            fetch.skipped_ids.extend(dropped_or_placed);
+        }
+
         report.unliked_item_count = 0;
         if context.is_randomized() && !is_last_batch {
             let open_positions = page.remaining_positions();
@@ -152,6 +170,7 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
             }
             None => {
                 let hydration = hydrate::hydrate_candidates(context, query, &mut candidates, report).await?;
+                fetch.skipped_ids.extend(trials.place(page, &mut candidates));
                 (business_rules::place_in_rank_order(page, candidates), hydration)
             }
         };

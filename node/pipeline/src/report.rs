@@ -3,6 +3,7 @@
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::coverage::CoverageTracker;
+use crate::exposure::ExposureReport;
 use docent_types::ItemId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 pub(crate) struct QueryReport {
     pub(crate) warnings: Vec<String>,
     pub(crate) coverage: CoverageTracker,
+    pub(crate) exposure: ExposureReport,
     /// The candidates that the backfill channel has returned in any round.
     pub(crate) backfilled_items: BTreeSet<ItemId>,
     /// The number of items without likes from which the current round has drawn a sample for exploration.
@@ -26,6 +28,7 @@ impl QueryReport {
         QueryReport {
             warnings: context.rules.warnings.clone(),
             coverage: CoverageTracker::default(),
+            exposure: ExposureReport::default(),
             backfilled_items: BTreeSet::new(),
             unliked_item_count: 0,
             stage_times_ms: Vec::new(),

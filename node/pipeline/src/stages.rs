@@ -11,3 +11,4 @@ pub(crate) mod rerank;
 pub(crate) mod reserves;
 pub(crate) mod respond;
 pub(crate) mod retrieve;
+pub(crate) mod trials;

@@ -20,6 +20,14 @@ impl ScoreScale {
     /// The scale of scores that are natural logarithms of probabilities, up to a constant.
     pub const LOGITS: ScoreScale = ScoreScale::LogOdds { unit: 1.0 };
 
+    /// Returns the natural logarithm of the odds that `score` stands for.
+    pub fn log_odds(self, score: f32) -> f32 {
+        match self {
+            ScoreScale::LogOdds { unit } => score / unit,
+            ScoreScale::Odds { smoothing } => odds_from_score(f64::from(score / smoothing)).ln() as f32,
+        }
+    }
+
     /// Returns the score of an item whose odds are `factor` times those that `score` stands for. `factor` must be
     /// positive. The result is finite if `score` is.
     pub fn apply_boost(self, score: f32, factor: f32) -> f32 {

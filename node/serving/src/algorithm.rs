@@ -18,6 +18,9 @@ use std::fmt::Debug;
 
 pub use docent_rules::boost::ScoreScale;
 
+/// By how much the log odds of an item that a search did not return are assumed to lie below those of its last result.
+const UNRETRIEVED_LOG_ODDS_GAP: f32 = 2.0;
+
 /// An algorithm whose model versions can be served.
 pub trait ServableAlgorithm: AlgorithmSpec {
     /// Loads a model version from the bytes of its global part. Fails with `Corrupt` if they are invalid.
@@ -132,6 +135,30 @@ pub trait ServingModel: Debug + Send + Sync {
 pub trait Retriever: Debug + Send + Sync {
     /// Returns the best `n` items for each search. The results must equal those of running the searches one by one.
     fn search(&self, searches: &[RetrievalRequest<'_>], n: usize) -> Vec<Result<Vec<ScoredItem>>>;
+
+    /// Returns the candidates for a list of `n` items that the click model will rescore, in any order and with their log
+    /// odds as scores. They include the best `n`, and the `proposed` items, which the search allows.
+    ///
+    /// By default they are the best `2 n`, and a proposed item that is not among those ranks somewhat below them.
+    fn candidate_log_odds(
+        &self,
+        search: &RetrievalRequest<'_>,
+        n: usize,
+        proposed: &[&str],
+    ) -> Result<Vec<ScoredItem>> {
+        let scale = self.score_scale(search.query)?;
+        let mut candidates = self.search(&[*search], 2 * n).swap_remove(0)?;
+        for candidate in &mut candidates {
+            candidate.score = scale.log_odds(candidate.score);
+        }
+        let score = candidates.last().map_or(0.0, |worst| worst.score) - UNRETRIEVED_LOG_ODDS_GAP;
+        for id in proposed {
+            if candidates.iter().all(|candidate| *candidate.id != **id) {
+                candidates.push(ScoredItem { id: (*id).into(), score });
+            }
+        }
+        Ok(candidates)
+    }
 
     /// Returns how the scores for a query relate to the odds that an item is chosen, which boosts multiply. The result
     /// must be the same on every shard. By default, scores are logits.

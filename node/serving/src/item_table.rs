@@ -1,7 +1,10 @@
 //! The in-memory state of an item shard's replica: popularity, and one index per model version. Both follow the log.
 //! The indexes that rank by live counts also follow the popularity counts.
 
+mod click_search;
 mod products;
+
+pub use click_search::ClickRequest;
 
 use crate::algorithm::{PartBytes, RetrievalRequest, ScoreScale, ShardItems};
 use crate::availability::AvailabilityTracker;
@@ -123,7 +126,7 @@ impl ItemTable {
         facets.clear();
         scan_items(view, &TenantId::default(), self.slots, &mut |state| {
             let is_visible = availability.upsert_item(&state);
-            popularity.upsert_item(&state.item.item_id, is_visible, &state.item.categories);
+            popularity.upsert_item(&state.item, is_visible);
             facets.upsert_item(&state.item);
             Ok(ControlFlow::Continue(()))
         })?;
@@ -181,7 +184,7 @@ impl ItemTable {
         let mut popularity = self.popularity.write();
         for effect in effects {
             for ItemState { item, is_taken_down, .. } in &effect.items_upserted {
-                popularity.upsert_item(&item.item_id, !is_taken_down, &item.categories);
+                popularity.upsert_item(item, !is_taken_down);
             }
             for id in &effect.items_taken_down {
                 popularity.set_status(id, ItemStatus::Hidden);
@@ -468,17 +471,21 @@ impl ItemTable {
         let mut tier_lists = Vec::new();
         for subset in tier_subsets(evaluated) {
             check_deadline(deadline)?;
-            let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, n));
-            let tier_filter = match &sparse_ids {
-                Some(ids) => PopularityFilter { candidate_ids: Some(ids), ..*filter },
-                None => PopularityFilter { allowed_items: subset, ..*filter },
-            };
-            let top_items = self.popularity().top_items(n, &tier_filter);
-            tier_lists.push(top_items);
+            tier_lists.push(self.popular_in_tier(n, filter, subset));
         }
 
         let items = merge_tier_results(evaluated, tier_lists, POPULARITY_SCALE, n);
         Ok((items, self.popularity().visible_count()))
+    }
+
+    /// Returns the `n` most popular items of one boost tier that pass `filter`.
+    fn popular_in_tier(&self, n: usize, filter: &PopularityFilter<'_>, subset: Option<&ItemSubset>) -> Vec<ScoredItem> {
+        let sparse_ids = subset.and_then(|subset| self.ids_if_sparse(subset, n));
+        let tier_filter = match &sparse_ids {
+            Some(ids) => PopularityFilter { candidate_ids: Some(ids), ..*filter },
+            None => PopularityFilter { allowed_items: subset, ..*filter },
+        };
+        self.popularity().top_items(n, &tier_filter)
     }
 
     /// Returns the best `n` of the `scored` items that are in this shard and pass the filters, and the number of visible
@@ -547,8 +554,7 @@ impl ItemTable {
 
     fn check_popularity_counts(&self) -> Result<()> {
         if !self.has_popularity_counts() {
-            let message = "this replica is still loading its popularity counts; try again shortly";
-            return Err(Error::new(ErrorKind::Unavailable, message));
+            return Err(loading_counts_error());
         }
         Ok(())
     }
@@ -653,6 +659,10 @@ impl ItemTable {
         }
         Ok(())
     }
+}
+
+fn loading_counts_error() -> Error {
+    Error::new(ErrorKind::Unavailable, "this replica is still loading its popularity counts; try again shortly")
 }
 
 /// Converts the hits of an index, whose ids are plain strings, to scored items.

@@ -10,6 +10,7 @@
 //! | `window_score` | the scores of popular and trending items within a window of time |
 //! | [`shard_popularity`] | a user shard's counts of likes, updated from the users who changed |
 //! | `received_counts` | the counts that an item shard has from each user shard |
+//! | [`click_rates`] | the click model, which corrects personal lists by what was shown and clicked |
 //! | `unliked` | the items without likes, from which exploration draws |
 //! | `facets`, `tag_index`, [`filter_evaluator`] | inverted indexes of item metadata, and filter evaluation |
 //! | [`availability`] | the periods during which items may be shown |
@@ -23,6 +24,7 @@ pub mod algorithm;
 pub mod availability;
 pub mod cache;
 pub mod change_tracker;
+pub mod click_rates;
 mod facets;
 pub mod filter_evaluator;
 pub mod index;

@@ -8,13 +8,20 @@
 //! The ranking for a window of time is built by the first query that needs it, and then follows the counts until the
 //! window moves on, which it does every five minutes.
 
+mod clicks;
+
+pub(crate) use clicks::RatedItem;
+
 use crate::algorithm::LikeBucket;
+use crate::click_rates::{CategoryHash, category_hash};
 use crate::window_score::{at_least_threshold, score_in_window};
+use clicks::ClickIndex;
 use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_types::ItemId;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
+use docent_types::item::Item;
 use docent_types::query::{ScoredItem, WindowScore};
 use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
@@ -48,6 +55,10 @@ pub struct PopularityIndex {
     orphan_items: BTreeSet<PrefixedItemId>,
     /// A number for each category name, so that entries need not store the names.
     category_numbers: BTreeMap<Arc<str>, u32>,
+    /// The hash of each category, by its number.
+    category_hashes: Vec<CategoryHash>,
+    /// `None` while exposure is unknown.
+    clicks: Option<ClickIndex>,
     /// The rankings for the windows that were asked for in the current period, least recently used first.
     window_rankings: Mutex<Vec<WindowRanking>>,
     /// The sum of the counts of all items, including those of other shards.
@@ -160,6 +171,8 @@ struct PopularityEntry {
     score: i64,
     counts: PopularityCounts,
     categories: Box<[u32]>,
+    /// The UTC day from which the item is available, if it has a date.
+    published_day: Option<i32>,
 }
 
 impl PopularityEntry {
@@ -259,10 +272,12 @@ fn like_buckets(counts: &PopularityCounts, anonymity_threshold: u32) -> Vec<Like
 }
 
 impl PopularityIndex {
-    /// Adds an item, or updates its categories and visibility.
-    pub fn upsert_item(&mut self, id: &ItemId, is_visible: bool, categories: &[String]) {
-        let category_numbers: Vec<u32> = categories.iter().map(|category| self.intern_category(category)).collect();
-        self.update_entry(id, |entry| {
+    /// Adds an item, or updates its categories, date and visibility.
+    pub fn upsert_item(&mut self, item: &Item, is_visible: bool) {
+        let category_numbers: Vec<u32> =
+            item.categories.iter().map(|category| self.intern_category(category)).collect();
+        self.update_entry(&item.item_id, |entry| {
+            entry.published_day = item.effective_available_from_ms().map(docent_shard::exposure::day_number);
             entry.categories = category_numbers.into();
             entry.status = if is_visible { ItemStatus::Visible } else { ItemStatus::Hidden };
         });
@@ -275,6 +290,7 @@ impl PopularityIndex {
         }
         let number = self.category_numbers.len() as u32;
         self.category_numbers.insert(category.into(), number);
+        self.category_hashes.push(category_hash(category));
         number
     }
 
@@ -331,6 +347,7 @@ impl PopularityIndex {
             self.window_rankings.get_mut().clear();
         }
         if day_number(previous) != day_number(self.now) {
+            self.rebuild_proposals();
             self.recompute_scores();
         }
     }
@@ -379,6 +396,8 @@ impl PopularityIndex {
         self.ranked.clear();
         self.window_rankings.get_mut().clear();
         self.category_numbers.clear();
+        self.category_hashes.clear();
+        self.rebuild_proposals();
         self.visible_count = 0;
     }
 
@@ -396,6 +415,10 @@ impl PopularityIndex {
         let was_orphan = occupied.get().is_orphan();
         let was_unliked = occupied.get().is_unliked();
         let old_score = occupied.get().ranking_score();
+        let mut old_proposal_keys = Vec::new();
+        if self.clicks.is_some() {
+            old_proposal_keys = occupied.get().proposal_keys(id, &self.category_hashes, self.now);
+        }
         let window_rankings = self.window_rankings.get_mut();
         for ranking in window_rankings.iter_mut() {
             if let Some(score) = occupied.get().window_score(ranking.window, self.now, self.anonymity_threshold) {
@@ -412,6 +435,10 @@ impl PopularityIndex {
             if let Some(score) = entry.window_score(ranking.window, self.now, self.anonymity_threshold) {
                 ranking.insert(score, key);
             }
+        }
+        if let Some(clicks) = &mut self.clicks {
+            let new_keys = entry.proposal_keys(id, &self.category_hashes, self.now);
+            clicks.proposals.update(&key.id, &old_proposal_keys, &new_keys);
         }
         self.visible_count = self.visible_count - u64::from(was_visible) + u64::from(entry.is_visible());
 

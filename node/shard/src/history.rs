@@ -4,6 +4,7 @@
 //! Callers that need the order of arrival find it in [`SequencedEvent::sequence`].
 
 use crate::context_features::attribute_features;
+use crate::exposure::{ExposureEvent, RecentExposureEvents, day_number, window_start_ms};
 use crate::fatigue::{self, IgnoredItems};
 use crate::feedback::aggregate_dislikes;
 use crate::key::{self, RecordKind};
@@ -107,6 +108,8 @@ pub struct UserHistoryView {
     /// The items that the user's impression events may make fatigued. It is `None` if fatigue is off, or if the user
     /// has no impression event that still counts.
     pub ignored_items: Option<IgnoredItems>,
+    /// Empty unless the user has a recent impression event, or a recent like with a recommendation id.
+    pub exposure: RecentExposureEvents,
     /// False if the user has more events than the reader's limit. `hidden`, `positives` and `negatives` are then empty.
     pub is_complete: bool,
 }
@@ -124,6 +127,7 @@ impl Default for UserHistoryView {
             positives: Vec::new(),
             negatives: Vec::new(),
             ignored_items: None,
+            exposure: RecentExposureEvents::default(),
             is_complete: false,
         }
     }
@@ -425,6 +429,8 @@ fn decode_sequenced_event(user_id: UserId, event_id: &[u8], value: &[u8]) -> Res
 struct HistoryAggregator {
     item_id_buffer: String,
     events: Vec<HistoryEvent>,
+    /// The recent impressions and likes. An item's number is the index of the same event in `events`.
+    exposure_events: Vec<ExposureEvent>,
     /// See [`Schema::fatigue_threshold`].
     fatigue_threshold: Option<u32>,
 }
@@ -473,6 +479,10 @@ impl HistoryAggregator {
         let item_id_range = self.push_item_id(event.item_id);
         let is_impression = event_type.is_some_and(|event_type| event_type.meaning == FeedbackKind::Impression);
         let age_ms = interpretation.now_ms.saturating_sub(event.timestamp_ms);
+        if event.timestamp_ms >= window_start_ms(day_number(interpretation.now_ms)) {
+            let index = self.events.len() as u32;
+            self.exposure_events.extend(ExposureEvent::new(event, index, interpretation.schema));
+        }
         self.events.push(HistoryEvent {
             item_id_range,
             signal: event_type.map_or(0.0, |event_type| event_type.signal(event.value)),
@@ -487,14 +497,18 @@ impl HistoryAggregator {
 
     /// Returns a history in which only the likes, dislikes, hidden and ignored items are filled in, sorted by item id.
     fn finish(self) -> Result<UserHistoryView> {
-        let HistoryAggregator { item_id_buffer, mut events, fatigue_threshold } = self;
+        let HistoryAggregator { item_id_buffer, mut events, exposure_events, fatigue_threshold } = self;
         let item_id_str = |event: &HistoryEvent| &item_id_buffer[event.item_id_range.clone()];
+        let mut history = UserHistoryView::default();
+        if exposure_events.iter().any(|event| event.is_impression || event.recommendation != 0) {
+            let with_ids = exposure_events.into_iter().map(|event| (item_id_str(&events[event.item as usize]), event));
+            history.exposure = RecentExposureEvents::new(with_ids.collect())?;
+        }
         events.sort_by(|a, b| {
             let by_item = item_id_str(a).cmp(item_id_str(b));
             by_item.then((a.timestamp_ms, a.session).cmp(&(b.timestamp_ms, b.session)))
         });
 
-        let mut history = UserHistoryView::default();
         for item_events in events.chunk_by(|a, b| item_id_str(a) == item_id_str(b)) {
             let likes = item_events.iter().filter(|event| event.signal > 0.0);
             let newest_like_ms = likes.map(|event| event.timestamp_ms).max();

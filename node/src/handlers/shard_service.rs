@@ -1,6 +1,7 @@
 //! Handles the requests that gateways send to the shards on this node. They are defined in
 //! `docent_proto::internal::shard`.
 
+mod click_search;
 mod product_search;
 mod request_span;
 
@@ -184,6 +185,7 @@ impl ShardService {
                         max_history_sample,
                         &attribute_names,
                         requested,
+                        at_ms,
                         deadline,
                     )
                     .await?;
@@ -271,7 +273,7 @@ impl ShardService {
                     Some(grouping) => {
                         Box::pin(self.search_products(search, grouping, deadline)).await.map(ShardResponse::Hits)
                     }
-                    None => self.search(search, deadline).await,
+                    None => self.search(search, deadline).await.map(ShardResponse::Hits),
                 }
             }
             ShardRequest::ReadProducts { shard, attribute, known_digests, first_bucket } => {
@@ -477,10 +479,14 @@ impl ShardService {
     }
 
     /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
-    async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<ShardResponse> {
+    async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
         let service = self.clone();
         let priority = self.search_priority(&search);
-        let hits = match search.source.clone() {
+        match search.source.clone() {
+            RetrievalSource::Clicks(clicks) => {
+                let base = SearchRequest { source: clicks.base_source(), ..search };
+                self.search_by_clicks(base, clicks, deadline).await
+            }
             RetrievalSource::Popular(scope) => {
                 self.scan_pool.run(priority, move || service.search_popular(&scope, &search, deadline)).await
             }
@@ -502,8 +508,7 @@ impl ShardService {
                     .submit(search, &self.scan_pool, move |searches| service.scan(searches, priority))
                     .await
             }
-        };
-        hits.map(ShardResponse::Hits)
+        }
     }
 
     /// Chooses where a search runs from its estimated cost, so that expensive searches do not delay ordinary ones.
@@ -520,7 +525,9 @@ impl ShardService {
             RetrievalSource::Popular(PopularitySearch { window: None, .. }) => ScanPriority::Normal,
             // The first search in a window builds its ranking, for which all items are examined.
             RetrievalSource::Popular(_) => ScanPriority::Low,
-            RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => ScanPriority::Normal,
+            RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } | RetrievalSource::Clicks(_) => {
+                ScanPriority::Normal
+            }
             RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
             RetrievalSource::Model { version, query } => {
                 let indexes =
@@ -669,6 +676,10 @@ impl ShardService {
                     self.model_index(version, shard)?.item_payloads(ids, &payload_kind)
                 }))
             }
+            ReadKind::ClickPayload => ShardResponse::Payloads(map_shards(shards, |shard, ids| {
+                let (_, items) = self.readable_item_replica(shard)?;
+                Ok(items.serving.click_payloads(ids))
+            })),
             ReadKind::Features { version, query } => ShardResponse::Features(map_shards(shards, |shard, ids| {
                 let index = self.model_index(version, shard)?;
                 ids.iter().map(|id| index.retriever().feature_contributions(&query, id.as_str())).collect()
@@ -796,6 +807,7 @@ impl ShardService {
             is_stale,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
+            clicks: None,
         };
         Ok((result, template))
     }
@@ -887,7 +899,7 @@ fn is_long_read(read: &ItemReadRequest) -> bool {
         ReadKind::Payload { payload_kind, .. } => payload_kind.size_bytes() > LONG_QUERY_BYTES,
         ReadKind::Features { .. } => true,
         ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
-        ReadKind::SimilarItemsQuery { .. } => false,
+        ReadKind::SimilarItemsQuery { .. } | ReadKind::ClickPayload => false,
     }
 }
 

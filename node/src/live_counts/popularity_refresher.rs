@@ -127,6 +127,7 @@ impl PopularityRefresher {
         for local in &item_replicas {
             let serving = &local.items.serving;
             block_in_place_if(serving.has_many_unpublished_counts(), || serving.publish_changed_counts());
+            serving.refit_click_model();
             serving.record_count_fetch_round(is_complete);
         }
         join_all(item_replicas.iter().map(create_orphan_stubs)).await;

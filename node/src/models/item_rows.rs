@@ -10,6 +10,7 @@ use docent_proto::internal::shard::{ItemReadRequest, ReadKind, ShardRequest, Sha
 use docent_rpc::PeerClient;
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{ItemPayloadKind, RowsByItem};
+use docent_serving::item_table::ItemTable;
 use docent_types::metadata::{ClusterMetadata, ShardPlacement};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, NodeId, Result, ShardId, SlotRange, TenantId};
 use std::collections::BTreeMap;
@@ -18,6 +19,9 @@ use tokio::sync::watch;
 
 /// The number of replicas of a shard that are tried before a fetch fails.
 const MAX_FETCH_ATTEMPTS: usize = 3;
+
+/// Reads the payloads of some items from a local replica, or returns `None` if another replica must be asked.
+type LocalRead<'a> = dyn Fn(&ItemTable, &[ItemId]) -> Option<Result<Vec<Option<Vec<f32>>>>> + Sync + 'a;
 
 /// Finds item rows anywhere in the cluster.
 #[derive(Clone)]
@@ -52,15 +56,40 @@ impl ItemRowFetcher {
         payload_kind: &ItemPayloadKind,
         deadline: Deadline,
     ) -> Result<RowsByItem> {
+        let kind = ReadKind::Payload { version, payload_kind: EncodedQuery::new(payload_kind) };
+        let read_locally =
+            |table: &ItemTable, ids: &[ItemId]| Some(table.index(version).ok()?.item_payloads(ids, payload_kind));
+        self.fetch_payloads(tenant, ids, kind, &read_locally, deadline).await
+    }
+
+    /// Fetches the click rates and categories of `ids`. Unknown items are omitted.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` unless every shard responds.
+    pub async fn fetch_click_payloads(
+        &self,
+        tenant: &TenantId,
+        ids: &[ItemId],
+        deadline: Deadline,
+    ) -> Result<RowsByItem> {
+        let read_locally = |table: &ItemTable, ids: &[ItemId]| Some(Ok(table.click_payloads(ids)));
+        self.fetch_payloads(tenant, ids, ReadKind::ClickPayload, &read_locally, deadline).await
+    }
+
+    async fn fetch_payloads(
+        &self,
+        tenant: &TenantId,
+        ids: &[ItemId],
+        kind: ReadKind,
+        read_locally: &LocalRead<'_>,
+        deadline: Deadline,
+    ) -> Result<RowsByItem> {
         let mut rows = RowsByItem::new();
         let mut remote: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
         for (shard, ids) in self.group_by_shard(tenant, ids)? {
-            match self.replicas.item_replica(shard).and_then(|(_, items)| items.serving.index(version)) {
-                Ok(index) => {
-                    let payloads = index.item_payloads(&ids, payload_kind)?;
-                    insert_rows(&mut rows, ids, payloads);
-                }
-                Err(_) => {
+            match self.replicas.item_replica(shard).ok().and_then(|(_, items)| read_locally(&items.serving, &ids)) {
+                Some(payloads) => insert_rows(&mut rows, ids, payloads?),
+                None => {
                     remote.insert(shard, ids);
                 }
             }
@@ -69,8 +98,7 @@ impl ItemRowFetcher {
         let mut attempt = 0;
         while let Some(missing_shard) = remote.keys().next() {
             if attempt == MAX_FETCH_ATTEMPTS || deadline.has_passed() {
-                let message =
-                    format!("no replica of shard {missing_shard} returned its rows of model version {version}");
+                let message = format!("no replica of shard {missing_shard} returned the data of its items");
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
             // An item shard may have been split since the ids were grouped.
@@ -80,7 +108,6 @@ impl ItemRowFetcher {
             // Split the remaining time, so that a replica that hangs leaves time for the others.
             let attempts_left = u32::try_from(MAX_FETCH_ATTEMPTS - attempt).unwrap_or(1);
             let attempt_deadline = deadline.at_most(deadline.remaining() / attempts_left);
-            let kind = ReadKind::Payload { version, payload_kind: EncodedQuery::new(payload_kind) };
             let calls = shards_by_node.into_iter().map(|(node, shards)| {
                 let request = ItemReadRequest { tenant: tenant.clone(), kind: kind.clone(), shards };
                 self.fetch_from_node(node, ShardRequest::ReadItems(request), attempt_deadline)

@@ -12,8 +12,10 @@ use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::algorithm::UserFeedback;
 use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache};
+use docent_shard::exposure::RecentExposureEvents;
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
+use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
@@ -43,6 +45,8 @@ pub struct HistorySummary {
     pub feedback: UserFeedback,
     /// See [`UserHistoryView::ignored_items`].
     pub ignored_items: Option<IgnoredItems>,
+    /// See [`UserHistoryView::exposure`].
+    pub exposure: RecentExposureEvents,
 }
 
 /// The histories of a replica's recently requested users.
@@ -99,6 +103,7 @@ impl HeapSize for HistorySummary {
             + hidden_bytes
             + interaction_bytes
             + block_bytes
+            + self.exposure.heap_bytes()
             + self.ignored_items.as_ref().map_or(0, IgnoredItems::heap_bytes)
     }
 }
@@ -159,6 +164,11 @@ impl HistoryReader {
     /// Returns the newest schema that this node knows.
     pub fn schema(&self) -> Arc<Schema> {
         self.cluster_metadata.borrow().collection.schema.clone()
+    }
+
+    /// Returns true once all members understand the messages about exposure.
+    pub(crate) fn is_exposure_supported(&self) -> bool {
+        self.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT
     }
 
     /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.
@@ -288,7 +298,14 @@ impl HistoryReader {
             attribute_features: history.attribute_features,
             ..self.build_feedback(history.positives, history.negatives)
         };
-        Ok(HistorySummary { restrictions, hidden, hidden_until_ms, feedback, ignored_items: history.ignored_items })
+        Ok(HistorySummary {
+            restrictions,
+            hidden,
+            hidden_until_ms,
+            feedback,
+            ignored_items: history.ignored_items,
+            exposure: history.exposure,
+        })
     }
 
     /// Keeps the newest likes and dislikes, up to their limits.

@@ -2,6 +2,7 @@
 
 use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::histories::{HistoryReader, HistorySummary, UserRestrictions};
+use crate::queries::user_exposure::{ExposureCache, ExposureRead};
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::audience::AudienceCandidate;
@@ -61,6 +62,7 @@ impl UserQueryService {
         max_history_sample: u32,
         attribute_names: &[String],
         requested: CacheVersion,
+        at_ms: Option<i64>,
         deadline: Deadline,
     ) -> Result<UserState> {
         let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
@@ -68,6 +70,7 @@ impl UserQueryService {
         let query_cache = users.services.get::<QueryCache>();
         // Take the token before the history is read, so that a query built from an outdated history is not cached.
         let read_start = query_cache.start_read();
+        let exposure_read_start = users.services.get::<ExposureCache>().start_read();
         let (user, log_index) = self.histories.read(replica, users, tenant, user_id, &schema, deadline).await?;
 
         let is_known = user.is_some();
@@ -90,6 +93,7 @@ impl UserQueryService {
             enrollment: Default::default(),
             ignored_context_keys: Vec::new(),
             fatigued: Default::default(),
+            exposure: None,
         };
         if state.merged_into.is_some() || !state.consent.recommend {
             return Ok(state);
@@ -108,6 +112,23 @@ impl UserQueryService {
             Ok(fatigued) => state.fatigued = fatigued,
             // Fatigue only demotes items, so the query can proceed without it.
             Err(error) => tracing::debug!(%error, "could not read a user's fatigued items"),
+        }
+        if self.histories.is_exposure_supported() {
+            let read = ExposureRead {
+                replica,
+                users,
+                tenant,
+                user_id,
+                history: &history,
+                read_start: exposure_read_start,
+                interpretation: self.event_interpretation(&schema),
+                at_ms,
+            };
+            match read.run(&self.item_rows, deadline.at_most(deadline.remaining() / 4)).await {
+                Ok(exposure) => state.exposure = exposure,
+                // The search reports an item shard that does not respond.
+                Err(error) => tracing::debug!(%error, "could not read what a user was shown"),
+            }
         }
         state.hidden = history.hidden.clone();
         state.history_sample = sample_feedback(&history.feedback, max_history_sample);

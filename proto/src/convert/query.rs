@@ -237,6 +237,7 @@ fn source_name(source: ItemSource) -> &'static str {
         ItemSource::History => "history",
         ItemSource::Pinned => "pinned",
         ItemSource::Explored => "explored",
+        ItemSource::Trial => "trial",
     }
 }
 

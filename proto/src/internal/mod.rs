@@ -8,12 +8,14 @@
 //! | [`parts`] | the transfer of model parts |
 //! | [`fingerprints`] | compact sets of items |
 //! | [`products`] | the parts of shard requests that concern products and variants |
+//! | [`clicks`] | the parts of a search that concern the click model |
 //! | [`query`] | opaque model queries |
 //! | [`statistics`] | a node's traffic and shard sizes |
 //! | [`collector`] | what a node's collector has not used |
 //! | [`encoding`] | encodes the largest of these messages |
 
 pub mod audience;
+pub mod clicks;
 pub mod collector;
 pub mod coordinator;
 pub mod encoding;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// An opaque query that only its algorithm can decode. A user shard or an item shard builds it and the version's
 /// indexes serve it, so the nodes that pass it on need to know nothing about models.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct EncodedQuery(Arc<[u8]>);
+pub struct EncodedQuery(#[serde(with = "in_one_piece")] Arc<[u8]>);
 
 impl EncodedQuery {
     /// Encodes an algorithm's own query type.
@@ -57,5 +57,22 @@ mod tests {
         let received: EncodedQuery = codec::decode("a test", &codec::encode(&query)).unwrap();
         assert_eq!((&received, received.decode::<Vec<f32>>().unwrap()), (&query, vec![0.5, -1.0]));
         assert!(received.decode::<u8>().is_err());
+    }
+}
+
+/// Copies the bytes at once, whereas serde's default visits each of them. The packed layout is the same.
+mod in_one_piece {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use std::sync::Arc;
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<[u8]>, D::Error> {
+        if deserializer.is_human_readable() {
+            return Arc::deserialize(deserializer);
+        }
+        <&[u8]>::deserialize(deserializer).map(Arc::from)
     }
 }

@@ -2,13 +2,14 @@
 //! that one node serves.
 
 use super::audience::{AudienceScanPage, AudienceScanRequest};
+use super::clicks::{ClickResults, ClickSearch};
 use super::fingerprints::Fingerprints;
 use super::products::{ProductBucket, ProductGrouping, TrainingItemPosition, TrainingVariants};
 use super::query::EncodedQuery;
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
-use docent_types::codec;
+use docent_types::codec::{self, FieldSince34};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
@@ -288,6 +289,19 @@ pub enum RetrievalSource {
     /// A uniform random sample of the items whose popularity is 0. The scores are random, such that the best hits of all
     /// shards are a uniform sample too. [`ShardHits::items`] counts the items that were drawn from, after filtering.
     Unliked { seed: u64 },
+    /// A ranking by a model or by popularity, corrected by the click model. Since format 34.
+    Clicks(ClickSearch),
+}
+
+impl RetrievalSource {
+    /// Returns the model version that is searched, if any.
+    pub fn model_version(&self) -> Option<u64> {
+        match self {
+            RetrievalSource::Model { version, .. } => Some(*version),
+            RetrievalSource::Clicks(search) => search.model.as_ref().map(|(version, _)| *version),
+            RetrievalSource::Popular(_) | RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => None,
+        }
+    }
 }
 
 /// A read of some items by id.
@@ -323,6 +337,8 @@ pub enum ReadKind {
     RerankFeatures {
         version: u64,
     },
+    /// Each item's click rate and categories. The reply is `Payloads`. Since format 34.
+    ClickPayload,
 }
 
 /// The data by which items are compared with each other.
@@ -554,6 +570,9 @@ pub struct UserState {
     pub ignored_context_keys: Vec<String>,
     /// The items to demote for fatigue, each with the number of visits in which the user ignored it.
     pub fatigued: BTreeMap<ItemId, u32>,
+    /// See [`ClickSearch::user_exposure`].
+    #[serde(with = "FieldSince34::<14>")]
+    pub exposure: Option<EncodedQuery>,
 }
 
 /// One shard's result for a [`SearchRequest`].
@@ -575,6 +594,9 @@ pub struct ShardHits {
     /// For each other attribute that the scan filter names, the kinds of values that it has on this shard, as the bits
     /// of `docent_rules::value_kinds::ValueKinds`.
     pub value_kinds: Vec<(String, u16)>,
+    /// Set in reply to a [`ClickSearch`] if the click model could learn from the list.
+    #[serde(with = "FieldSince34::<8>")]
+    pub clicks: Option<ClickResults>,
 }
 
 /// What a gateway asks of a user shard's leader while it takes or ends a snapshot.

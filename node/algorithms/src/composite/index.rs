@@ -394,6 +394,30 @@ impl Retriever for CompositeIndex {
         with_exclusions.map(|(search, exclusions)| self.top_items(search.query, exclusions, limit)).collect()
     }
 
+    /// Returns the candidates of all channels, because they have been scored anyway.
+    fn candidate_log_odds(
+        &self,
+        request: &RetrievalRequest<'_>,
+        limit: usize,
+        proposed: &[&str],
+    ) -> Result<Vec<ScoredItem>> {
+        let requests = [*request];
+        let excluded_ids = excluded_item_ids(&requests);
+        let query = decode_query(request.query)?;
+        let locked = self.lock();
+        let search = locked.search(&query);
+        let mut numbers = search.candidates(to_index_exclusions(&requests, &excluded_ids)[0], limit)?;
+        let proposed = proposed.iter().filter_map(|id| search.items.number(id));
+        numbers.extend(proposed.filter(|number| search.items.entry(*number).is_visible));
+        numbers.sort_unstable();
+        numbers.dedup();
+
+        let scale = self.model.ranker.score_scale(&query);
+        let scores = self.model.ranker.scores(&self.model.features, &query, &search.features(&numbers));
+        let ids = numbers.iter().map(|number| search.items.entry(*number).id.clone());
+        Ok(ids.zip(scores).map(|(id, score)| ScoredItem { id, score: scale.log_odds(score) }).collect())
+    }
+
     fn score_scale(&self, encoded: &EncodedQuery) -> Result<ScoreScale> {
         Ok(self.model.ranker.score_scale(&decode_query(encoded)?))
     }

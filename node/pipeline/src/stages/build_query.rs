@@ -9,9 +9,11 @@ use crate::backend::{PipelineBackend, read_one_shard};
 use crate::basket;
 use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
+use crate::exposure;
 use crate::report::QueryReport;
 use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
 use crate::user_rules::rules_for_user;
+use docent_proto::internal::clicks::ClickSearch;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
     FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest,
@@ -39,6 +41,8 @@ pub(crate) struct PreparedQuery {
     user_rules: Option<Box<CompiledRules>>,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
+    /// For a personal list, the search that takes the place of the first channel's source.
+    pub(crate) click_search: Option<ClickSearch>,
     pub(crate) excluded: ExcludedItems,
     /// Limits a list of items to buy again to the user's purchases, even its pinned items. Otherwise empty.
     pub(crate) subject_filter: ItemFilter,
@@ -209,7 +213,9 @@ pub(crate) async fn build_query(
         report.warn("explain has no effect: only items that the model ranks for a user or a basket have reasons");
     }
 
-    let mut query = PreparedQuery { user, user_rules, channels, excluded, subject_filter, history_sample };
+    let click_search = channels.first().and_then(|first| exposure::click_search(context, first, history.exposure));
+    let mut query =
+        PreparedQuery { user, user_rules, channels, click_search, excluded, subject_filter, history_sample };
     if let Some(taste) = &user_source
         && let Some(similar) = query.channels.first().filter(|channel| channel.item_source == ItemSource::Similar)
         && let Some(channel) =

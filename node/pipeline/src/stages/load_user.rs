@@ -62,6 +62,8 @@ pub(crate) struct UserHistory {
     pub(crate) can_personalize: bool,
     /// The model's query for the user, or `None` if the model knows nothing about the user.
     pub(crate) model_query: Option<EncodedQuery>,
+    /// What the user did with the items that they were shown, for the click model.
+    pub(crate) exposure: Option<EncodedQuery>,
     /// The keys of the request's context about whose values the model has learned nothing.
     pub(crate) ignored_context_keys: Vec<String>,
     /// The seen items to exclude, by ranges of item slots.
@@ -135,6 +137,7 @@ pub(crate) async fn load_user(
     let history = UserHistory {
         can_personalize: state.consent.recommend && !state.has_fold_in_failed && model_version != 0,
         model_query: state.query,
+        exposure: state.exposure,
         ignored_context_keys: state.ignored_context_keys,
         seen: if should_exclude_seen { state.hidden } else { Vec::new() },
         interactions: state.history_sample,

@@ -11,6 +11,7 @@ use crate::pipeline::fill_positions;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use crate::stages::business_rules::scan_listed_items;
+use crate::stages::trials::TrialPlan;
 use docent_rules::filter::ItemFilter;
 use docent_rules::page::PageBuilder;
 use docent_rules::reserve::{position_count, spread_positions};
@@ -64,6 +65,7 @@ pub(crate) async fn fill_with_reserves<B: PipelineBackend>(
         page.add_section(section);
     }
 
+    fetch.trials = TrialPlan::new(context, query, page);
     let outcome = fill_positions(context, query, &unreserved, page, fetch, report).await?;
     if outcome != FillOutcome::OutOfCandidates {
         return Ok(outcome);

@@ -12,6 +12,7 @@ use crate::exclusions::ExcludedItems;
 use crate::page::item_ids;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
+use docent_proto::internal::clicks::{ClickResults, ClickSearch};
 use docent_proto::internal::products::{ProductGrouping, merge_product_hits};
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
@@ -79,7 +80,7 @@ async fn scan_channels(
 ) -> Result<Vec<RecommendedItem>> {
     let scan_filter = query.scan_filter(context, filter);
     let mut candidates = Vec::new();
-    for channel in &query.channels {
+    for (index, channel) in query.channels.iter().enumerate() {
         let missing_count = limit - candidates.len() as u32;
         if missing_count == 0 {
             break;
@@ -88,15 +89,22 @@ async fn scan_channels(
         // A boost can move a score across 0, so the scan itself must then leave out the items without likes.
         let only_liked = (channel.requires_positive_score && !scan_filter.boosts.is_empty())
             .then(|| scan_filter.with_additional_filter(ItemFilter::positive_popularity()));
+        let click_source = query.click_search.as_ref().filter(|_| index == 0).map(|search| {
+            RetrievalSource::Clicks(ClickSearch { trial_count: report.exposure.wanted_trial_count, ..search.clone() })
+        });
         let scan = ScanRequest {
-            retrieval_source: &channel.retrieval_source,
+            retrieval_source: click_source.as_ref().unwrap_or(&channel.retrieval_source),
             limit: missing_count,
             excluded: &excluded,
             scan_filter: only_liked.as_ref().unwrap_or(&scan_filter),
         };
         // A model's scan gets an earlier deadline, because a scan for backfill may have to follow it.
         let deadline = context.partial_deadline(if channel.item_source == ItemSource::Model { 70 } else { 80 });
-        let mut hits = scan_item_shards(context.backend, scan, &mut report.coverage, deadline).await;
+        let ScanResults { mut hits, clicks, .. } =
+            run_scan(context.backend, scan, &mut report.coverage, deadline).await;
+        if click_source.is_some() {
+            report.exposure.record(clicks);
+        }
         if channel.requires_positive_score && only_liked.is_none() {
             hits.retain(|hit| hit.score > 0.0);
         }
@@ -142,10 +150,11 @@ pub(crate) async fn add_unliked_sample(
         excluded: &excluded,
         scan_filter: &ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, filter) },
     };
-    let (hits, count) = scan_and_count(context.backend, scan, &mut report.coverage, context.partial_deadline(50)).await;
+    let ScanResults { hits, item_count, .. } =
+        run_scan(context.backend, scan, &mut report.coverage, context.partial_deadline(50)).await;
     report.record_stage_time(context, "retrieval");
     candidates.extend(hits.into_iter().map(|hit| to_candidate(ScoredItem { score: 0.0, ..hit }, ItemSource::Explored)));
-    count
+    item_count
 }
 
 pub(crate) fn to_candidate(hit: ScoredItem, source: ItemSource) -> RecommendedItem {
@@ -178,21 +187,27 @@ pub(crate) async fn scan_item_shards(
     coverage: &mut CoverageTracker,
     deadline: Deadline,
 ) -> Vec<ScoredItem> {
-    let (hits, _) = scan_and_count(backend, scan, coverage, deadline).await;
-    hits
+    run_scan(backend, scan, coverage, deadline).await.hits
 }
 
-/// Like [`scan_item_shards`], but also returns the sum of the item counts that the shards report.
-async fn scan_and_count(
+/// The merged results of all item shards that responded.
+struct ScanResults {
+    hits: Vec<ScoredItem>,
+    /// The sum of the item counts that the shards report.
+    item_count: u64,
+    clicks: Option<ClickResults>,
+}
+
+/// Like [`scan_item_shards`], but returns everything that the shards report.
+async fn run_scan(
     backend: &impl PipelineBackend,
     scan: ScanRequest<'_>,
     coverage: &mut CoverageTracker,
     deadline: Deadline,
-) -> (Vec<ScoredItem>, u64) {
+) -> ScanResults {
     let has_filter_or_boosts = *scan.scan_filter != ScanFilter::default();
     let encoded_filter = has_filter_or_boosts.then(|| EncodedQuery::new(scan.scan_filter));
-    let searched_version =
-        if let RetrievalSource::Model { version, .. } = scan.retrieval_source { Some(*version) } else { None };
+    let searched_version = scan.retrieval_source.model_version();
     let products =
         ProductGrouping::for_search(backend.metadata(), searched_version, || scan.excluded.all_fingerprints());
     let read = ReplicaRead {
@@ -212,13 +227,10 @@ async fn scan_and_count(
             ShardResponse::Hits(results) => Some(results),
             _ => None,
         },
-        model_version: match scan.retrieval_source {
-            RetrievalSource::Model { version, .. } => Some(*version),
-            RetrievalSource::Popular(_) | RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => None,
-        },
+        model_version: searched_version,
     };
     coverage.record_queried(read.shards.iter().copied());
-    let results = backend.read_from_replicas(read, deadline).await;
+    let mut results = backend.read_from_replicas(read, deadline).await;
 
     for (shard, error) in &results.missing {
         tracing::debug!(%shard, %error, "an item shard did not respond to a scan; its items are left out");
@@ -231,13 +243,14 @@ async fn scan_and_count(
     for reply in &results.replies {
         coverage.record_response(reply.shard, reply.node, &reply.value);
     }
+    let clicks = merge::take_click_results(&mut results.replies);
     let shard_hits = results.replies.into_iter().map(|reply| reply.value);
     let hits = if products.is_some() {
         merge_product_hits(shard_hits, scan.limit as usize)
     } else {
         merge::top_n(scan.limit as usize, shard_hits.map(|result| result.hits).collect())
     };
-    (hits, item_count)
+    ScanResults { hits, item_count, clicks }
 }
 
 /// Returns the items to demote because the user was shown them too often without a positive event.

@@ -311,6 +311,31 @@ impl Retriever for ProductRetriever {
         results.map(|(hits, search)| Ok(self.choose_variants(hits?, search.allowed_items))).collect()
     }
 
+    fn candidate_log_odds(
+        &self,
+        search: &RetrievalRequest<'_>,
+        n: usize,
+        proposed: &[&str],
+    ) -> Result<Vec<ScoredItem>> {
+        let table = self.table.read();
+        let excluded = table.excluded_products(search);
+        let allowed = search.allowed_items.map(|items| table.allowed_products(items));
+        let products = proposed.iter().filter_map(|id| table.product_of(fingerprint(id)));
+        let eligible = products.filter(|product| excluded.binary_search(&product.fingerprint).is_err());
+        let product_ids: Vec<ItemId> = eligible.map(|product| product.id.clone()).collect();
+        drop(table);
+
+        let product_search = RetrievalRequest {
+            exclude: &[],
+            seen_fingerprints: &excluded,
+            allowed_items: allowed.as_deref(),
+            ..*search
+        };
+        let proposed: Vec<&str> = product_ids.iter().map(ItemId::as_str).collect();
+        let candidates = self.products.candidate_log_odds(&product_search, n, &proposed)?;
+        Ok(self.choose_variants(candidates, search.allowed_items))
+    }
+
     fn score_scale(&self, query: &EncodedQuery) -> Result<ScoreScale> {
         self.products.score_scale(query)
     }

@@ -240,7 +240,8 @@ impl UserCounter<'_> {
         for (index, showing) in until_click.iter().take(MAX_SHOWINGS_PER_ITEM).enumerate() {
             let age_days = self.today - self.day(showing.time_ms);
             let decay = libm::exp2f(-(age_days as f32) / HALF_LIFE_DAYS);
-            let sums = ClickSums::of_showing(showing, decay * self.user_weight(), assumed_examination(showing.position));
+            let sums =
+                ClickSums::of_showing(showing, decay * self.user_weight(), assumed_examination(showing.position));
             if index == 0 {
                 self.catalog.first_showings.add_times(&sums, 1);
             } else {

@@ -175,7 +175,11 @@ fn newest_impressions(events: &[ExposureEvent], since_ms: i64) -> Vec<Showing> {
     showings
 }
 
-fn served_items(lists: &[StoredRecommendation], since_ms: i64, item_number: &mut dyn FnMut(&str) -> u32) -> Vec<Showing> {
+fn served_items(
+    lists: &[StoredRecommendation],
+    since_ms: i64,
+    item_number: &mut dyn FnMut(&str) -> u32,
+) -> Vec<Showing> {
     let mut served = Vec::new();
     for (list_index, list) in lists.iter().enumerate().filter(|(_, list)| list.timestamp_ms >= since_ms) {
         let recommendation = fingerprint(&list.recommendation_id);

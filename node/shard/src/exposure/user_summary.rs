@@ -1,7 +1,7 @@
 //! Sums up, for a user's own queries, how often they have looked at each item and what came of it.
 
-use super::showings::{ExposureEvent, MAX_IMPRESSIONS, Showing, ShowingSource, join_showings};
 use super::assumed_examination;
+use super::showings::{ExposureEvent, MAX_IMPRESSIONS, Showing, ShowingSource, join_showings};
 use crate::record::check_stored_id;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::visit::VISIT_TIMEOUT_MS;

@@ -5,16 +5,17 @@
 
 use super::{MAX_HITS_PER_SHARD, ShardService};
 use crate::replicas::local_replica::ItemReplicaState;
+use docent_proto::internal::clicks::ClickResults;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::products::{ProductBucket, ProductGrouping};
-use docent_proto::internal::shard::{PerShard, SearchRequest, ShardExclusions, ShardHits, ShardResponse};
+use docent_proto::internal::shard::{PerShard, SearchRequest, ShardExclusions, ShardHits};
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_serving::filter_evaluator::EvaluatedFilter;
 use docent_serving::products::ShardProductAssignments;
 use docent_types::product::{VariantHit, VariantRank, best_variants};
 use docent_types::query::ScoredItem;
-use docent_types::{Error, ErrorKind, Result, ShardId};
+use docent_types::{Result, ShardId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,6 +31,8 @@ struct ShardProductSearch {
     exclusions: ShardExclusions,
     /// The best variant of each product so far, best first.
     found: Vec<VariantHit>,
+    /// The trials of the first search, and the features from all searches.
+    clicks: Option<ClickResults>,
 }
 
 impl ShardProductSearch {
@@ -58,10 +61,27 @@ impl ShardProductSearch {
         self.found = best_variants(found, n);
     }
 
+    fn add_click_results(&mut self, mut results: ClickResults) {
+        if let Some(first) = &mut self.clicks {
+            first.features.extend(results.features);
+            return;
+        }
+        for trial in &mut results.trials {
+            trial.product = Some(self.products.product_fingerprint(&trial.item.item_id));
+        }
+        self.clicks = Some(results);
+    }
+
     /// Puts the products that were found into the result of the last search.
     fn finish(self, last_result: ShardHits, is_directory_stale: bool) -> ShardHits {
         let (hits, variant_ranks) = self.found.into_iter().map(|hit| (hit.item, hit.rank)).unzip();
-        ShardHits { hits, variant_ranks, is_stale: last_result.is_stale || is_directory_stale, ..last_result }
+        ShardHits {
+            hits,
+            variant_ranks,
+            is_stale: last_result.is_stale || is_directory_stale,
+            clicks: self.clicks,
+            ..last_result
+        }
     }
 }
 
@@ -114,9 +134,7 @@ impl ShardService {
         while !pending.is_empty() {
             let shards = pending.values().map(|shard_search| shard_search.exclusions.clone()).collect();
             let round = SearchRequest { n: item_limit, shards, ..search.clone() };
-            let ShardResponse::Hits(round_results) = self.search(round, deadline).await? else {
-                return Err(Error::new(ErrorKind::Internal, "a search did not return hits"));
-            };
+            let round_results = self.search(round, deadline).await?;
             let mut searched = std::mem::take(&mut pending);
             for (shard, result) in round_results {
                 let Some(mut shard_search) = searched.remove(&shard) else { continue };
@@ -130,6 +148,9 @@ impl ShardService {
                 let is_exhausted = result.hits.len() < item_limit as usize;
                 let boosts = self.variant_boosts(shard, &search, &grouping, deadline)?;
                 shard_search.add_hits(std::mem::take(&mut result.hits), boosts, product_limit);
+                if let Some(clicks) = result.clicks.take() {
+                    shard_search.add_click_results(clicks);
+                }
                 if is_exhausted || shard_search.found.len() == product_limit {
                     results.push((shard, Ok(shard_search.finish(result, is_directory_stale))));
                 } else {
@@ -162,7 +183,7 @@ impl ShardService {
     fn start_product_search(&self, exclusions: ShardExclusions, attribute: &str) -> Result<ShardProductSearch> {
         let (_, items) = self.readable_item_replica(exclusions.shard)?;
         let products = items.serving.products(attribute);
-        Ok(ShardProductSearch { items, products, exclusions, found: Vec::new() })
+        Ok(ShardProductSearch { items, products, exclusions, found: Vec::new(), clicks: None })
     }
 
     /// Returns the boosts of a search if the model scores whole products. Its scores for one product differ a little

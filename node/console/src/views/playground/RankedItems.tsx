@@ -65,7 +65,7 @@ export function RankedItems({ listName, items, otherListName, otherItems, onWhyN
 
 export function describeReason({ reasons, source }: RecommendedItem): string {
   const names = reasons.slice(0, MAX_SHOWN_REASONS).map((reason) => reason.title || reason.item_id);
-  const isChosenByScore = source !== "pinned" && source !== "explored";
+  const isChosenByScore = source !== "pinned" && source !== "explored" && source !== "trial";
   return isChosenByScore && names.length > 0 ? `Because of ${formatList(names)}` : SOURCE_DESCRIPTIONS[source];
 }
 

@@ -1,8 +1,11 @@
 //! Merges the shards' rankings into the exact top n.
 
+use crate::backend::ShardReply;
+use docent_proto::internal::clicks::{ClickResults, TrialCandidate};
+use docent_proto::internal::shard::ShardHits;
 use docent_types::query::{ScoredItem, compare_by_rank};
 use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
 /// The best item of one list that has not been merged yet.
 struct ListHead {
@@ -56,6 +59,30 @@ pub(super) fn top_n(n: usize, mut lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem
         }
     }
     merged
+}
+
+/// Takes the click model's results out of the replies and merges them, or returns `None` if no reply has any.
+///
+/// In a search for products, a product has at most one trial, and none if another of its variants is among the hits.
+pub(super) fn take_click_results(replies: &mut [ShardReply<ShardHits>]) -> Option<ClickResults> {
+    let mut all_results = replies.iter_mut().filter_map(|reply| reply.value.clicks.take());
+    let mut merged = all_results.next()?;
+    for results in all_results {
+        merged.weights = merged.weights.or(results.weights);
+        merged.features.extend(results.features);
+        merged.trials.extend(results.trials);
+    }
+    merged.trials.sort_by(TrialCandidate::best_first);
+
+    let variants = replies.iter().flat_map(|reply| reply.value.hits.iter().zip(&reply.value.variant_ranks));
+    let mut tried_products = BTreeSet::new();
+    merged.trials.retain(|trial| {
+        let Some(product) = trial.product else { return true };
+        let has_other_hit =
+            variants.clone().any(|(hit, rank)| rank.product == product && hit.item_id != trial.item.item_id);
+        !has_other_hit && tried_products.insert(product)
+    });
+    Some(merged)
 }
 
 #[cfg(test)]

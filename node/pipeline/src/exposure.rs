@@ -1,0 +1,115 @@
+//! The pipeline's side of the click model: which lists it ranks, and what the item shards said about their items.
+
+use crate::backend::PipelineBackend;
+use crate::context::QueryContext;
+use crate::stages::build_query::CandidateChannel;
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::clicks::{ClickResults, ClickSearch, TrialCandidate};
+use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::shard::RetrievalSource;
+use docent_types::ItemId;
+use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector, EXPOSURE_FORMAT};
+use docent_types::query::{FeatureContribution, QuerySubject, RecommendedItem};
+use std::collections::BTreeMap;
+
+/// A user's random choices stay the same for this long, so that a reload shows the same items.
+const SEED_SPAN_MS: i64 = 6 * 3_600_000;
+/// The number of a list's first items whose features are stored. Few clicks fall on the others.
+const MAX_PREDICTED_ITEMS: usize = 24;
+
+/// The features that an explanation shows, with their names there.
+const EXPLAINED_FEATURES: [(ClickFeature, &str); 8] = [
+    (ClickFeature::ModelScore, "clicks.model_score"),
+    (ClickFeature::Popularity, "clicks.popularity"),
+    (ClickFeature::FallbackPopularity, "clicks.fallback_popularity"),
+    (ClickFeature::ItemRate, "clicks.item_rate"),
+    (ClickFeature::Uncertainty, "clicks.uncertainty"),
+    (ClickFeature::CategoryRate, "clicks.category_rate"),
+    (ClickFeature::Ignored, "clicks.ignored"),
+    (ClickFeature::Clicked, "clicks.clicked"),
+];
+
+/// Returns the search that takes the place of a personal list's first channel, without trials. Returns `None` for every
+/// other kind of list.
+pub(crate) fn click_search(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    first_channel: &CandidateChannel,
+    user_exposure: Option<EncodedQuery>,
+) -> Option<ClickSearch> {
+    if context.backend.metadata().format() < EXPOSURE_FORMAT {
+        return None;
+    }
+    let subject = match &context.request.subject {
+        QuerySubject::User(user_id) | QuerySubject::Basket(_, Some(user_id)) => user_id.as_str(),
+        QuerySubject::Basket(events, None) => events.last().map_or("", |event| event.item_id.as_str()),
+        _ => return None,
+    };
+    let model = match &first_channel.retrieval_source {
+        RetrievalSource::Model { version, query } => Some((*version, query.clone())),
+        _ => None,
+    };
+    let span = context.at_ms().unwrap_or(context.now_ms) / SEED_SPAN_MS;
+    let seed = fingerprint(&format!("{subject} {span} {}", context.model_version()));
+    Some(ClickSearch { model, user_exposure, seed, trial_count: 0 })
+}
+
+/// What the searches of one request have returned about the click model.
+#[derive(Default)]
+pub(crate) struct ExposureReport {
+    is_requested: bool,
+    wants_served_lists: bool,
+    weights: Option<ClickVector>,
+    /// By the fingerprint of the item.
+    features: BTreeMap<u64, ClickVector>,
+    /// The number of candidates for trials that the next search asks for.
+    pub(crate) wanted_trial_count: u32,
+    /// The candidates that it has returned, best first.
+    pub(crate) trials: Vec<TrialCandidate>,
+}
+
+impl ExposureReport {
+    /// Records the merged results of a [`ClickSearch`].
+    pub(crate) fn record(&mut self, results: Option<ClickResults>) {
+        self.is_requested = true;
+        self.wanted_trial_count = 0;
+        let Some(results) = results else { return };
+        self.wants_served_lists = true;
+        self.weights = self.weights.or(results.weights);
+        self.features.extend(results.features);
+        self.trials.extend(results.trials);
+    }
+
+    /// Returns true for a list that the click model ranks once exposure is known.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.is_requested
+    }
+
+    /// Returns true if the click model could learn from this list, because clients report impressions or clicks.
+    pub(crate) fn wants_served_lists(&self) -> bool {
+        self.wants_served_lists
+    }
+
+    fn features_of(&self, item_id: &ItemId) -> Option<ClickVector> {
+        self.features.get(&fingerprint(item_id.as_str())).copied()
+    }
+
+    /// Returns what to store with a list, or `None` if the click model did not rank it.
+    pub(crate) fn prediction(&self, items: &[RecommendedItem]) -> Option<ClickPrediction> {
+        let features = items.iter().take(MAX_PREDICTED_ITEMS).map(|item| self.features_of(&item.item_id));
+        Some(ClickPrediction { weights: self.weights?, features: features.collect() })
+    }
+
+    /// Appends the click model's terms to the model's own, if it has scored the item. The model's score contributes only
+    /// the change by its weight, so that all contributions still add up to the item's score.
+    pub(crate) fn explain(&self, item_id: &ItemId, contributions: &mut Vec<FeatureContribution>) {
+        let (Some(weights), Some(features)) = (self.weights, self.features_of(item_id)) else { return };
+        let explained: f32 = contributions.iter().map(|feature| feature.contribution).sum();
+        for (feature, name) in EXPLAINED_FEATURES {
+            let mut contribution = weights[feature] * features[feature];
+            if feature == ClickFeature::ModelScore {
+                contribution -= explained;
+            }
+            contributions.push(FeatureContribution { name: name.to_owned(), value: features[feature], contribution });
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The click model, which corrects personal lists by what users did with the items that they were shown (decision 0100).
+//!
+//! Everything here is a function of the live counts ([`docent_shard::exposure`]) and of a request's seed, so replicas
+//! that have the same counts rank alike. `item_table/click_search.rs` runs a search with these parts.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `model` | the weights and the expected click rates, fitted to the counts of the whole catalog |
+//! | `item_rate` | an item's clicks against its expected clicks, and whether it still deserves trials |
+//! | `user_exposure` | a user's rates by category, and the items that they ignored |
+//! | `proposals` | the index of the items with the best rates, and of those that were hardly shown |
+
+mod item_rate;
+mod model;
+mod proposals;
+mod user_exposure;
+
+pub(crate) use item_rate::ItemRate;
+pub(crate) use model::ClickModel;
+pub(crate) use proposals::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, ProposalKey, proposal_keys};
+pub use user_exposure::UserExposure;
+pub(crate) use user_exposure::{CategoryHash, MAX_ITEM_CATEGORIES, category_hash, item_payload};
+
+use docent_shard::exposure::COUNT_UNIT;
+
+/// Converts a weighted count to a number of showings or clicks.
+fn from_count(count: i64) -> f32 {
+    count as f32 / COUNT_UNIT as f32
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,249 @@
+//! Fits the click model to the counts of the whole catalog.
+
+use super::from_count;
+use super::item_rate::ItemRate;
+use docent_shard::exposure::{CatalogExposure, ExposureCell, ExposureCounts, ExposureGroup, POSITION_BUCKETS};
+use docent_types::click_model::{ClickFeature, ClickVector};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+const FEATURES: usize = ClickFeature::COUNT;
+/// With fewer showings or clicks than these, exposure counts as unknown.
+const MIN_SHOWINGS: f32 = 100.0;
+const MIN_CLICKS: f32 = 5.0;
+/// The weights follow changes of the model version and of the site within about this time.
+const REGRESSION_HALF_LIFE_DAYS: f64 = 3.0;
+/// The passes of coordinate descent. It converges slowly, because a model's score is correlated with popularity.
+const SOLVER_PASSES: usize = 200;
+/// Users are assumed to look at position p with the probability `p^-bias`, and this is the bias without any evidence.
+const DEFAULT_POSITION_BIAS: f32 = 0.5;
+/// The weight of [`ClickFeature::Ignored`] without any evidence.
+const DEFAULT_IGNORED_WEIGHT: f32 = -0.5;
+/// The number of clicks that these two defaults are worth.
+const DEFAULTS_STRENGTH: f32 = 10.0;
+/// The position that stands for an unknown one.
+const TYPICAL_POSITION: f32 = 4.0;
+/// The number of clicks before yesterday from which they tell the site's usual share of newcomers.
+const MIN_EARLIER_CLICKS: f32 = 20.0;
+/// Newcomers count for an item with at most this many clicks, plus twice their usual share.
+const NEWCOMER_ALLOWANCE: f32 = 0.25;
+/// The evidence from before yesterday counts as at most this many clicks, so a much-shown item follows its recent rate.
+const MAX_EARLIER_EVIDENCE: f32 = 100.0;
+
+/// What is assumed about one weight before any list was clicked.
+struct WeightPrior {
+    feature: ClickFeature,
+    mean: f32,
+    /// The inverse of the variance.
+    precision: f64,
+    range: RangeInclusive<f64>,
+}
+
+/// Returns the priors. Their ranges keep every feature's direction, so that no data can turn a ranking upside down.
+fn weight_priors(ignored_weight: f32, position_bias: f32) -> [WeightPrior; FEATURES] {
+    use ClickFeature::*;
+    [
+        WeightPrior { feature: ModelScore, mean: 0.5, precision: 20.0, range: 0.05..=1.5 },
+        WeightPrior { feature: Popularity, mean: 0.0, precision: 20.0, range: -1.0..=0.5 },
+        WeightPrior { feature: FallbackPopularity, mean: 0.3, precision: 20.0, range: 0.02..=1.0 },
+        WeightPrior { feature: ItemRate, mean: 1.0, precision: 20.0, range: 0.3..=2.0 },
+        WeightPrior { feature: Uncertainty, mean: 0.0, precision: 10.0, range: -2.0..=0.0 },
+        WeightPrior { feature: CategoryRate, mean: 1.0, precision: 20.0, range: 0.0..=2.0 },
+        WeightPrior { feature: Ignored, mean: ignored_weight, precision: 10.0, range: -4.0..=0.0 },
+        WeightPrior { feature: Clicked, mean: -1.0, precision: 2.0, range: -8.0..=3.0 },
+        WeightPrior { feature: Position, mean: position_bias, precision: 20.0, range: 0.0..=2.0 },
+    ]
+}
+
+/// The weights of the click model, and the rates from which an item's expected clicks follow.
+#[derive(Clone, Debug)]
+pub(crate) struct ClickModel {
+    pub(crate) weights: ClickVector,
+    /// The clicks for each time that a user looks at an item.
+    pub(crate) clicks_per_look: f32,
+    examination: Examination,
+    /// The click rate of each group at the first position, sorted by group.
+    group_rates: Vec<(ExposureGroup, f32)>,
+    clicks: ClicksByStanding,
+    /// Those of `clicks` from before yesterday, which a burst cannot have inflated yet.
+    earlier_clicks: ClicksByStanding,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct ClicksByStanding {
+    established: f32,
+    newcomers: f32,
+}
+
+impl ClicksByStanding {
+    fn sum(catalog: &ExposureCounts, includes: impl Fn(&ExposureCell) -> bool) -> ClicksByStanding {
+        let mut clicks = ClicksByStanding::default();
+        for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| includes(cell)) {
+            let sum = if cell.group.is_newcomer { &mut clicks.newcomers } else { &mut clicks.established };
+            *sum += from_count(sums.clicks);
+        }
+        clicks
+    }
+
+    fn total(self) -> f32 {
+        self.established + self.newcomers
+    }
+}
+
+/// The probability that a user looks at each of the [`POSITION_BUCKETS`], relative to the first position.
+#[derive(Clone, Debug)]
+struct Examination([f32; POSITION_BUCKETS.len()]);
+
+impl Examination {
+    fn new(position_bias: f32) -> Examination {
+        Examination(std::array::from_fn(|bucket| {
+            let first = POSITION_BUCKETS[bucket];
+            let last = POSITION_BUCKETS.get(bucket + 1).map_or(first, |next| next - 1);
+            let position = if first == 0 { TYPICAL_POSITION } else { (first + last) as f32 / 2.0 };
+            position.powf(-position_bias)
+        }))
+    }
+
+    fn of(&self, cell: &ExposureCell) -> f32 {
+        self.0.get(usize::from(cell.position_bucket)).copied().unwrap_or(0.0)
+    }
+
+    /// Returns each group's clicks for each look. A small group is drawn towards the others by one click.
+    fn group_rates(&self, catalog: &ExposureCounts) -> BTreeMap<ExposureGroup, f32> {
+        let mut groups: BTreeMap<ExposureGroup, ItemRate> = BTreeMap::new();
+        let mut all = ItemRate::default();
+        for (cell, sums) in catalog.cells.entries() {
+            let rate = ItemRate { clicks: from_count(sums.clicks), expected: from_count(sums.shown) * self.of(cell) };
+            groups.entry(cell.group).or_default().add_scaled(rate, 1.0);
+            all.add_scaled(rate, 1.0);
+        }
+        let looks_per_click = all.expected / all.clicks;
+        groups
+            .into_iter()
+            .map(|(group, sums)| (group, (sums.clicks + 1.0) / (sums.expected + looks_per_click)))
+            .collect()
+    }
+}
+
+impl ClickModel {
+    /// Fits the model, or returns `None` if too little exposure is known.
+    pub(crate) fn fit(catalog: &ExposureCounts) -> Option<ClickModel> {
+        let clicks = ClicksByStanding::sum(catalog, |_| true);
+        let showings = from_count(catalog.cells.entries().iter().map(|(_, sums)| sums.shown).sum());
+        if showings < MIN_SHOWINGS || clicks.total() < MIN_CLICKS {
+            return None;
+        }
+        let sums = catalog.catalog.as_deref()?;
+        let weights = fit_weights(sums, &weight_priors(observed_ignored_weight(sums), observed_position_bias(catalog)));
+        let examination = Examination::new(weights[ClickFeature::Position]);
+        let looks = sums.first_showings.shown + sums.repeated_showings.shown;
+        Some(ClickModel {
+            weights,
+            clicks_per_look: (sums.first_showings.clicks + sums.repeated_showings.clicks) as f32 / looks.max(1) as f32,
+            group_rates: examination.group_rates(catalog).into_iter().collect(),
+            examination,
+            clicks,
+            earlier_clicks: ClicksByStanding::sum(catalog, |cell| !cell.is_recent),
+        })
+    }
+
+    /// Returns an item's clicks, and those that an average item would have got in its places (Zhang and Jones 2007).
+    pub(crate) fn item_rate(&self, counts: &ExposureCounts) -> ItemRate {
+        // Both are indexed by `is_recent`.
+        let mut established = [ItemRate::default(); 2];
+        let mut newcomers = [ItemRate::default(); 2];
+        for cells in counts.cells.entries().chunk_by(|a, b| a.0.group == b.0.group) {
+            let group = cells[0].0.group;
+            // The catalog's counts may arrive a moment after the item's.
+            let Ok(index) = self.group_rates.binary_search_by_key(&group, |(group, _)| *group) else { continue };
+            let (_, group_rate) = self.group_rates[index];
+            let by_age = if group.is_newcomer { &mut newcomers } else { &mut established };
+            for (cell, sums) in cells {
+                let rate = &mut by_age[usize::from(cell.is_recent)];
+                rate.clicks += from_count(sums.clicks);
+                rate.expected += from_count(sums.shown) * self.examination.of(cell) * group_rate;
+            }
+        }
+
+        let other_newcomer_clicks = self.clicks.newcomers - newcomers[0].clicks - newcomers[1].clicks;
+        let mut rate = with_bounded_past(established);
+        let usual_evidence = self.newcomer_ratio(other_newcomer_clicks) * (rate.expected + 1.0);
+        rate.add_up_to(with_bounded_past(newcomers), NEWCOMER_ALLOWANCE + 2.0 * usual_evidence);
+        rate
+    }
+
+    /// Returns the usual number of newcomers' clicks for each click of an established user.
+    fn newcomer_ratio(&self, newcomer_clicks: f32) -> f32 {
+        let ratio = newcomer_clicks.max(0.0) / (self.clicks.established + 1.0);
+        if self.earlier_clicks.total() < MIN_EARLIER_CLICKS {
+            return ratio;
+        }
+        ratio.min(self.earlier_clicks.newcomers / (self.earlier_clicks.established + 1.0))
+    }
+}
+
+fn with_bounded_past([earlier, mut recent]: [ItemRate; 2]) -> ItemRate {
+    recent.add_up_to(earlier, MAX_EARLIER_EVIDENCE);
+    recent
+}
+
+/// Returns the bias, in tenths, under which the clicks by position are likeliest. It is too high where better items come
+/// first, which the regression corrects for Docent's own lists.
+fn observed_position_bias(catalog: &ExposureCounts) -> f32 {
+    let candidates = (0..=20).map(|tenths| tenths as f32 / 10.0);
+    let scored = candidates.map(|bias| (position_bias_log_posterior(catalog, bias), bias));
+    scored.max_by(|a, b| a.0.total_cmp(&b.0)).map_or(DEFAULT_POSITION_BIAS, |(_, bias)| bias)
+}
+
+/// Returns the Poisson log-likelihood of the clicks plus the logarithm of the prior, up to a constant.
+fn position_bias_log_posterior(catalog: &ExposureCounts, bias: f32) -> f64 {
+    let examination = Examination::new(bias);
+    let group_rates = examination.group_rates(catalog);
+    let mut sum = f64::from(-DEFAULTS_STRENGTH * (bias - DEFAULT_POSITION_BIAS).powi(2));
+    for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| !cell.group.is_newcomer) {
+        let rate = examination.of(cell) * group_rates[&cell.group];
+        sum += f64::from(from_count(sums.clicks) * rate.ln() - from_count(sums.shown) * rate);
+    }
+    sum
+}
+
+/// Returns the logarithm of the click rate of repeated showings over that of first ones. It is rounded to quarters, so
+/// that merely serving lists does not change it all the time.
+fn observed_ignored_weight(sums: &CatalogExposure) -> f32 {
+    let first_rate = sums.first_showings.clicks as f32 / sums.first_showings.shown.max(1) as f32;
+    let expected = from_count(sums.repeated_showings.shown) * first_rate + DEFAULTS_STRENGTH;
+    let clicks = from_count(sums.repeated_showings.clicks) + DEFAULTS_STRENGTH * DEFAULT_IGNORED_WEIGHT.exp();
+    ((4.0 * (clicks / expected).ln()).round() / 4.0).min(0.0)
+}
+
+/// Solves the normal equations within the weights' ranges, by projected coordinate descent. Days count by their distance
+/// from the newest one, so a quiet site keeps its weights.
+fn fit_weights(sums: &CatalogExposure, priors: &[WeightPrior; FEATURES]) -> ClickVector {
+    let mut curvature = [[0.0; FEATURES]; FEATURES];
+    let mut target = [0.0; FEATURES];
+    let newest_day = sums.regression.entries().last().map_or(0, |(day, _)| *day);
+    for (day, terms) in sums.regression.entries() {
+        let decay = (f64::from(day - newest_day) / REGRESSION_HALF_LIFE_DAYS).exp2();
+        let totals = curvature.as_flattened_mut().iter_mut().chain(&mut target);
+        for (total, term) in totals.zip(terms.curvature.as_flattened().iter().chain(&terms.target)) {
+            *total += decay * f64::from(from_count(*term));
+        }
+    }
+
+    let mut weights = [0.0; FEATURES];
+    for prior in priors {
+        let index = prior.feature as usize;
+        weights[index] = f64::from(prior.mean);
+        curvature[index][index] += prior.precision;
+        target[index] += prior.precision * weights[index];
+    }
+    for _ in 0..SOLVER_PASSES {
+        for prior in priors {
+            let index = prior.feature as usize;
+            let predicted: f64 = curvature[index].iter().zip(&weights).map(|(a, b)| a * b).sum();
+            let step = (target[index] - predicted) / curvature[index][index];
+            weights[index] = (weights[index] + step).clamp(*prior.range.start(), *prior.range.end());
+        }
+    }
+    ClickVector(weights.map(|weight| weight as f32))
+}

@@ -1,0 +1,318 @@
+//! Ranks a shard's items with the click model (decision 0100).
+//!
+//! A search has three steps. The click rates propose items, the model scores those and its own candidates, and the click
+//! model rescores all of them. The lock on popularity is not held in the second step, where a retriever may need it.
+
+use super::ItemTable;
+use crate::algorithm::RetrievalRequest;
+use crate::click_rates::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, UserExposure};
+use crate::filter_evaluator::{EvaluatedFilter, check_deadline};
+use crate::popularity::{PopularityFilter, PopularityIndex, RatedItem};
+use docent_index::ItemSubset;
+use docent_placement::hash::fingerprint;
+use docent_proto::internal::clicks::{ClickResults, ClickSearch, TrialCandidate};
+use docent_runtime::Deadline;
+use docent_types::click_model::{ClickFeature, ClickVector};
+use docent_types::query::{ScoredItem, compare_by_rank};
+use docent_types::{ItemId, Result, SLOTS};
+
+/// The number of well-clicked items that all shards together propose, and likewise of little-shown ones. It does not
+/// follow the length of the list, so that a page has the same candidates as a longer one.
+const PROPOSALS_PER_KIND: usize = 24;
+const MIN_PROPOSALS_PER_SHARD: usize = 3;
+/// A list is read this many times as far as items are wanted from it. Under a filter that rejects more, the model's own
+/// candidates have to do.
+const MAX_READS_PER_PROPOSAL: usize = 8;
+/// In one of this many lists, untried items get the trials whatever their scores. So no model can lock an item out.
+const UNTRIED_LIST_INTERVAL: u64 = 10;
+/// Added to the sampled scores of those items. It exceeds any difference between two scores.
+const UNTRIED_PRIORITY: f32 = 1_000.0;
+
+/// A [`ClickSearch`] on one shard.
+pub struct ClickRequest<'a> {
+    pub search: &'a ClickSearch,
+    /// The decoded [`ClickSearch::user_exposure`].
+    pub user: &'a UserExposure,
+    /// The number of hits.
+    pub n: usize,
+    /// Only its exclusions apply.
+    pub excluded: PopularityFilter<'a>,
+    pub evaluated: Option<&'a EvaluatedFilter>,
+    pub deadline: Deadline,
+}
+
+/// An item that the click rates propose.
+struct Proposal {
+    id: ItemId,
+    /// True if the item is to get a trial whatever its score.
+    has_priority: bool,
+}
+
+/// An item with its final score.
+struct Candidate {
+    item: ScoredItem,
+    rated: RatedItem,
+    boost: f32,
+}
+
+impl ItemTable {
+    /// Returns true if enough was shown and clicked for [`ItemTable::search_by_clicks`].
+    pub fn is_exposure_known(&self) -> bool {
+        self.popularity().is_exposure_known()
+    }
+
+    /// Returns true if the click model could learn from served lists, so that they are worth storing.
+    pub fn wants_served_lists(&self) -> bool {
+        self.popularity().wants_served_lists()
+    }
+
+    /// Fits the click model to the counts that have been merged so far.
+    pub fn refit_click_model(&self) {
+        let model = self.popularity().fit_click_model();
+        let is_first = model.is_some() && !self.is_exposure_known();
+        docent_runtime::threads::block_in_place_if(is_first, || self.popularity.write().set_click_model(model));
+    }
+
+    /// Returns what [`UserExposure::new`] needs to know about each item, or `None` for an unknown one.
+    pub fn click_payloads(&self, ids: &[ItemId]) -> Vec<Option<Vec<f32>>> {
+        let popularity = self.popularity();
+        ids.iter().map(|id| popularity.click_payload(id)).collect()
+    }
+
+    /// Returns the best items by the click model, whose scores are logarithms of click rates up to a constant, and the
+    /// candidates for trials.
+    ///
+    /// # Errors
+    /// `Unavailable` if the model version is not loaded or exposure is not known; `DeadlineExceeded` after the deadline.
+    pub fn search_by_clicks(&self, request: &ClickRequest<'_>) -> Result<(Vec<ScoredItem>, ClickResults)> {
+        let (weights, proposals) = self.propose(request)?;
+        let mut candidates = Vec::new();
+        for (subset, boost) in request.tiers() {
+            check_deadline(request.deadline)?;
+            let ids = proposals.iter().map(|proposal| &proposal.id);
+            let proposed: Vec<&ItemId> =
+                ids.filter(|id| subset.is_none_or(|tier| tier.contains(id.as_str()))).collect();
+            let scored = self.base_scores(request, subset, &proposed)?;
+            let popularity = self.popularity();
+            for ScoredItem { item_id, score } in scored {
+                let Some(mut rated) = request.rate(&popularity, &item_id, fingerprint(item_id.as_str())) else {
+                    continue;
+                };
+                rated.features[ClickFeature::ModelScore] = score;
+                let score = weights.dot(&rated.features) + boost.ln();
+                candidates.push(Candidate { item: ScoredItem { item_id, score }, rated, boost });
+            }
+        }
+        candidates.sort_unstable_by(|a, b| compare_by_rank(&a.item, &b.item));
+
+        let trials = request.best_trials(&candidates, &proposals);
+        let hit_count = request.n.min(candidates.len());
+        let other_indexes = trials.iter().map(|(index, _)| *index).filter(|index| *index >= hit_count);
+        let returned = (0..hit_count).chain(other_indexes).map(|index| &candidates[index].rated);
+        let results = ClickResults {
+            weights: Some(weights),
+            features: returned.map(|rated| (rated.fingerprint, rated.features)).collect(),
+            trials: trials.into_iter().map(|(_, trial)| trial).collect(),
+        };
+        Ok((candidates.into_iter().take(hit_count).map(|candidate| candidate.item).collect(), results))
+    }
+
+    /// Returns the current weights, and distinct eligible items that the click rates propose.
+    fn propose(&self, request: &ClickRequest<'_>) -> Result<(ClickVector, Vec<Proposal>)> {
+        self.check_popularity_counts()?;
+        let popularity = self.popularity();
+        let clicks = popularity.click_index().ok_or_else(super::loading_counts_error)?;
+        let slot_count = usize::from(self.slots.end - self.slots.first);
+        let proposer = Proposer {
+            request,
+            popularity: &popularity,
+            index: &clicks.proposals,
+            weights: &clicks.model.weights,
+            quota: (PROPOSALS_PER_KIND * slot_count).div_ceil(SLOTS.into()).max(MIN_PROPOSALS_PER_SHARD),
+        };
+        let mut proposals = Vec::new();
+        if request.search.trial_count > 0 {
+            if request.search.seed.is_multiple_of(UNTRIED_LIST_INTERVAL) {
+                proposer.add_best(proposer.untried(), true, &mut proposals);
+            } else {
+                proposer.add_best(proposer.little_shown(), false, &mut proposals);
+            }
+        }
+        proposer.add_best(proposer.well_clicked(), false, &mut proposals);
+        Ok((clicks.model.weights, proposals))
+    }
+
+    /// Returns the candidates of one boost tier, including the `proposed` ones, each with the model's log odds or with 0.
+    fn base_scores(
+        &self,
+        request: &ClickRequest<'_>,
+        subset: Option<&ItemSubset>,
+        proposed: &[&ItemId],
+    ) -> Result<Vec<ScoredItem>> {
+        let Some((version, query)) = &request.search.model else {
+            let popular = self.popular_in_tier(request.n, &request.excluded, subset);
+            let others = popular.into_iter().map(|item| item.item_id).filter(|id| !proposed.contains(&id));
+            let ids = others.chain(proposed.iter().copied().cloned());
+            return Ok(ids.map(|item_id| ScoredItem { item_id, score: 0.0 }).collect());
+        };
+        let PopularityFilter { exclude, seen_fingerprints, .. } = request.excluded;
+        let search = RetrievalRequest { query, exclude, seen_fingerprints, allowed_items: subset };
+        let proposed: Vec<&str> = proposed.iter().map(|id| id.as_str()).collect();
+        super::to_scored_items(self.index(*version)?.retriever().candidate_log_odds(&search, request.n, &proposed)?)
+    }
+}
+
+impl ClickRequest<'_> {
+    /// Returns the sets of items that have the same boost, each with that factor. `None` means all items.
+    fn tiers(&self) -> impl Iterator<Item = (Option<&ItemSubset>, f32)> {
+        let tiers = self.evaluated.into_iter().flat_map(|evaluated| &evaluated.boost_tiers);
+        tiers.map(|(subset, boost)| (Some(subset), *boost)).chain(self.evaluated.is_none().then_some((None, 1.0)))
+    }
+
+    fn allows(&self, id: &ItemId, fingerprint: u64) -> bool {
+        !self.excluded.excludes(id, fingerprint)
+            && self.tiers().any(|(subset, _)| subset.is_none_or(|subset| subset.contains(id.as_str())))
+    }
+
+    fn rate(&self, popularity: &PopularityIndex, id: &ItemId, fingerprint: u64) -> Option<RatedItem> {
+        let feature =
+            if self.search.model.is_some() { ClickFeature::Popularity } else { ClickFeature::FallbackPopularity };
+        popularity.rate_item(id, fingerprint, self.user, feature)
+    }
+
+    /// Returns a random number that depends only on the seed and on `key`. The mixing is that of SplitMix64.
+    fn random(&self, key: u64) -> u64 {
+        let mut bits = self.search.seed ^ key;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        bits ^ (bits >> 31)
+    }
+
+    /// Returns the bonus of a trial, or `None` if the item needs none or this user has already judged it.
+    fn trial_bonus(&self, rated: &RatedItem) -> Option<f32> {
+        if is_known_to_user(rated) { None } else { rated.rate.trial_bonus(self.random(rated.fingerprint) as u32) }
+    }
+
+    /// Returns the best candidates by sampled score, each with its index. An item that a boost lowers gets no trial.
+    fn best_trials(&self, candidates: &[Candidate], proposals: &[Proposal]) -> Vec<(usize, TrialCandidate)> {
+        let mut sampled = Vec::new();
+        for (index, candidate) in candidates.iter().enumerate().filter(|(_, candidate)| candidate.boost >= 1.0) {
+            let Some(mut bonus) = self.trial_bonus(&candidate.rated) else { continue };
+            if proposals.iter().any(|proposal| proposal.has_priority && proposal.id == candidate.item.item_id) {
+                bonus += UNTRIED_PRIORITY;
+            }
+            sampled.push((index, candidate.item.score + bonus));
+        }
+        sampled.sort_by(|a, b| b.1.total_cmp(&a.1));
+        sampled.truncate(self.search.trial_count as usize);
+        let trials = sampled.into_iter().map(|(index, sampled_score)| {
+            (index, TrialCandidate { item: candidates[index].item.clone(), sampled_score, product: None })
+        });
+        trials.collect()
+    }
+}
+
+/// Returns true if the user has ignored the item or clicked on it.
+fn is_known_to_user(rated: &RatedItem) -> bool {
+    rated.features[ClickFeature::Ignored] > 0.0 || rated.features[ClickFeature::Clicked] > 0.0
+}
+
+/// Items with their preliminary scores. An item may occur several times.
+type Shortlist<'a> = Vec<(&'a ItemId, f32)>;
+
+/// Reads the [`ProposalIndex`] for one request.
+struct Proposer<'a> {
+    request: &'a ClickRequest<'a>,
+    popularity: &'a PopularityIndex,
+    index: &'a ProposalIndex,
+    weights: &'a ClickVector,
+    /// The number of proposals of each kind.
+    quota: usize,
+}
+
+impl<'a> Proposer<'a> {
+    /// Returns the whole catalog and the user's favorite categories.
+    fn groups(&self) -> impl Iterator<Item = ItemGroup> {
+        self.request.user.favorite_categories.iter().copied().map(ItemGroup::Category).chain([ItemGroup::All])
+    }
+
+    /// Rates the eligible items at the start of a list, of which the caller needs `wanted`.
+    fn read(
+        &self,
+        list: impl Iterator<Item = (u64, &'a ItemId)>,
+        wanted: usize,
+    ) -> impl Iterator<Item = (&'a ItemId, RatedItem)> {
+        list.take(wanted * MAX_READS_PER_PROPOSAL)
+            .filter(|(fingerprint, id)| self.request.allows(id, *fingerprint))
+            .filter_map(|(fingerprint, id)| Some((id, self.request.rate(self.popularity, id, fingerprint)?)))
+    }
+
+    /// Rates a random sample of a group's items of one level of exposure.
+    fn sample(&self, group: ItemGroup, level: u8, wanted: usize) -> impl Iterator<Item = (&'a ItemId, RatedItem)> {
+        self.read(self.index.little_shown(group, level, self.request.random(level.into())), wanted)
+    }
+
+    /// Scores an item without the model's score, and so without the weight of popularity that corrects it.
+    fn preliminary_score(&self, rated: &RatedItem) -> f32 {
+        let mut features = rated.features;
+        features[ClickFeature::Popularity] = 0.0;
+        self.weights.dot(&features)
+    }
+
+    fn well_clicked(&self) -> Shortlist<'a> {
+        let mut shortlist = Vec::new();
+        for group in self.groups() {
+            let mut missing = if group == ItemGroup::All { self.quota } else { self.quota.div_ceil(2) };
+            for (id, rated) in self.read(self.index.best_clicked(group), missing) {
+                shortlist.push((id, self.preliminary_score(&rated)));
+                // A regular user has seen the top of each list, and gets the items below it too.
+                missing -= usize::from(!is_known_to_user(&rated));
+                if missing == 0 {
+                    break;
+                }
+            }
+        }
+        shortlist
+    }
+
+    fn little_shown(&self) -> Shortlist<'a> {
+        let mut shortlist = Vec::new();
+        for group in self.groups().chain([ItemGroup::New]) {
+            for level in 0..EXPOSURE_LEVELS.len() as u8 {
+                let wanted = self.quota.div_ceil(if level == 0 { 2 } else { 6 });
+                let sampled = self.sample(group, level, wanted).filter_map(|(id, rated)| {
+                    Some((id, self.preliminary_score(&rated) + self.request.trial_bonus(&rated)?))
+                });
+                shortlist.extend(sampled.take(wanted));
+            }
+        }
+        shortlist
+    }
+
+    /// Samples untried items. Every other such list takes only new ones, if there are any.
+    fn untried(&self) -> Shortlist<'a> {
+        let prefers_new = self.request.search.seed.is_multiple_of(2 * UNTRIED_LIST_INTERVAL);
+        let mut shortlist = Vec::new();
+        for group in prefers_new.then_some(ItemGroup::New).into_iter().chain([ItemGroup::All]) {
+            for level in 0..EXPOSURE_LEVELS.len() as u8 {
+                let untried = self.sample(group, level, 1).find(|(_, rated)| rated.rate.is_untried());
+                shortlist.extend(untried.map(|(id, rated)| (id, self.preliminary_score(&rated))));
+            }
+            if !shortlist.is_empty() {
+                break;
+            }
+        }
+        shortlist
+    }
+
+    /// Adds the best items of a shortlist that have not been proposed yet, up to the quota.
+    fn add_best(&self, mut shortlist: Shortlist<'_>, has_priority: bool, proposals: &mut Vec<Proposal>) {
+        shortlist.sort_by(|a, b| b.1.total_cmp(&a.1));
+        let end = proposals.len() + self.quota;
+        for (id, _) in shortlist {
+            if proposals.len() < end && proposals.iter().all(|proposal| proposal.id != *id) {
+                proposals.push(Proposal { id: id.clone(), has_priority });
+            }
+        }
+    }
+}

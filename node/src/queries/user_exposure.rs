@@ -1,0 +1,93 @@
+//! Builds and caches what the click model needs to know about a user.
+
+use crate::models::item_rows::ItemRowFetcher;
+use crate::queries::histories::HistorySummary;
+use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
+use crate::replicas::service_state::ServiceState;
+use docent_proto::internal::query::EncodedQuery;
+use docent_runtime::Deadline;
+use docent_serving::cache::{CacheReadToken, CacheVersion, HeapSize, VersionedCache};
+use docent_serving::click_rates::UserExposure;
+use docent_shard::EventInterpretation;
+use docent_shard::exposure::{day_number, window_start_ms};
+use docent_types::{ItemId, Result, TenantId, UserId};
+
+/// A cached summary is used for this long. Neither a served list nor a change of the items' rates invalidates it.
+const MAX_AGE_MS: u64 = 60_000;
+
+/// A user's encoded [`UserExposure`], or `None` if they were shown nothing.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedExposure {
+    encoded: Option<EncodedQuery>,
+    built_ms: i64,
+    request_ms: i64,
+}
+
+impl HeapSize for CachedExposure {
+    fn heap_bytes(&self) -> usize {
+        self.encoded.heap_bytes()
+    }
+}
+
+pub(crate) type ExposureCache = VersionedCache<CachedExposure>;
+
+impl ServiceState for ExposureCache {
+    fn on_users_changed(&self, _log_index: u64, user_ids: &[UserId]) {
+        self.invalidate(user_ids.iter().map(UserId::as_arc));
+    }
+
+    fn on_state_replaced(&self, _log_index: u64) {
+        self.clear();
+    }
+}
+
+/// A read of the exposure of a user who consents to recommendations.
+pub(super) struct ExposureRead<'a> {
+    pub(super) replica: &'a LocalReplica,
+    pub(super) users: &'a UserReplicaState,
+    pub(super) tenant: &'a TenantId,
+    pub(super) user_id: &'a UserId,
+    pub(super) history: &'a HistorySummary,
+    /// The token of the [`ExposureCache`] from before the history was read.
+    pub(super) read_start: CacheReadToken,
+    pub(super) interpretation: EventInterpretation<'a>,
+    /// The time that the request states, in Unix milliseconds.
+    pub(super) at_ms: Option<i64>,
+}
+
+impl ExposureRead<'_> {
+    /// Returns the user's encoded [`UserExposure`], or `None` if they were shown nothing.
+    pub(super) async fn run(self, item_rows: &ItemRowFetcher, deadline: Deadline) -> Result<Option<EncodedQuery>> {
+        let EventInterpretation { schema, now_ms } = self.interpretation;
+        let request_ms = self.at_ms.unwrap_or(now_ms).min(now_ms);
+        let cache = self.users.services.get::<ExposureCache>();
+        let version = CacheVersion { schema_revision: schema.revision, model_version: 0 };
+        if let Some(cached) = cache.get(self.user_id.as_arc(), version)
+            && cached.built_ms.abs_diff(now_ms) < MAX_AGE_MS
+            && cached.request_ms.abs_diff(request_ms) < MAX_AGE_MS
+        {
+            return Ok(cached.encoded);
+        }
+
+        let mut lists = Vec::new();
+        if !self.history.exposure.has_impressions() {
+            let store = self.users.machine.stored_recommendations(self.tenant, self.user_id);
+            lists = store.read_since(&*self.replica.view()?, window_start_ms(day_number(now_ms)))?;
+        }
+        let shown = self.history.exposure.shown_items(&lists, request_ms, &|id| self.last_like_ms(id));
+        let mut encoded = None;
+        if !shown.is_empty() {
+            let ids: Vec<ItemId> = shown.iter().map(|item| item.item_id.clone()).collect();
+            let payloads = item_rows.fetch_click_payloads(self.tenant, &ids, deadline).await?;
+            encoded = Some(EncodedQuery::new(&UserExposure::new(&shown, &payloads)));
+        }
+        let cached = CachedExposure { encoded: encoded.clone(), built_ms: now_ms, request_ms };
+        cache.put(self.read_start, self.user_id.as_arc().clone(), version, cached);
+        Ok(encoded)
+    }
+
+    fn last_like_ms(&self, id: &ItemId) -> Option<i64> {
+        let liked = &self.history.feedback.liked;
+        liked.binary_search_by(|like| like.item_id.cmp(id)).ok().map(|index| liked[index].last_ms)
+    }
+}

@@ -31,7 +31,7 @@ impl ItemRate {
         self.add_scaled(other, max_evidence / other.evidence().max(max_evidence));
     }
 
-    fn evidence(self) -> f32 {
+    pub(super) fn evidence(self) -> f32 {
         self.clicks.max(self.expected)
     }
 

@@ -165,9 +165,12 @@ impl ClickModel {
             }
         }
 
-        let other_newcomer_clicks = self.clicks.newcomers - newcomers[0].clicks - newcomers[1].clicks;
+        let mut own_newcomers = newcomers[0];
+        own_newcomers.add_scaled(newcomers[1], 1.0);
+        // The item's own burst, of clicks or of showings, must not make newcomers seem usual.
+        let usual_ratio = self.newcomer_ratio(self.clicks.newcomers - own_newcomers.evidence());
         let mut rate = with_bounded_past(established);
-        let usual_evidence = self.newcomer_ratio(other_newcomer_clicks) * (rate.expected + 1.0);
+        let usual_evidence = usual_ratio * (rate.expected + 1.0);
         rate.add_up_to(with_bounded_past(newcomers), NEWCOMER_ALLOWANCE + 2.0 * usual_evidence);
         rate
     }

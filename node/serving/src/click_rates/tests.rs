@@ -1,1 +1,154 @@
-//! Tests of the click model.
+//! Tests of the click model on simulated users, from their events to the fitted rates.
+
+use super::*;
+use docent_placement::hash::fingerprint;
+use docent_shard::exposure::{ExposureCounts, ExposureEvent, UserExposureCounts};
+use docent_types::ItemId;
+use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector};
+use docent_types::recommendation_store::{Impression, StoredRecommendation};
+use std::collections::BTreeMap;
+
+const DAY_MS: i64 = 86_400_000;
+const TODAY: i32 = 20;
+
+/// The counts of all users so far.
+#[derive(Default)]
+struct Site {
+    items: BTreeMap<u32, ExposureCounts>,
+    catalog: ExposureCounts,
+    draws: u64,
+}
+
+impl Site {
+    /// Returns a number from 0 to 1.
+    fn random(&mut self) -> f32 {
+        self.draws += 1;
+        fingerprint(&self.draws.to_string()) as f32 / u64::MAX as f32
+    }
+
+    /// Returns an impression, followed by a click with this probability.
+    fn show(&mut self, item: u32, position: u32, day: i32, probability: f32) -> Vec<ExposureEvent> {
+        let time_ms = i64::from(day) * DAY_MS;
+        let shown = ExposureEvent { item, time_ms, is_impression: true, recommendation: 0, position, session: 0 };
+        let click = (self.random() < probability).then_some(ExposureEvent { is_impression: false, ..shown });
+        [shown].into_iter().chain(click).collect()
+    }
+
+    fn add_user(&mut self, events: &[ExposureEvent], lists: &[StoredRecommendation], is_established: bool) {
+        let user = UserExposureCounts::new(events, lists, is_established, TODAY, &mut |id| id.parse().unwrap());
+        self.catalog.add_times(&user.catalog, 1);
+        for (item, counts) in &user.items {
+            self.catalog.add_times(counts, 1);
+            self.items.entry(*item).or_default().add_times(counts, 1);
+        }
+    }
+
+    fn add_users(&mut self, count: usize, is_established: bool, item: u32, position: u32, probability: f32) {
+        for _ in 0..count {
+            let events = self.show(item, position, TODAY, probability);
+            self.add_user(&events, &[], is_established);
+        }
+    }
+
+    /// Adds a user who gets one list with random features, and clicks according to the weights `truth`.
+    fn add_list(&mut self, day: i32, weights: ClickVector, truth: &ClickVector) {
+        let mut prediction = ClickPrediction { weights, features: Vec::new() };
+        let mut items = Vec::new();
+        let mut events = Vec::new();
+        for position in 1..=6 {
+            let mut features = ClickVector::default();
+            features[ClickFeature::ModelScore] = -3.0 * self.random();
+            features[ClickFeature::Ignored] = self.random().round();
+            prediction.features.push(Some(features));
+            items.push(Impression { item_id: ItemId::new(position.to_string()).unwrap(), position, probability: None });
+            events.extend(self.show(position, position, day, 0.5 * truth.dot(&features).exp()));
+        }
+        let list = StoredRecommendation {
+            recommendation_id: "list".to_owned(),
+            timestamp_ms: i64::from(day) * DAY_MS,
+            version: 1,
+            scenario: None,
+            items,
+            is_shown: true,
+            prediction: Some(prediction),
+            context: Default::default(),
+        };
+        self.add_user(&events, &[list], true);
+    }
+
+    fn model(&self) -> ClickModel {
+        ClickModel::fit(&self.catalog).unwrap()
+    }
+
+    fn rate(&self, item: u32) -> f32 {
+        self.model().item_rate(&self.items[&item]).mean()
+    }
+}
+
+#[test]
+fn a_few_impressions_or_impressions_without_clicks_change_no_list() {
+    for (users, probability) in [(50, 0.5), (500, 0.0)] {
+        let mut site = Site::default();
+        site.add_users(users, true, 1, 1, probability);
+        assert!(ClickModel::fit(&site.catalog).is_none());
+    }
+}
+
+#[test]
+fn an_item_is_not_blamed_for_a_low_position() {
+    let mut site = Site::default();
+    for position in 1..=10 {
+        site.add_users(2_000, true, position, position, 0.5 / position as f32);
+    }
+    assert!((site.rate(10) / site.rate(1) - 1.0).abs() < 0.25, "{} {}", site.rate(1), site.rate(10));
+}
+
+#[test]
+fn the_weights_find_how_much_the_model_knows_and_how_fast_users_tire() {
+    for (model_weight, ignored_weight) in [(0.1, 0.0), (1.2, -1.5)] {
+        let mut truth = ClickVector::default();
+        truth[ClickFeature::ModelScore] = model_weight;
+        truth[ClickFeature::Ignored] = ignored_weight;
+        let mut site = Site::default();
+        site.add_users(200, true, 1, 1, 0.1);
+        for day in 10..=TODAY {
+            let weights = site.model().weights;
+            for _ in 0..1_000 {
+                site.add_list(day, weights, &truth);
+            }
+        }
+        let weights = site.model().weights;
+        for feature in [ClickFeature::ModelScore, ClickFeature::Ignored, ClickFeature::Position] {
+            assert!((weights[feature] - truth[feature]).abs() < 0.2, "{feature:?} in {weights:?}");
+        }
+    }
+}
+
+#[test]
+fn new_ids_hardly_move_a_rate_unless_the_whole_site_is_anonymous() {
+    for is_established in [true, false] {
+        let mut site = Site::default();
+        for item in 0..10 {
+            site.add_users(200, is_established, item, 1, 0.1);
+        }
+        let before = site.rate(0);
+        site.add_users(300, false, 99, 1, 1.0);
+        site.add_users(3_000, false, 0, 1, 0.0);
+        assert_eq!(site.rate(99) < 1.2, is_established, "{}", site.rate(99));
+        assert_eq!(site.rate(0) > 0.8 * before, is_established, "{}", site.rate(0));
+    }
+}
+
+#[test]
+fn trials_end_when_an_item_is_poor_or_well_known() {
+    let is_on_trial = |clicks, expected| ItemRate { clicks, expected }.trial_bonus(1).is_some();
+    assert!(is_on_trial(0.0, 0.0) && is_on_trial(0.0, 3.0) && is_on_trial(8.0, 10.0));
+    assert!(!is_on_trial(0.0, 5.0) && !is_on_trial(30.0, 25.0));
+}
+
+#[test]
+fn clicks_below_the_anonymity_threshold_do_not_show() {
+    let rate = |clicks| ItemRate { clicks, expected: 1.5 }.anonymized(5);
+    assert_eq!(rate(0.0), rate(4.0));
+    assert!(rate(5.0).mean() > rate(4.0).mean());
+}

@@ -1,6 +1,6 @@
 //! Describes a shard request in the span of its handler: its name, its shards and its model version.
 
-use docent_proto::internal::shard::{ReadKind, RetrievalSource, ShardRequest};
+use docent_proto::internal::shard::{ReadKind, ShardRequest};
 use docent_runtime::traces::{self, Attribute};
 use docent_types::ShardId;
 
@@ -60,16 +60,13 @@ fn record(name: &'static str, shards: &[ShardId]) {
 fn model_version(request: &ShardRequest) -> Option<u64> {
     match request {
         ShardRequest::UserState { version, .. } | ShardRequest::Explain { version, .. } => Some(*version),
-        ShardRequest::Search(search) => match &search.source {
-            RetrievalSource::Model { version, .. } => Some(*version),
-            _ => None,
-        },
+        ShardRequest::Search(search) => search.source.model_version(),
         ShardRequest::ReadItems(read) => match &read.kind {
             ReadKind::Features { version, .. }
             | ReadKind::Payload { version, .. }
             | ReadKind::SimilarItemsQuery { version, .. }
             | ReadKind::RerankFeatures { version } => Some(*version),
-            ReadKind::Metadata => None,
+            ReadKind::Metadata | ReadKind::ClickPayload => None,
         },
         _ => None,
     }

@@ -3,6 +3,7 @@
 use docent_types::recommendation_store::{self, RecommendationWithEvents};
 use docent_types::schema::recommendation_store as store_schema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// Settings of the recommendation store.
@@ -52,7 +53,7 @@ pub struct RecommendationHistory {
 pub struct StoredRecommendation {
     /// The `recommendation_id` of the response.
     pub recommendation_id: String,
-    /// Time of the query, in milliseconds since 1970.
+    /// Time of the query, or the past `at` that a backend stated, in milliseconds since 1970.
     pub timestamp_ms: i64,
     /// Model version; 0 if none was live.
     pub version: u64,
@@ -62,6 +63,9 @@ pub struct StoredRecommendation {
     pub shown: bool,
     /// The first 100 items.
     pub items: Vec<Impression>,
+    /// The short entries of the request's context, with `place` rounded to 0.01 degrees.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub context: BTreeMap<String, String>,
 }
 
 /// One item of a stored recommendation.
@@ -75,6 +79,9 @@ pub struct Impression {
     pub probability: Option<f32>,
     /// The first 10 events that name this recommendation and item.
     pub events: Vec<AttributedEvent>,
+    /// What the click model assumed about this user and item, if it ranked the list.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub features: BTreeMap<String, f32>,
 }
 
 /// An event that followed a recommendation.
@@ -100,23 +107,25 @@ impl From<recommendation_store::AttributedEvent> for AttributedEvent {
 
 impl From<RecommendationWithEvents> for StoredRecommendation {
     fn from(stored: RecommendationWithEvents) -> StoredRecommendation {
-        let recommendation_store::StoredRecommendation {
-            recommendation_id,
-            timestamp_ms,
-            version,
-            scenario,
-            items,
-            is_shown,
-        } = stored.recommendation;
-        let mut impressions = Vec::with_capacity(items.len());
-        for (item, events) in items.into_iter().zip(stored.attributed_events) {
+        let RecommendationWithEvents { recommendation, attributed_events } = stored;
+        let mut impressions = Vec::with_capacity(recommendation.items.len());
+        for (index, (item, events)) in recommendation.items.iter().zip(attributed_events).enumerate() {
             impressions.push(Impression {
-                item_id: item.item_id.into(),
+                item_id: item.item_id.as_str().to_owned(),
                 position: item.position,
                 probability: item.probability,
                 events: events.into_iter().map(Into::into).collect(),
+                features: recommendation.personal_features(index),
             });
         }
-        StoredRecommendation { recommendation_id, timestamp_ms, version, scenario, shown: is_shown, items: impressions }
+        StoredRecommendation {
+            recommendation_id: recommendation.recommendation_id,
+            timestamp_ms: recommendation.timestamp_ms,
+            version: recommendation.version,
+            scenario: recommendation.scenario,
+            shown: recommendation.is_shown,
+            items: impressions,
+            context: recommendation.context,
+        }
     }
 }

@@ -1,17 +1,17 @@
 //! Stored recommendations, and the events that followed them.
 
-use crate::click_model::ClickPrediction;
+use crate::click_model::{ClickFeature, ClickPrediction};
 use crate::codec::FieldSince34;
 use crate::context::RequestContext;
 use crate::id::{EventId, ItemId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A recommendation that was served to a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredRecommendation {
     pub recommendation_id: String,
-    /// The start of the query, by its gateway's clock.
+    /// The start of the query, by its gateway's clock, or the earlier `at` that a backend stated.
     pub timestamp_ms: i64,
     /// The model version, or 0 if no model was live.
     pub version: u64,
@@ -25,6 +25,20 @@ pub struct StoredRecommendation {
     /// The request's context, from which the ranker learns. It is empty until the cluster has format 34.
     #[serde(with = "FieldSince34::<8>")]
     pub context: RequestContext,
+}
+
+impl StoredRecommendation {
+    /// Returns what the click model assumed about the user and the item at `item_index`, by the names that `explain`
+    /// uses. The remaining features describe what other people did, so they are no part of a person's data.
+    pub fn personal_features(&self, item_index: usize) -> BTreeMap<String, f32> {
+        let features = self.prediction.as_ref().and_then(|prediction| prediction.features.get(item_index));
+        let Some(Some(features)) = features else { return BTreeMap::new() };
+        BTreeMap::from([
+            ("clicks.model_score".to_owned(), features[ClickFeature::ModelScore]),
+            ("clicks.category_rate".to_owned(), features[ClickFeature::CategoryRate]),
+            ("clicks.ignored".to_owned(), features[ClickFeature::Ignored]),
+        ])
+    }
 }
 
 /// One item of a stored recommendation.

@@ -114,6 +114,8 @@ mod tests {
             scenario: None,
             items: vec![Impression { item_id: tea(), position: 1, probability: None }],
             is_shown: true,
+            prediction: None,
+            context: Default::default(),
         }
     }
 

@@ -139,6 +139,8 @@ mod tests {
             scenario: None,
             items: Vec::new(),
             is_shown: true,
+            prediction: None,
+            context: Default::default(),
         };
         let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20 };
         apply(&mut view, UserCommand::Enroll { tenant: tenant.clone(), user_id: person(), enrollment });

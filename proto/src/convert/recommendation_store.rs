@@ -4,6 +4,7 @@ use super::rules::non_empty;
 use crate::v1;
 use docent_types::recommendation_store::{AttributedEvent, Impression, RecommendationWithEvents};
 use docent_types::schema::recommendation_store::RecommendationStoreSettings;
+use std::collections::BTreeMap;
 
 impl From<RecommendationStoreSettings> for v1::RecommendationStoreSettings {
     fn from(settings: RecommendationStoreSettings) -> v1::RecommendationStoreSettings {
@@ -23,9 +24,10 @@ impl From<RecommendationWithEvents> for v1::StoredRecommendation {
         let RecommendationWithEvents { recommendation, attributed_events } = stored;
         let items = recommendation
             .items
-            .into_iter()
+            .iter()
             .zip(attributed_events)
-            .map(|(impression, events)| impression_to_proto(impression, events))
+            .enumerate()
+            .map(|(index, (item, events))| impression_to_proto(item, events, recommendation.personal_features(index)))
             .collect();
         v1::StoredRecommendation {
             recommendation_id: recommendation.recommendation_id,
@@ -34,16 +36,22 @@ impl From<RecommendationWithEvents> for v1::StoredRecommendation {
             scenario: recommendation.scenario,
             shown: recommendation.is_shown,
             items,
+            context: recommendation.context,
         }
     }
 }
 
-fn impression_to_proto(impression: Impression, events: Vec<AttributedEvent>) -> v1::Impression {
+fn impression_to_proto(
+    impression: &Impression,
+    events: Vec<AttributedEvent>,
+    features: BTreeMap<String, f32>,
+) -> v1::Impression {
     v1::Impression {
-        item_id: impression.item_id.into(),
+        item_id: impression.item_id.as_str().to_owned(),
         position: impression.position,
         probability: impression.probability,
         events: events.into_iter().map(attributed_event_to_proto).collect(),
+        features,
     }
 }
 

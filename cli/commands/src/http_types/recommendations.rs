@@ -94,6 +94,7 @@ pub fn stored_recommendation(recommendation: &v1::StoredRecommendation) -> Store
         scenario: recommendation.scenario.clone(),
         shown: recommendation.shown,
         items: recommendation.items.iter().map(impression).collect(),
+        context: recommendation.context.clone(),
     }
 }
 
@@ -103,6 +104,7 @@ fn impression(impression: &v1::Impression) -> Impression {
         position: impression.position,
         probability: impression.probability,
         events: impression.events.iter().map(attributed_event).collect(),
+        features: impression.features.clone(),
     }
 }
 

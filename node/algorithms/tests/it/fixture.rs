@@ -302,6 +302,8 @@ impl UserInput for DatasetView {
                 scenario: None,
                 items,
                 is_shown: true,
+                prediction: None,
+                context: Default::default(),
             };
             ClickedRecommendation { recommendation: response, items: [clicked_index].into() }
         };

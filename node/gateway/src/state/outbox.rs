@@ -81,6 +81,8 @@ mod tests {
             scenario: None,
             items,
             is_shown: true,
+            prediction: None,
+            context: Default::default(),
         };
         let outbox = RecommendationOutbox::default();
         let to = |index| (TenantId::default(), ShardId { keyspace: Keyspace::Users, index });

@@ -17,6 +17,8 @@ fn recommendation(timestamp_ms: i64) -> StoredRecommendation {
         scenario: None,
         items,
         is_shown: true,
+        prediction: None,
+        context: Default::default(),
     }
 }
 

@@ -301,3 +301,18 @@ fn the_guide_makes_credentials_that_work_only_from_the_shops_pages() {
     let own_origin = format!("http://{}", shop.cluster.nodes[0].query_addr);
     assert_eq!(shop.send_from_page(&own_origin, "GET /v1/cluster", &secret_key, "").0, 200);
 }
+
+#[test]
+fn a_page_cannot_backdate_its_list() {
+    let shop = BrowserTestCluster::start();
+    let browser = shop.browser(&shop.create_key(&["--publishable"]));
+    let started_ms = now_ms();
+    let list = browser.recommend_with(json!({ "user_id": "bob", "at": started_ms - 86_400_000 })).unwrap();
+    let event = json!({ "user_id": "bob", "item_id": "sofa", "recommendation_id": list["recommendation_id"] });
+    assert_eq!(send_events(&browser, json!([event])).0, 200);
+
+    let path = "/v1/users/publishable:bob/recommendations/history";
+    let stored_ms = || must(shop.admin.get(path))["recommendations"][0]["timestamp_ms"].as_i64();
+    eventually("the list is stored", || stored_ms().is_some());
+    assert!(stored_ms() >= Some(started_ms));
+}

@@ -113,7 +113,7 @@ fn recommendations_are_stored_with_their_user_until_erased_or_expired() {
     let mut cluster = start_shop();
     let client = cluster.client(0);
     client.recommend("u0", 3).unwrap();
-    assert_eq!(client.get("/v1/users/u0/recommendations/history").unwrap().0, 409);
+    wait_for_history(&client, "u0", 0);
     set_recommendation_store(&cluster, json!({ "keep_days": 1 }));
     must(client.patch("/v1/users/u2", &json!({ "consent": { "collect": false } })));
     for user in ["u2", "stranger", "u3"] {
@@ -164,7 +164,7 @@ const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
     ("results", true, &["Arm new is clearly higher than control", r#""winner":"new""#]),
     ("decide", false, &["version 2 is live", "experiment new-model ended", "new wins"]),
     ("scenarios", false, &["scenario home-diverse", "of experiment variety", "experiment variety is removed"]),
-    ("store", false, &["not stored -> keep_days 30, fatigue 10"]),
+    ("store", false, &["default -> keep_days 30, fatigue 10"]),
     ("click", false, &["accepted"]),
     ("history", true, &["┆ click", r#""type":"click""#]),
     ("ignore", false, &[]),

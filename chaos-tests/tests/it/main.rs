@@ -73,6 +73,7 @@ mod restored_service;
 mod retention;
 mod round_trip;
 mod schedule;
+mod served_lists;
 mod sharding;
 mod shop_feeds;
 mod smoke;

@@ -18,7 +18,7 @@ fn the_export_has_probabilities_and_outcomes_and_respects_consent_erasure_merges
     let client = cluster.client(0);
     send_likes(&client);
     cluster.run_cli(&["train", "--wait", "--algorithm", "ials", "--dim", "8", "--holdout", "0"]).unwrap();
-    assert!(export(&cluster, "disabled.jsonl", &[]).is_err());
+    assert!(export(&cluster, "default.jsonl", &[]).unwrap().is_empty());
     configure_store(&client, json!({ "keep_days": 1 }));
     assert_eq!(export(&cluster, "empty.csv", &[]).unwrap().len(), 1);
 

@@ -55,6 +55,8 @@ async fn describe_common(cluster: &ClusterClient, schema: &SchemaSpec) -> Result
     }
     if schema.recommendations.is_some() {
         omissions.push("stored recommendations are not included; fatigue starts from zero".to_owned());
+    } else {
+        omissions.push("served lists are not included; click rates start from impression events alone".to_owned());
     }
     Ok(omissions)
 }

@@ -117,6 +117,9 @@ pub enum UserCommand {
         recommendations: Vec<(UserId, StoredRecommendation)>,
         /// The schema revision that the proposer knew.
         schema_revision: u64,
+        /// True if the lists are stored only to learn from them, so that they also need the `train` consent.
+        #[serde(with = "FieldSince34::<4>")]
+        needs_train_consent: bool,
     },
     /// Removes these users' stored recommendations from before `before_ms`.
     ExpireRecommendations { tenant: TenantId, user_ids: Vec<UserId>, before_ms: i64 },

@@ -54,7 +54,7 @@ pub struct Schema {
     pub attributes: AttributeSchema,
     /// Features for the ranker, in addition to its built-in ones.
     pub features: WindowFeatures,
-    /// The recommendation store; off unless declared.
+    /// The settings of the recommendation store. Without them, it keeps only the lists that count as exposure.
     pub recommendations: Option<RecommendationStoreSettings>,
     /// The number of users, 1 to 10,000, below which their behaviour is not shown to others. See [`crate::anonymity`].
     pub anonymity_threshold: u32,

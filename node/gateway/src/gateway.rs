@@ -17,6 +17,7 @@ use crate::routing::router::peer_health::PeerHealth;
 use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
 use crate::state::freshness::FreshnessSamplers;
+use crate::state::held_lists::HeldLists;
 use crate::state::known_items::KnownItems;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::outbox::RecommendationOutbox;
@@ -104,6 +105,7 @@ struct GatewayInner {
     pseudonym_key: PseudonymKey,
     known_items: KnownItems,
     recommendation_outbox: RecommendationOutbox,
+    held_lists: HeldLists,
     freshness: FreshnessSamplers,
     traffic: TrafficRecorder,
     recent_unused_input: Mutex<RecentUnusedInput>,
@@ -165,6 +167,7 @@ impl Gateway {
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
             recommendation_outbox: RecommendationOutbox::default(),
+            held_lists: HeldLists::default(),
             freshness: FreshnessSamplers::default(),
             traffic: TrafficRecorder::new(clock.clone()),
             recent_unused_input: Mutex::default(),
@@ -243,6 +246,10 @@ impl Gateway {
 
     pub fn recommendation_outbox(&self) -> &RecommendationOutbox {
         &self.inner.recommendation_outbox
+    }
+
+    pub fn held_lists(&self) -> &HeldLists {
+        &self.inner.held_lists
     }
 
     pub fn freshness(&self) -> &FreshnessSamplers {

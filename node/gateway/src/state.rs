@@ -1,6 +1,7 @@
 //! The caches, queues and statistics that a gateway keeps between requests. None of them is durable.
 
 pub mod freshness;
+pub mod held_lists;
 pub mod known_items;
 pub(crate) mod metadata_age;
 pub mod outbox;

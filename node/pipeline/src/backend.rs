@@ -28,6 +28,9 @@ pub trait PipelineBackend: Sync {
     /// Returns true if a request under an alias may use the account's data. Otherwise an alias is an unknown user.
     fn follows_merges(&self) -> bool;
 
+    /// Returns true if the caller presented a credential that web pages hold.
+    fn is_browser(&self) -> bool;
+
     /// Returns the node's clock.
     fn clock(&self) -> &dyn Clock;
 
@@ -111,6 +114,9 @@ pub trait PipelineBackend: Sync {
 
     /// Queues a recommendation for the user's shard without waiting. Returns false if the queue is full.
     fn enqueue_recommendation(&self, shard: ShardId, user_id: UserId, recommendation: StoredRecommendation) -> bool;
+
+    /// Keeps a recommendation in memory for a while, and queues it if an event of the user refers to it.
+    fn hold_recommendation(&self, user_id: UserId, recommendation: StoredRecommendation);
 
     /// Counts a recommendation that should have been stored and was not. `reason` becomes a metric label.
     fn count_dropped_recommendation(&self, reason: &'static str);

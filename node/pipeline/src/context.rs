@@ -196,8 +196,9 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         self.page_size
     }
 
-    /// Returns the time that the request or its cursor states, in milliseconds since 1970. Only the model and the
-    /// events of a basket may depend on it, because a client could otherwise see items that are not available.
+    /// Returns the time that the request or its cursor states, in milliseconds since 1970. Only the model, the
+    /// events of a basket and the date of a stored list may depend on it, because a client could otherwise see items
+    /// that are not available.
     pub(crate) fn at_ms(&self) -> Option<i64> {
         self.cursor.at_ms
     }

@@ -81,11 +81,18 @@ impl UserRecommendationStore<'_> {
 
     /// Returns false if the user is unknown, or if an erasure, an opt-out or a merge was applied before the
     /// recommendation arrived here.
-    fn can_store(&self, view: &dyn StateView, recommendation: &StoredRecommendation) -> Result<bool> {
+    fn can_store(
+        &self,
+        view: &dyn StateView,
+        recommendation: &StoredRecommendation,
+        needs_train_consent: bool,
+    ) -> Result<bool> {
         let Some(user) = self.shard.user_record(view, self.tenant, self.user_id)? else { return Ok(false) };
         let erased_ms = self.shard.last_erased_ms(view, self.tenant, self.user_id, &user)?;
         let is_erased = erased_ms.is_some_and(|erased_ms| recommendation.timestamp_ms <= erased_ms);
-        Ok(user.consent.collect && user.consent.recommend && user.merged_into().is_none() && !is_erased)
+        let has_consent =
+            user.consent.collect && user.consent.recommend && (user.consent.train || !needs_train_consent);
+        Ok(has_consent && user.merged_into().is_none() && !is_erased)
     }
 
     /// Stores a recommendation, evicting the user's oldest one if they have too many.
@@ -94,8 +101,9 @@ impl UserRecommendationStore<'_> {
         tx: &mut Transaction<'_>,
         recommendation: &StoredRecommendation,
         schema_revision: u64,
+        needs_train_consent: bool,
     ) -> Result<()> {
-        if !self.can_store(tx, recommendation)? {
+        if !self.can_store(tx, recommendation, needs_train_consent)? {
             return Ok(());
         }
         let mut window =

@@ -161,9 +161,10 @@ impl UserShard {
                 let outcome = erasure::import_marks(tx, &tenant, marks)?;
                 Ok((outcome, ApplyEffects::for_tenant(tenant)))
             }
-            UserCommand::StoreRecommendations { tenant, recommendations, schema_revision } => {
+            UserCommand::StoreRecommendations { tenant, recommendations, schema_revision, needs_train_consent } => {
                 for (user_id, recommendation) in &recommendations {
-                    self.stored_recommendations(&tenant, user_id).store(tx, recommendation, schema_revision)?;
+                    let user_store = self.stored_recommendations(&tenant, user_id);
+                    user_store.store(tx, recommendation, schema_revision, needs_train_consent)?;
                 }
                 Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
             }

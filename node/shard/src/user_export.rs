@@ -145,7 +145,15 @@ mod tests {
         let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20 };
         apply(&mut view, UserCommand::Enroll { tenant: tenant.clone(), user_id: person(), enrollment });
         let recommendations = vec![(person(), recommendation)];
-        apply(&mut view, UserCommand::StoreRecommendations { tenant, recommendations, schema_revision: 1 });
+        apply(
+            &mut view,
+            UserCommand::StoreRecommendations {
+                tenant,
+                recommendations,
+                schema_revision: 1,
+                needs_train_consent: false,
+            },
+        );
         view
     }
 

@@ -17,9 +17,12 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the work of one log entry: applying it reads up to 10,000 impressions for each user.
 const MAX_USERS_PER_PROPOSAL: usize = 20;
+/// For this long after the removal of `[recommendations]`, sweeps delete all earlier lists. The first sweep misses the
+/// shards that have no leader.
+const REMOVAL_RETRY_MS: i64 = 3_600_000;
 
-/// The task that removes expired recommendations from the shards that this node leads. If the schema disables the
-/// store, it removes all of them.
+/// The task that removes expired recommendations from the shards that this node leads. When the schema loses its
+/// `[recommendations]` section, it removes all that were stored until then.
 pub(crate) struct RecommendationExpiry {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
@@ -30,18 +33,23 @@ pub(crate) struct RecommendationExpiry {
 impl RecommendationExpiry {
     /// Removes expired recommendations at intervals, and as soon as the retention period changes.
     pub(crate) async fn run(mut self) -> Result<()> {
-        let mut known_days = retention_days(&self.cluster_metadata.borrow());
+        let mut known = retention_settings(&self.cluster_metadata.borrow());
+        let mut section_removed_ms = None;
         loop {
-            let retention_changed = self.cluster_metadata.wait_for(|metadata| retention_days(metadata) != known_days);
+            let retention_changed = self.cluster_metadata.wait_for(|metadata| retention_settings(metadata) != known);
             let is_node_stopping = matches!(tokio::time::timeout(EXPIRY_INTERVAL, retention_changed).await, Ok(Err(_)));
             if is_node_stopping {
                 return Ok(());
             }
-            known_days = retention_days(&self.cluster_metadata.borrow());
+            let was_declared = known.is_declared;
+            known = retention_settings(&self.cluster_metadata.borrow());
+            if was_declared && !known.is_declared {
+                section_removed_ms = Some(self.clock.now_ms());
+            }
             for replica in self.replicas.owning_slots() {
                 if replica.shard_id.keyspace == Keyspace::Users
                     && replica.group.status().is_leader()
-                    && let Err(error) = self.expire_shard(&replica).await
+                    && let Err(error) = self.expire_shard(&replica, section_removed_ms).await
                 {
                     tracing::debug!(shard = %replica.shard_id, %error, "could not remove expired recommendations");
                 }
@@ -49,11 +57,18 @@ impl RecommendationExpiry {
         }
     }
 
-    async fn expire_shard(&self, replica: &LocalReplica) -> Result<()> {
+    async fn expire_shard(&self, replica: &LocalReplica, section_removed_ms: Option<i64>) -> Result<()> {
         let now_ms = self.clock.now_ms();
         let slots = replica.slots;
-        let schema = self.cluster_metadata.borrow().collection.schema.clone();
-        let before_ms = schema.recommendations.as_ref().map_or(now_ms, |settings| settings.retention_start_ms(now_ms));
+        let metadata = self.cluster_metadata.borrow().clone();
+        let schema = metadata.collection.schema.clone();
+        let mut before_ms = metadata.recommendation_retention_start_ms(now_ms).unwrap_or(now_ms);
+        if let Some(removed_ms) = section_removed_ms
+            && schema.recommendations.is_none()
+            && (0..REMOVAL_RETRY_MS).contains(&(now_ms - removed_ms))
+        {
+            before_ms = before_ms.max(removed_ms);
+        }
         let due_users = read_blocking_at_leader(replica, self.threads, Deadline::after(STEP_TIMEOUT), move |view| {
             recommendation_store::users_due_for_expiry(view, &TenantId::default(), slots, before_ms, schema.revision)
         })
@@ -74,7 +89,17 @@ impl RecommendationExpiry {
     }
 }
 
-/// Returns the retention period, or `None` if the store is disabled.
-fn retention_days(cluster_metadata: &ClusterMetadata) -> Option<u32> {
-    cluster_metadata.collection.schema.recommendations.as_ref().map(|settings| settings.keep_days)
+/// The settings on whose change a sweep starts at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct RetentionSettings {
+    keep_days: Option<u32>,
+    /// True if the schema has a `[recommendations]` section.
+    is_declared: bool,
+}
+
+fn retention_settings(cluster_metadata: &ClusterMetadata) -> RetentionSettings {
+    RetentionSettings {
+        keep_days: cluster_metadata.recommendation_keep_days(),
+        is_declared: cluster_metadata.collection.schema.recommendations.is_some(),
+    }
 }

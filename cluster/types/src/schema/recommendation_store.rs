@@ -1,9 +1,11 @@
-//! The `[recommendations]` table of the schema, which turns the recommendation store on.
+//! The `[recommendations]` table of the schema, and how long recommendations are kept with and without it.
 
-use super::{DAY_MS, MAX_TYPES, defaults};
+use super::{DAY_MS, FeedbackKind, MAX_TYPES, Schema, defaults};
+use crate::click_model::{EXPOSURE_DAYS, EXPOSURE_FORMAT};
 use crate::error::{Error, Result};
 use crate::event;
 use crate::limits::{MAX_STORED_DAYS, MAX_STORED_RECOMMENDATIONS};
+use crate::metadata::ClusterMetadata;
 use serde::{Deserialize, Serialize};
 
 /// Settings of the recommendation store.
@@ -57,6 +59,35 @@ impl RecommendationStoreSettings {
     }
 }
 
+impl ClusterMetadata {
+    /// Returns the number of days for which recommendations are kept, or `None` if none are stored.
+    pub fn recommendation_keep_days(&self) -> Option<u32> {
+        let schema = &self.collection.schema;
+        match &schema.recommendations {
+            Some(settings) => Some(settings.keep_days),
+            None if self.format() >= EXPOSURE_FORMAT => Some(keep_days_without_settings(schema)),
+            None => None,
+        }
+    }
+
+    /// Returns the time before which stored recommendations have expired, or `None` if none are stored.
+    pub fn recommendation_retention_start_ms(&self, now_ms: i64) -> Option<i64> {
+        Some(now_ms.saturating_sub(i64::from(self.recommendation_keep_days()?) * DAY_MS))
+    }
+}
+
+/// A list must not outlive its impressions and clicks. It would reveal a visit that the operator wants forgotten, and
+/// its clicked items would look ignored.
+fn keep_days_without_settings(schema: &Schema) -> u32 {
+    schema
+        .types
+        .values()
+        .filter(|declared| matches!(declared.meaning, FeedbackKind::Positive | FeedbackKind::Impression))
+        .filter_map(|declared| declared.keep_days)
+        .chain(schema.default_keep_days)
+        .fold(EXPOSURE_DAYS, u32::min)
+}
+
 /// Describes a change of the settings in one line, or returns `None` if they are equal.
 pub(super) fn describe_change(
     old: Option<&RecommendationStoreSettings>,
@@ -70,6 +101,6 @@ fn describe(settings: Option<&RecommendationStoreSettings>) -> String {
         Some(RecommendationStoreSettings { keep_days, fatigue, purchases }) => {
             format!("keep_days {keep_days}, fatigue {fatigue}, purchases {}", purchases.join(" "))
         }
-        None => "not stored".to_owned(),
+        None => "default".to_owned(),
     }
 }

@@ -56,6 +56,10 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.principal().follows_merges()
     }
 
+    fn is_browser(&self) -> bool {
+        self.gateway.principal().is_browser()
+    }
+
     fn clock(&self) -> &dyn Clock {
         self.gateway.clock()
     }
@@ -173,6 +177,10 @@ impl PipelineBackend for GatewayBackend<'_> {
             return true;
         }
         self.gateway.recommendation_outbox().push((self.tenant(), shard), user_id, recommendation)
+    }
+
+    fn hold_recommendation(&self, user_id: UserId, recommendation: StoredRecommendation) {
+        self.gateway.held_lists().insert(self.tenant(), user_id, recommendation, self.gateway.clock().monotonic());
     }
 
     fn count_dropped_recommendation(&self, reason: &'static str) {

@@ -10,6 +10,7 @@ mod json;
 
 use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
+use crate::data::recommendation_store::RecommendationStore;
 use crate::data::warnings::{EventWarning, FlaggedEvents};
 use crate::gateway::Gateway;
 use crate::id_generator::IdGenerator;
@@ -622,6 +623,7 @@ impl<'a> EventIngester<'a> {
                 }
             };
             for ((&batch_index, event), outcome) in batch_indexes.iter().zip(proposed_events(&request)).zip(outcomes) {
+                self.store_referenced_list(shard, event, &outcome);
                 let route = match outcome {
                     EventOutcome::Alias(_) if !self.gateway.principal().follows_merges() => {
                         result.finished.push(to_indexed_result(batch_index, EventOutcome::NotCollected, position));
@@ -663,6 +665,9 @@ impl<'a> EventIngester<'a> {
                 Ok(ShardResponse::WroteUsers { position, outcome: UserOutcome::Events(outcomes) })
                     if outcomes.len() == batch_indexes.len() =>
                 {
+                    for (event, outcome) in events.iter().zip(&outcomes) {
+                        self.store_referenced_list(shard, &event.moved, outcome);
+                    }
                     let outcomes = batch_indexes.into_iter().zip(outcomes);
                     result.finished.extend(
                         outcomes.map(|(batch_index, outcome)| to_indexed_result(batch_index, outcome, position)),
@@ -694,6 +699,14 @@ impl<'a> EventIngester<'a> {
             }
         }
         result
+    }
+
+    /// Stores the list that a stored event refers to, if this gateway still holds it. A duplicate counts too, because a
+    /// write that was retried during a failover reports one.
+    fn store_referenced_list(self, shard: ShardId, event: &Event, outcome: &EventOutcome) {
+        if matches!(outcome, EventOutcome::Accepted | EventOutcome::Duplicate) {
+            RecommendationStore::new(self.gateway).store_held_list(shard, event);
+        }
     }
 
     /// Builds the command that stores `events`. `links` is empty unless the events are forwarded from aliases.

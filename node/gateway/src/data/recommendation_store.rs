@@ -6,14 +6,17 @@
 use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
-use crate::state::outbox::{OutboxDestination, RecommendationBatch};
+use crate::state::held_lists;
+use crate::state::outbox::{OutboxDestination, RecommendationBatch, size_in_items};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
+use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::command::UserCommand;
+use docent_types::event::Event;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::merge::MergeLink;
 use docent_types::recommendation_store::RecommendationWithEvents;
-use docent_types::{Error, ErrorKind, Keyspace, Result, TenantId, UserId};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, TenantId, UserId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
@@ -22,7 +25,7 @@ pub fn count_dropped(reason: &'static str, count: u64) {
 }
 
 pub fn store_disabled_error() -> Error {
-    let advice = "add [recommendations] with keep_days to the schema";
+    let advice = "finalize the upgrade, or add [recommendations] with keep_days to the schema";
     Error::new(ErrorKind::Conflict, format!("the recommendation store is off; {advice}"))
 }
 
@@ -39,24 +42,41 @@ impl<'a> RecommendationStore<'a> {
     }
 
     /// Writes queued recommendations for the life of the node. Batches are written concurrently, so a shard without a
-    /// leader delays no other.
+    /// leader delays no other. Also drops the held lists that no event has referred to.
     pub fn run_recommendation_writer(self) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let batches = stream::repeat(())
                 .then(|()| self.gateway.recommendation_outbox().take_batches())
                 .flat_map(stream::iter);
-            batches
-                .for_each_concurrent(None, |(destination, recommendations)| {
-                    self.write_recommendation_batch(destination, recommendations)
-                })
-                .await;
+            let writes = batches.for_each_concurrent(None, |(destination, recommendations)| {
+                self.write_recommendation_batch(destination, recommendations)
+            });
+            futures::join!(writes, self.expire_held_lists());
             Ok(())
         })
     }
 
+    async fn expire_held_lists(self) {
+        loop {
+            tokio::time::sleep(held_lists::EXPIRY_INTERVAL).await; // An idle gateway must forget its lists too.
+            self.gateway.held_lists().expire(self.gateway.clock().monotonic());
+        }
+    }
+
+    /// Queues the held list that an event refers to, if any. `shard` must have stored the event, so that it knows the
+    /// user. It checks consent and erasure again when the list arrives.
+    pub(super) fn store_held_list(self, shard: ShardId, event: &Event) {
+        let Some(recommendation_id) = &event.recommendation_id else { return };
+        let tenant = self.gateway.tenant();
+        let Some(list) = self.gateway.held_lists().take(&tenant, &event.user_id, recommendation_id) else { return };
+        if !self.gateway.recommendation_outbox().push((tenant, shard), event.user_id.clone(), list) {
+            count_dropped("queue_full", 1);
+        }
+    }
+
     async fn write_recommendation_batch(self, destination: OutboxDestination, recommendations: RecommendationBatch) {
         let count = recommendations.len() as u64;
-        let item_count: usize = recommendations.iter().map(|(_, recommendation)| recommendation.items.len()).sum();
+        let item_count: usize = recommendations.iter().map(|(_, recommendation)| size_in_items(recommendation)).sum();
         let (tenant, _) = &destination;
         match self.store_recommendations(tenant, recommendations, self.gateway.write_deadline()).await {
             Ok(()) => metrics::counter!("docent_recommendations_written_total").increment(count),
@@ -74,10 +94,17 @@ impl<'a> RecommendationStore<'a> {
         recommendations: RecommendationBatch,
         deadline: Deadline,
     ) -> Result<()> {
-        let schema_revision = self.gateway.current_schema().revision;
+        let metadata = self.gateway.newest_metadata();
+        let schema = &metadata.collection.schema;
+        let schema_revision = schema.revision;
+        let needs_train_consent = schema.recommendations.is_none() && metadata.format() >= EXPOSURE_FORMAT;
         let write = |shard, recommendations| async move {
-            let command =
-                UserCommand::StoreRecommendations { tenant: tenant.clone(), recommendations, schema_revision };
+            let command = UserCommand::StoreRecommendations {
+                tenant: tenant.clone(),
+                recommendations,
+                schema_revision,
+                needs_train_consent,
+            };
             let request = ShardRequest::WriteUsers { shard, command };
             self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await?;
             Ok(WrittenProposal::whole(()))
@@ -90,7 +117,8 @@ impl<'a> RecommendationStore<'a> {
 
     /// Returns the time before which stored recommendations have expired, or `None` if the store is off.
     pub fn retention_horizon_ms(self) -> Option<i64> {
-        Some(self.gateway.current_schema().recommendations.as_ref()?.retention_start_ms(self.gateway.clock().now_ms()))
+        let now_ms = self.gateway.clock().now_ms();
+        self.gateway.newest_metadata().recommendation_retention_start_ms(now_ms)
     }
 
     pub fn read_stored_recommendations(

@@ -14,6 +14,15 @@ const MAX_QUEUED_ITEMS_PER_SHARD: usize = MAX_QUEUED_ITEMS / 4;
 /// How long to wait for a batch to fill. It limits a node to ten batches a second for each shard.
 const LINGER: Duration = Duration::from_millis(100);
 
+/// The largest stored context takes about as much memory as this many items.
+const ITEMS_PER_CONTEXT: usize = 10;
+
+/// Returns the number of items that a recommendation counts as, towards limits on memory.
+pub(crate) fn size_in_items(recommendation: &StoredRecommendation) -> usize {
+    let context_size = if recommendation.context.is_empty() { 0 } else { ITEMS_PER_CONTEXT };
+    recommendation.items.len() + context_size
+}
+
 pub type OutboxDestination = (TenantId, ShardId);
 
 pub(crate) type RecommendationBatch = Vec<(UserId, StoredRecommendation)>;
@@ -43,11 +52,12 @@ impl RecommendationOutbox {
         let total_capacity = MAX_QUEUED_ITEMS - state.item_counts.values().sum::<usize>();
         let shard_item_count = state.item_counts.entry(destination.clone()).or_default();
         let shard_capacity = MAX_QUEUED_ITEMS_PER_SHARD - *shard_item_count;
-        if recommendation.items.len() > total_capacity.min(shard_capacity) {
+        let size = size_in_items(&recommendation);
+        if size > total_capacity.min(shard_capacity) {
             return false;
         }
 
-        *shard_item_count += recommendation.items.len();
+        *shard_item_count += size;
         state.queued.entry(destination).or_default().push((user_id, recommendation));
         self.not_empty.notify_one();
         true

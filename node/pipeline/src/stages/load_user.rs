@@ -14,6 +14,7 @@ use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;
 use docent_types::user::Consent;
+use docent_types::user::Consent;
 use docent_types::{ItemId, LogPosition, Result, ShardId, SlotRange, UserId};
 use std::collections::BTreeMap;
 
@@ -43,8 +44,9 @@ pub(crate) struct ResolvedUser {
     pub(crate) id: UserId,
     /// The log position at which the user's state was read.
     pub(crate) log_position: LogPosition,
-    /// True if the user is known and consents to having recommendations stored.
-    pub(crate) should_store_recommendations: bool,
+    /// True if the user's shard has a record of the user.
+    pub(crate) is_known: bool,
+    pub(crate) consent: Consent,
     /// The items that were shown too often without a positive event, each with its number of visits.
     pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
     /// The attributes that the business rules name and that the user has.
@@ -125,7 +127,8 @@ pub(crate) async fn load_user(
         shard,
         id: resolved_id,
         log_position: state.position,
-        should_store_recommendations: state.is_known && state.consent.collect && state.consent.recommend,
+        is_known: state.is_known,
+        consent: state.consent,
         fatigued_items: state.fatigued,
         attributes: state.attributes,
         allows_personalization: state.consent.recommend,

@@ -1,5 +1,5 @@
-//! Stage: gives the recommendation an id and queues it for the recommendation store, which is the basis of fatigue and
-//! of the ranker's training. The response never waits for the write.
+//! Stage: gives the recommendation an id and queues it for the recommendation store, which is the basis of click rates,
+//! fatigue and the ranker's training. The response never waits for the write.
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
@@ -7,11 +7,20 @@ use crate::report::QueryReport;
 use crate::stages::assign::credited_arm;
 use crate::stages::build_query::PreparedQuery;
 use docent_runtime::traces::TraceSpan;
+use docent_types::click_model::EXPOSURE_FORMAT;
+use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::limits::MAX_STORED_ITEMS;
 use docent_types::query::RecommendedItem;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
+use docent_types::schema::attribute::parse_location;
 
-/// Returns a new recommendation id. Queues the page under that id if the store is on and the user consents.
+/// The maximum number of entries in a stored context.
+const MAX_CONTEXT_ENTRIES: usize = 16;
+/// The limit for a key and its value together. Models read values as categories, which longer texts rarely are.
+const MAX_CONTEXT_ENTRY_BYTES: usize = 80;
+
+/// Returns a new recommendation id. If the user consents, the page is queued under that id, or held until an event
+/// refers to it.
 pub(crate) fn record_recommendation(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
@@ -21,52 +30,134 @@ pub(crate) fn record_recommendation(
     let _span = TraceSpan::for_stage("record");
     let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
     let recommendation_id = context.backend.next_recommendation_id(experiment);
-    let is_store_enabled = context.schema().recommendations.is_some();
     let is_shown_to_user = context.is_recommendation() && !context.is_preview;
-    if is_store_enabled && is_shown_to_user && !items.is_empty() {
-        enqueue_if_user_consents(context, query, &recommendation_id, items, report);
+    if is_shown_to_user && !items.is_empty() {
+        store_or_hold(context, query, &recommendation_id, items, report);
     }
     recommendation_id
 }
 
-fn enqueue_if_user_consents(
+fn store_or_hold(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
     recommendation_id: &str,
     items: &[RecommendedItem],
     report: &mut QueryReport,
 ) {
+    let stores_all_lists = context.schema().recommendations.is_some();
+    let counts_as_exposure = report.exposure.is_requested();
+    let is_wanted = stores_all_lists || (counts_as_exposure && report.exposure.wants_served_lists());
     let Some(user) = &query.user.resolved else {
-        if report.coverage.is_user_shard_missing() {
+        if is_wanted && report.coverage.is_user_shard_missing() {
             context.backend.count_dropped_recommendation("consent_unknown");
         }
         return;
     };
-    if !user.should_store_recommendations {
+    // Unless the schema asks for all lists, learning is the only purpose of storing one.
+    let has_consent = user.consent.collect && user.consent.recommend && (user.consent.train || stores_all_lists);
+    let should_store_now = is_wanted && user.is_known;
+    if !has_consent || !(should_store_now || counts_as_exposure) {
         return;
     }
 
-    // Positions count from 1 at the top of the first page.
-    let first_position = context.page_offset() as u32 + 1;
-    let impressions = (first_position..)
-        .zip(items)
-        .take(MAX_STORED_ITEMS)
-        .map(|(position, item)| Impression { item_id: item.item_id.clone(), position, probability: item.probability })
-        .collect();
-    let recommendation = StoredRecommendation {
-        recommendation_id: recommendation_id.to_owned(),
-        timestamp_ms: context.now_ms,
-        version: query.user.model_version,
-        scenario: context.scenario.map(|(name, _)| name.to_owned()),
-        items: impressions,
-        is_shown: context.rules.options.shown.unwrap_or(true),
-    };
+    let recommendation = to_stored_recommendation(context, query, recommendation_id, items, report);
+    if has_expired(context, recommendation.timestamp_ms) {
+        if should_store_now {
+            report.warn("this recommendation was not stored: at is before the retention period of stored lists");
+        }
+        return;
+    }
+    if !should_store_now {
+        context.backend.hold_recommendation(user.id.clone(), recommendation);
+        return;
+    }
 
     let is_queued = context.backend.enqueue_recommendation(user.shard, user.id.clone(), recommendation);
     if !is_queued {
         context.backend.count_dropped_recommendation("queue_full");
         report.warn("this recommendation was not stored: the queue of the recommendation store is full");
-    } else if items.len() > MAX_STORED_ITEMS {
+    } else if stores_all_lists && items.len() > MAX_STORED_ITEMS {
         report.warn(format!("the recommendation store keeps only the first {MAX_STORED_ITEMS} items"));
+    }
+}
+
+fn to_stored_recommendation(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    recommendation_id: &str,
+    items: &[RecommendedItem],
+    report: &QueryReport,
+) -> StoredRecommendation {
+    let items = &items[..items.len().min(MAX_STORED_ITEMS)];
+    // Positions count from 1 at the top of the first page.
+    let first_position = context.page_offset() as u32 + 1;
+    let impressions = (first_position..)
+        .zip(items)
+        .map(|(position, item)| Impression { item_id: item.item_id.clone(), position, probability: item.probability })
+        .collect();
+    let mut recommendation = StoredRecommendation {
+        recommendation_id: recommendation_id.to_owned(),
+        timestamp_ms: served_ms(context),
+        version: query.user.model_version,
+        scenario: context.scenario.map(|(name, _)| name.to_owned()),
+        items: impressions,
+        is_shown: context.rules.options.shown.unwrap_or(true),
+        prediction: None,
+        context: RequestContext::new(),
+    };
+    if context.backend.metadata().format() >= EXPOSURE_FORMAT {
+        recommendation.prediction = report.exposure.prediction(items);
+        recommendation.context = context_to_store(&context.request.context);
+    }
+    recommendation
+}
+
+/// Returns the time at which the list counts as served. It is never in the future, where a list would outlast its
+/// retention period and pass the check against an erasure. A browser's `at` is ignored, since it is untrusted.
+fn served_ms(context: &QueryContext<'_, impl PipelineBackend>) -> i64 {
+    match context.at_ms() {
+        Some(at_ms) if !context.backend.is_browser() => at_ms.min(context.now_ms),
+        _ => context.now_ms,
+    }
+}
+
+/// Returns true if a list is dated so far back that storing it would only evict one that still counts.
+fn has_expired(context: &QueryContext<'_, impl PipelineBackend>, timestamp_ms: i64) -> bool {
+    if timestamp_ms == context.now_ms {
+        return false;
+    }
+    let start_ms = context.backend.metadata().recommendation_retention_start_ms(context.now_ms);
+    start_ms.is_some_and(|start_ms| timestamp_ms < start_ms)
+}
+
+/// Returns the part of a request's context that is stored. The location is rounded to about a kilometre, which lets
+/// the ranker learn from distances without recording the addresses at which a person has been.
+fn context_to_store(context: &RequestContext) -> RequestContext {
+    let mut stored = RequestContext::new();
+    if let Some([latitude, longitude]) = context.get(LOCATION_KEY).and_then(|text| parse_location(text)) {
+        stored.insert(LOCATION_KEY.to_owned(), format!("{latitude:.2},{longitude:.2}"));
+    }
+    for (key, value) in context {
+        let fits = stored.len() < MAX_CONTEXT_ENTRIES && key.len() + value.len() <= MAX_CONTEXT_ENTRY_BYTES;
+        if fits && key != LOCATION_KEY {
+            stored.insert(key.clone(), value.clone());
+        }
+    }
+    stored
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_context_is_small_and_has_no_precise_location() {
+        let mut context: RequestContext = (0..40).map(|number| (format!("key{number}"), "x".to_owned())).collect();
+        context.insert("agent".to_owned(), "x".repeat(MAX_CONTEXT_ENTRY_BYTES));
+        context.insert(LOCATION_KEY.to_owned(), "52.516275,-13.377704".to_owned());
+        let stored = context_to_store(&context);
+        assert_eq!(stored.len(), MAX_CONTEXT_ENTRIES);
+        assert_eq!(stored[LOCATION_KEY], "52.52,-13.38");
+        assert!(!stored.contains_key("agent"));
     }
 }

@@ -24,7 +24,12 @@ fn recommendation(timestamp_ms: i64) -> StoredRecommendation {
 
 fn store(timestamps: impl IntoIterator<Item = i64>) -> UserCommand {
     let recommendations = timestamps.into_iter().map(|ms| (user_id(0), recommendation(ms))).collect();
-    UserCommand::StoreRecommendations { tenant: tenant(), recommendations, schema_revision: 2 }
+    UserCommand::StoreRecommendations {
+        tenant: tenant(),
+        recommendations,
+        schema_revision: 2,
+        needs_train_consent: false,
+    }
 }
 
 fn consent(collect: bool, recommend: bool) -> UserCommand {
@@ -82,4 +87,20 @@ fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
     let [without, with] =
         states.map(|state| restore::read_backup_page(&state, None, 1 << 20, &mut |_, _| Ok(())).unwrap());
     assert_eq!(with, without);
+}
+
+#[test]
+fn a_list_that_is_stored_only_for_learning_needs_the_consent_to_training() {
+    for (train, expected) in [(true, vec![2, 1]), (false, vec![1])] {
+        let consent = Consent { collect: true, recommend: true, train };
+        let set_consent = UserCommand::SetConsent { tenant: tenant(), user_id: user_id(0), consent };
+        let recommendations = vec![(user_id(0), recommendation(2))];
+        let store_for_learning = UserCommand::StoreRecommendations {
+            tenant: tenant(),
+            recommendations,
+            schema_revision: 2,
+            needs_train_consent: true,
+        };
+        assert_eq!(stored_timestamps(&state_after(&[set_consent, store([1]), store_for_learning])), expected);
+    }
 }

@@ -5,12 +5,15 @@
 //! |---|---|
 //! | [`call`] | converting a call to an HTTP request, and the response to an outcome |
 //! | `extra_load` | additional load: new items and clients that flood a node |
+//! | `feedback` | impressions and clicks on lists, and the comparison of the nodes' click rates |
 //! | [`pacer`] | deciding when each request is due |
 
 pub mod call;
 mod extra_load;
+mod feedback;
 pub mod pacer;
 
+use crate::client::NodeClient;
 use crate::load;
 use crate::run::gateway_tracker::GatewayTracker;
 use crate::run::history_writer::HistoryWriter;
@@ -268,7 +271,13 @@ impl<'a> WorkloadRunner<'a> {
             calls.push(self.workload.generate_read(self.seed, number as u64));
         }
         let calls: Vec<ClientCall> = calls.into_iter().map(|call| self.with_prefix(call)).collect();
-        self.send(number, &calls, None);
+        if self.workload.sends_feedback
+            && let [query @ ClientCall::Recommend { user, .. }] = calls.as_slice()
+        {
+            self.query_and_send_feedback(number, user, query);
+        } else {
+            self.send(number, &calls, None);
+        }
         Ok(())
     }
 
@@ -286,6 +295,21 @@ impl<'a> WorkloadRunner<'a> {
     /// `through` selects a specific node in place of round-robin. Several calls must be all events, or the
     /// rows of one page.
     pub fn send(&self, number: usize, calls: &[ClientCall], through: Option<MemberName>) -> Vec<CallOutcome> {
+        self.send_with(number, calls, through, |client, calls| match calls {
+            [call] => vec![call::execute(client, call)],
+            rows @ [ClientCall::UserList(_), ..] => call::send_rows(client, rows),
+            batch => call::send_events(client, batch),
+        })
+    }
+
+    /// Like [`WorkloadRunner::send`], but `execute` makes the request.
+    fn send_with(
+        &self,
+        number: usize,
+        calls: &[ClientCall],
+        through: Option<MemberName>,
+        execute: impl FnOnce(&NodeClient, &[ClientCall]) -> Vec<CallOutcome>,
+    ) -> Vec<CallOutcome> {
         let selected = match through {
             Some(member) => self.gateway_tracker.usable().into_iter().find(|(name, _)| *name == member),
             None => self.gateway_tracker.pick(number).ok(),
@@ -298,11 +322,7 @@ impl<'a> WorkloadRunner<'a> {
         let mut client = self.acquire_client();
         let calls: Vec<ClientCall> = calls.iter().map(|call| with_session(call, number, &client)).collect();
         let called_us = self.history_writer.now_us();
-        let outcomes = match calls.as_slice() {
-            [call] => vec![call::execute(&gateway.client, call)],
-            rows @ [ClientCall::UserList(_), ..] => call::send_rows(&gateway.client, rows),
-            batch => call::send_events(&gateway.client, batch),
-        };
+        let outcomes = execute(&gateway.client, &calls);
         for (call, outcome) in calls.into_iter().zip(&outcomes) {
             self.record_outcome(outcome, &mut client);
             self.history_writer.record_operation(client.id, member, call, called_us, outcome.clone());

@@ -100,6 +100,7 @@ pub const MATRIX: &[MatrixRow] = &[
         "events are deleted and the event schema changes while nodes are killed",
         LOCAL_ONLY,
     ),
+    row("exposure", "lists are ranked by clicks and impressions during failovers and splits", LOCAL_ONLY),
     row("shop-lists", "buy again, bought together, reserves and rows are requested during failovers", LOCAL_ONLY),
     row("greedy-readers", "clients send hundreds of concurrent requests for long lists", LOCAL_ONLY),
     row("slow-readers", "clients request megabytes and read the responses very slowly", LOCAL_ONLY),

@@ -42,6 +42,10 @@ pub struct Workload {
     /// or a page with all three. It is taken before `lookup_percent`. If it is above 0, all events are purchases.
     #[serde(skip_serializing_if = "is_zero")]
     pub user_list_percent: u8,
+    /// If true, users report impressions and clicks on their lists, and all nodes must agree on the click rates in the
+    /// end. That changes how the whole cluster ranks, so leave it off on a shared cluster.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub sends_feedback: bool,
     /// The percentage of acknowledged events that are resent under the same id.
     pub resend_percent: u8,
     /// Periods of increased open-loop load.
@@ -64,6 +68,9 @@ pub struct Workload {
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
+
+/// The type of the events that report a shown item. Unlike the others, they do not hide it.
+pub const IMPRESSION_TYPE: &str = "impression";
 
 /// The user id of the account that [`CrawlerSpec`] describes.
 pub const CRAWLER_USER_ID: &str = "crawler";
@@ -107,6 +114,7 @@ impl Default for Workload {
             delete_event_percent: 3,
             lookup_percent: 30,
             user_list_percent: 0,
+            sends_feedback: false,
             resend_percent: 5,
             surges: Vec::new(),
             crawler: None,

@@ -135,6 +135,9 @@ impl<'a> PhaseRunner<'a> {
         audit::record_digests(self.injector.backend, self.injector.history_writer, &cluster)?;
         audit::record_exported_events(self.injector.backend, self.injector.history_writer, self.options.prefix)?;
         audit::record_logs(self.injector.backend, self.injector.history_writer);
+        if self.scenario.workload.sends_feedback {
+            self.clients.wait_for_equal_click_rates()?;
+        }
         Ok(())
     }
 

@@ -18,7 +18,18 @@ pub fn execute(client: &NodeClient, call: &ClientCall) -> CallOutcome {
             .pop()
             .unwrap_or_else(|| unreadable_outcome("no result"));
     }
-    match send_request(client, call) {
+    to_outcome(call, send_request(client, call))
+}
+
+/// Sends a query, and returns its outcome with the response's recommendation id.
+pub(super) fn execute_query(client: &NodeClient, call: &ClientCall) -> (CallOutcome, Option<String>) {
+    let response = send_request(client, call);
+    let id = response.as_ref().ok().and_then(|(_, body)| body["recommendation_id"].as_str()).map(str::to_owned);
+    (to_outcome(call, response), id)
+}
+
+fn to_outcome(call: &ClientCall, response: anyhow::Result<HttpResponse>) -> CallOutcome {
+    match response {
         Ok((200, body)) => success_outcome(call, &body),
         Ok((404, _)) if can_be_absent(call) => CallOutcome::Ok(CallResponse::Absent {}),
         Ok((status, body)) => failure_outcome(call, status, &body["error"]),
@@ -62,11 +73,24 @@ fn failure_outcome(call: &ClientCall, status: u16, error: &Value) -> CallOutcome
 
 /// Sends events in one request and returns their outcomes in the same order.
 pub fn send_events(client: &NodeClient, calls: &[ClientCall]) -> Vec<CallOutcome> {
-    let body = json!({ "events": calls.iter().filter_map(event_json).collect::<Vec<Value>>() });
-    match client.post("/v1/events", &body) {
-        Ok((200, body)) => (0..calls.len()).map(|index| event_outcome(&body["results"][index])).collect(),
-        Ok((status, body)) => vec![error_status_outcome(status, &body["error"]); calls.len()],
-        Err(error) => vec![transport_error_outcome(&error); calls.len()],
+    let events: Vec<Value> = calls.iter().filter_map(event_json).collect();
+    post_events(client, &events)
+}
+
+/// Like [`send_events`], for events that refer to a recommendation.
+pub(super) fn send_feedback(client: &NodeClient, calls: &[ClientCall], recommendation_id: &str) -> Vec<CallOutcome> {
+    let mut events: Vec<Value> = calls.iter().filter_map(event_json).collect();
+    for event in &mut events {
+        event["recommendation_id"] = json!(recommendation_id);
+    }
+    post_events(client, &events)
+}
+
+fn post_events(client: &NodeClient, events: &[Value]) -> Vec<CallOutcome> {
+    match client.post("/v1/events", &json!({ "events": events })) {
+        Ok((200, body)) => (0..events.len()).map(|index| event_outcome(&body["results"][index])).collect(),
+        Ok((status, body)) => vec![error_status_outcome(status, &body["error"]); events.len()],
+        Err(error) => vec![transport_error_outcome(&error); events.len()],
     }
 }
 

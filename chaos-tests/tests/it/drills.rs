@@ -68,6 +68,17 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
 }
 
 #[test]
+fn exposure_counts_converge_after_faults_and_trials_obey_blocks_and_take_downs() {
+    let scenario = scenarios::find("exposure").unwrap();
+    let mut backend = LocalBackend::for_requirements(&scenario.cluster).unwrap();
+    let is_cancelled = AtomicBool::new(false);
+    let options =
+        run::RunOptions { seed: 1, history: None, prefix: "", is_cancelled: &is_cancelled, is_verbose: false };
+    let result = run::run(&mut backend, &scenario, &options).unwrap();
+    assert!(result.is_passed, "{:#?}\n{}", result.check_results, backend.cluster().log_tails(10));
+}
+
+#[test]
 fn checking_a_history_file_reports_a_lost_event() {
     let header = r#"{"record":"header","format":2,"backend":"local","scenario":"mine","seed":1,"nodes":3,"coordinators":3,"replication":3,"user_shards":8,"item_shards":4,"election_timeout_max_ms":1500}"#;
     let acked = r#"{"record":"operation","id":1,"client":1,"gateway":"node-1","call":{"op":"event","event_id":"e1","user":"u1","item":"i1","type":"click"},"called_us":1,"returned_us":2,"outcome":{"ok":{"event":{"outcome":"accepted","position":"users/1@4"}}}}"#;

@@ -6,7 +6,8 @@ use crate::expectations::Expectations;
 use crate::fault::FaultKind;
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, IdentityCall, IdentityOperation, IdentityOutcome,
-    Observation, ObservationKind, RecordedEventOutcome, RecordedRecommendation, UserListCall, UserListKind,
+    Observation, ObservationKind, RecordedEventOutcome, RecordedItemSource, RecordedRecommendation, UserListCall,
+    UserListKind,
 };
 use crate::names::GroupName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,9 @@ fn classify_operation(operation: &ClientOperation, healed_us: u64) -> Vec<Observ
             let oracle = recommendation.oracle.is_some().then_some(ObservationKind::OracleResponses);
             let mut kinds: Vec<ObservationKind> =
                 [Some(ObservationKind::Queries), personalized, degraded, oracle].into_iter().flatten().collect();
+            if recommendation.has_source(RecordedItemSource::Trial) {
+                kinds.push(ObservationKind::TrialResponses);
+            }
             if let Some(call) = operation.call.user_list() {
                 kinds.extend(classify_user_list(call, recommendation));
             }
@@ -174,7 +178,6 @@ pub(super) fn check(history: &History, expect: &Expectations) -> CheckVerdict {
 mod tests {
     use super::super::history_builder::{HistoryBuilder, consent, recorded_recommendation, violation_kinds};
     use super::*;
-    use crate::history::RecordedItemSource;
     use crate::names::MemberName;
 
     fn sample_history() -> HistoryBuilder {

@@ -81,6 +81,8 @@ named! {
         BoughtTogetherResponses = "bought-together-responses",
         /// Lists with reserved positions that had a reserved item.
         ReserveResponses = "reserve-responses",
+        /// Lists that had an item on trial.
+        TrialResponses = "trial-responses",
         /// Rows of pages that were not empty.
         Rows = "rows",
         /// Responses that reported a degradation.

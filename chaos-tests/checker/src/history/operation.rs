@@ -378,6 +378,8 @@ named! {
         BoughtTogether = "bought_together",
         /// One of the user's purchases, ranked without a model.
         History = "history",
+        /// Given its position to learn its click rate.
+        Trial = "trial",
     }
 }
 

@@ -5,6 +5,7 @@ use super::super::register_writes::{RegisterWrite, RegisterWrites};
 use crate::history::{
     CallOutcome, CallResponse, ClientCall, ClientOperation, History, RecordedDegradationKind, UserListKind,
 };
+use crate::workload::IMPRESSION_TYPE;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reports recommendations of items for which the user has an acknowledged event. Users who were erased or may have
@@ -23,6 +24,7 @@ pub(in super::super) fn check(history: &History, violations: &mut ViolationColle
     {
         match (&operation.call, operation.response()) {
             (ClientCall::Event { event_id, .. }, _) if deleted_events.contains(event_id) => {}
+            (ClientCall::Event { event_type, .. }, _) if event_type == IMPRESSION_TYPE => {}
             (ClientCall::Event { user, item, .. }, Some(CallResponse::Event { outcome, .. }))
                 if outcome.is_stored() =>
             {

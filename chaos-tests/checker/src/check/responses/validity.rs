@@ -5,6 +5,7 @@ use crate::history::{
     ClientCall, ClientOperation, History, Observation, RecordedItem, RecordedItemSource, RecordedRecommendation,
     UserListKind,
 };
+use crate::workload::IMPRESSION_TYPE;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Validates responses against reference data from the whole history.
@@ -31,6 +32,7 @@ impl<'a> ResponseValidator<'a> {
         }
         for operation in &history.operations {
             match &operation.call {
+                ClientCall::Event { event_type, .. } if event_type == IMPRESSION_TYPE => {}
                 ClientCall::Event { user, item, .. } => {
                     validator.seen_or_blocked.entry(user).or_default().insert(item);
                 }
@@ -133,9 +135,10 @@ fn requested_size_and_exclusions(call: &ClientCall) -> (usize, Option<&BTreeSet<
     }
 }
 
-/// Returns the items that must be in order of their scores. Reserved items have fixed positions instead.
+/// Returns the items that must be in order of their scores. Trials and reserved items have fixed positions instead.
 fn ranked_items<'a>(call: &ClientCall, recommendation: &'a RecordedRecommendation) -> Vec<&'a RecordedItem> {
     let mut ranked: Vec<&RecordedItem> = recommendation.items.iter().collect();
+    ranked.retain(|item| item.source != RecordedItemSource::Trial);
     if let Some(UserListKind::WithReserve { items }) = call.user_list().map(|call| &call.list) {
         ranked.retain(|item| !items.contains(&item.id));
     }

@@ -1,0 +1,94 @@
+//! Reports impressions and clicks on served lists, so that click rates and trials shape the lists of a run.
+
+use super::{RETRY_PAUSE, RETRY_TIMEOUT, WorkloadRunner, call};
+use crate::client::{NodeClient, item_ids};
+use anyhow::{Context, Result, ensure};
+use docent_checker::history::{CallOutcome, CallResponse, ClientCall};
+use docent_checker::workload::IMPRESSION_TYPE;
+use std::time::Instant;
+
+/// The number of items at the top of a list that a user looks at.
+const VISIBLE_ITEMS: usize = 5;
+/// The number of users for whose best item the nodes' click rates are compared.
+const COMPARED_USERS: u32 = 30;
+
+impl WorkloadRunner<'_> {
+    /// Requests a list, and sends the user's feedback through the same gateway. Three lists in four get impressions,
+    /// and five in seven get a click.
+    pub(super) fn query_and_send_feedback(&self, number: usize, user: &str, query: &ClientCall) {
+        let mut recommendation_id = None;
+        let outcomes = self.send_with(number, std::slice::from_ref(query), None, |client, calls| {
+            let (outcome, id) = call::execute_query(client, &calls[0]);
+            recommendation_id = id;
+            vec![outcome]
+        });
+        let [CallOutcome::Ok(CallResponse::Recommendations(list))] = outcomes.as_slice() else { return };
+        let Some(recommendation_id) = recommendation_id else { return };
+
+        let mut events = Vec::new();
+        for (index, item) in list.items.iter().take(VISIBLE_ITEMS).enumerate() {
+            if !number.is_multiple_of(4) {
+                events.push(feedback_event(number, user, &item.id, IMPRESSION_TYPE));
+            }
+            if index == number % 7 {
+                events.push(feedback_event(number, user, &item.id, self.workload.event_type()));
+            }
+        }
+        if !events.is_empty() {
+            self.send_with(number, &events, None, |client, calls| {
+                call::send_feedback(client, calls, &recommendation_id)
+            });
+        }
+    }
+
+    /// Waits until all nodes report the same click rates. The load must have stopped.
+    ///
+    /// # Errors
+    /// Fails if they still differ after the retry timeout, or if no item has a click rate.
+    pub fn wait_for_equal_click_rates(&self) -> Result<()> {
+        let start = Instant::now();
+        loop {
+            let result = self.compare_click_rates();
+            if result.is_ok() || start.elapsed() > RETRY_TIMEOUT {
+                return result.context("the click rates did not converge after the faults were healed");
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn compare_click_rates(&self) -> Result<()> {
+        let gateways = self.gateway_tracker.usable();
+        let ((first_member, first), others) = gateways.split_first().context("no node is usable")?;
+        let mut has_rate = false;
+        for number in 0..self.workload.users.min(COMPARED_USERS) {
+            let user = format!("{}u{number}", self.prefix);
+            let Some(item) = item_ids(&first.client.recommend(&user, 1)?).pop() else { continue };
+            let expected = item_rate(&first.client, &user, &item)?;
+            has_rate |= expected.is_some_and(|rate| rate != 0.0);
+            for (member, gateway) in others {
+                let rate = item_rate(&gateway.client, &user, &item)?;
+                ensure!(rate == expected, "{item} has {expected:?} on {first_member}, but {rate:?} on {member}");
+            }
+        }
+        ensure!(has_rate, "no item has a click rate");
+        Ok(())
+    }
+}
+
+fn feedback_event(number: usize, user: &str, item: &str, event_type: &str) -> ClientCall {
+    ClientCall::Event {
+        event_id: format!("{user}-{event_type}-{number}-{item}"),
+        user: user.to_owned(),
+        item: item.to_owned(),
+        event_type: event_type.to_owned(),
+    }
+}
+
+/// Returns the feature `clicks.item_rate`, or `None` if the user's list is not ranked by it, as after an opt-out.
+fn item_rate(client: &NodeClient, user: &str, item: &str) -> Result<Option<f64>> {
+    let (status, body) = client.get(&format!("/v1/explain/{user}/{item}"))?;
+    ensure!(status == 200, "explaining {item} for {user} failed: {body}");
+    let feature =
+        body["features"].as_array().into_iter().flatten().find(|feature| feature["name"] == "clicks.item_rate");
+    Ok(feature.and_then(|feature| feature["value"].as_f64()))
+}

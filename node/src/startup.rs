@@ -1,6 +1,7 @@
 //! Starts a node by building and connecting its components, and shuts it down gracefully.
 
 use crate::handlers::export::ExportService;
+use crate::handlers::exposure_gauges::ExposureGauges;
 use crate::handlers::monitoring::{self, NodeGauges};
 use crate::handlers::readiness::{self, ReadinessMonitor};
 use crate::handlers::shard_service::{ShardService, StalenessLimits};
@@ -428,11 +429,14 @@ impl NodeDependencies {
         )?;
         self.supervisor.spawn_cancellable("audit log", OnExit::Fatal, audit_writer.clone().run());
         let query_addr = query_listener.local_addr().map_err(internal_error)?;
+        let exposure = ExposureGauges::default();
+        self.supervisor.spawn_cancellable("exposure gauges", OnExit::Fatal, exposure.clone().run(gateway.clone()));
         let gauges = NodeGauges {
             cluster: cluster.id,
             node: node_id,
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),
+            exposure,
             refuse_after_ms: self.settings.serving.refuse_after_ms,
         };
         self.serve_queries(&gateway, query_listener, metrics, gauges)?;

@@ -55,6 +55,7 @@ mod merges;
 mod metrics;
 mod migration;
 mod moves;
+mod narrow_lists;
 mod object_storage;
 mod operations;
 mod permissions;

@@ -154,7 +154,7 @@ enum CliCommand {
     /// Store the events, items or users of a stream continuously
     #[command(subcommand)]
     Connect(connect::ConnectCommand),
-    /// Look for problems in a sample of the stored events and items, and show what the collector has not used
+    /// Look for problems in the stored data and in what lists have shown, and show what the collector has not used
     DataQuality,
     /// Generate a synthetic dataset
     Generate(generate::GenerateArgs),

@@ -46,6 +46,7 @@ fn a_message_that_is_printed_as_json_has_the_fields_of_its_openapi_schema() {
         DataQualityReport,
         DataQualityWarning,
         DataSampleSize,
+        ExposureDay,
         JoinToken,
         ListJoinTokensResponse
     ] {

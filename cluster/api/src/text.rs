@@ -25,6 +25,11 @@ pub fn format_time(timestamp_ms: i64) -> String {
     }
 }
 
+/// Formats the date in UTC of a time in milliseconds since 1970, as in `2026-03-01`.
+pub fn format_date(timestamp_ms: i64) -> String {
+    format_time(timestamp_ms).chars().take_while(|character| *character != 'T').collect()
+}
+
 /// Formats a size in binary units, as in `512 B` and `12.30 MiB`.
 pub fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

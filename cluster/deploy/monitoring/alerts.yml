@@ -369,6 +369,16 @@ groups:
           summary: The live model has measured at least a fifth below a simple baseline for a day.
           runbook_url: docs/runbooks.md#docentmodelbelowbaseline
 
+      # The gauge is absent while an item shard does not report, which must not restart the waiting time.
+      - alert: DocentListsNarrow
+        expr: max by (cluster_id, cluster, namespace) (last_over_time(docent_exposure_narrow[15m])) == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: Nearly all places in lists go to a small part of the catalog.
+          runbook_url: docs/runbooks.md#docentlistsnarrow
+
   - name: docent.data-protection
     rules:
       - alert: DocentBackupOverdue

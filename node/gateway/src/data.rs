@@ -9,6 +9,7 @@
 //! | `merge` | merges of visitors into accounts, and writes under aliases |
 //! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
 //! | `recommendation_store` | stored recommendations |
+//! | `exposure` | what lists have shown by day, and whether they are narrow |
 //! | `model_search` | searches of a model version, without the stages of a request |
 //! | `purges`, `erasure_list` | receipts of erasures, and the list that a restore applies |
 //! | `retention` | confirms the time and the schema before expired events are deleted |
@@ -21,6 +22,7 @@ pub mod attribute_check;
 pub mod erasure_list;
 pub mod events;
 pub mod export;
+pub mod exposure;
 pub mod items;
 pub mod list_cursor;
 pub mod merge;

@@ -8,8 +8,9 @@ use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator, check_deadline};
 use crate::index::ModelIndex;
 use crate::models::LoadedModel;
+use crate::popularity::exposure_report::ExposureScan;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
-use crate::products::ShardProductAssignments;
+use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::received_counts::ReceivedCounts;
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
@@ -528,6 +529,15 @@ impl ItemTable {
         let items = sample.items.into_iter();
         let items = items.map(|(number, score)| ScoredItem { item_id: facets.item_id(number).clone(), score });
         Ok((items.collect(), sample.population as u64))
+    }
+
+    /// Starts a pass that sums the items' showings by day.
+    ///
+    /// # Errors
+    /// `Unavailable` until this replica has received the popularity counts.
+    pub fn scan_exposure(&self, products: Option<Arc<ProductDirectory>>) -> Result<ExposureScan> {
+        self.check_popularity_counts()?;
+        Ok(ExposureScan::new(self.popularity.clone(), products))
     }
 
     /// Applies the changes of popularity to the set of items without likes.

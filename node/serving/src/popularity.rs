@@ -8,6 +8,8 @@
 //! The ranking for a window of time is built by the first query that needs it, and then follows the counts until the
 //! window moves on, which it does every five minutes.
 
+pub mod exposure_report;
+
 use crate::algorithm::LikeBucket;
 use crate::window_score::{at_least_threshold, score_in_window};
 use docent_index::ItemSubset;

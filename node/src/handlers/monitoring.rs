@@ -3,6 +3,7 @@
 //! The coordinators' leader reports the health of the cluster. A node adds what it sees by itself, so that Prometheus
 //! also learns of danger while there is no such leader.
 
+use crate::handlers::exposure_gauges::ExposureGauges;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::replicas::local_replica::LocalReplicas;
 use docent_gateway::CoordinatorClient;
@@ -39,6 +40,7 @@ pub(crate) struct NodeGauges {
     pub(crate) node: NodeId,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) exposure: ExposureGauges,
     /// A replica counts as leaderless after this long without contact to a leader.
     pub(crate) refuse_after_ms: u64,
 }
@@ -57,6 +59,7 @@ impl NodeGauges {
         for (kind, is_present) in local_problems {
             page.set_flag("docent_health_problems", &[("kind", kind.name())], is_present);
         }
+        self.exposure.add_to(&mut page);
         page.render()
     }
 

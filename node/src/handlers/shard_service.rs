@@ -1,6 +1,7 @@
 //! Handles the requests that gateways send to the shards on this node. They are defined in
 //! `docent_proto::internal::shard`.
 
+mod exposure_summary;
 mod product_search;
 mod request_span;
 
@@ -273,6 +274,11 @@ impl ShardService {
                     }
                     None => self.search(search, deadline).await,
                 }
+            }
+            ShardRequest::SummarizeExposure { shard, with_bursts } => {
+                Box::pin(self.summarize_exposure(shard, with_bursts, deadline))
+                    .await
+                    .map(ShardResponse::ExposureSummary)
             }
             ShardRequest::ReadProducts { shard, attribute, known_digests, first_bucket } => {
                 let buckets = self.read_products(shard, &attribute, &known_digests, first_bucket);

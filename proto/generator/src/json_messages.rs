@@ -34,6 +34,7 @@ const MESSAGES: &[&str] = &[
     "DataQualityReport",
     "DataQualityWarning",
     "DataSampleSize",
+    "ExposureDay",
     "JoinToken",
     "ListJoinTokensResponse",
 ];

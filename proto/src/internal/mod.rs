@@ -11,12 +11,14 @@
 //! | [`query`] | opaque model queries |
 //! | [`statistics`] | a node's traffic and shard sizes |
 //! | [`collector`] | what a node's collector has not used |
+//! | [`exposure`] | how often a shard's items were shown |
 //! | [`encoding`] | encodes the largest of these messages |
 
 pub mod audience;
 pub mod collector;
 pub mod coordinator;
 pub mod encoding;
+pub mod exposure;
 pub mod fingerprints;
 pub mod parts;
 pub mod products;

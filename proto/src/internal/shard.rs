@@ -2,6 +2,7 @@
 //! that one node serves.
 
 use super::audience::{AudienceScanPage, AudienceScanRequest};
+use super::exposure::ExposureSummary;
 use super::fingerprints::Fingerprints;
 use super::products::{ProductBucket, ProductGrouping, TrainingItemPosition, TrainingVariants};
 use super::query::EncodedQuery;
@@ -189,6 +190,8 @@ pub enum ShardRequest {
     AddTrainingVariants { job: u64, epoch: u64, variants: TrainingVariants },
     /// Reads the node's clock.
     GetTime,
+    /// Sums the showings of an item shard's items by day; leader only. Requires `EXPOSURE_FORMAT`.
+    SummarizeExposure { shard: ShardId, with_bursts: bool },
 }
 
 impl ShardRequest {
@@ -446,6 +449,8 @@ pub enum ShardResponse {
     AddedTrainingVariants,
     /// Reply to `GetTime`, in milliseconds since 1970.
     Time(i64),
+    /// Reply to `SummarizeExposure`.
+    ExposureSummary(ExposureSummary),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

@@ -2433,6 +2433,21 @@ export interface components {
       sample: components["schemas"]["DataSampleSize"];
       /** @description The problems that were found. */
       warnings: components["schemas"]["DataQualityWarning"][];
+      advice: components["schemas"]["DataQualityWarning"][];
+      exposure_days: components["schemas"]["ExposureDay"][];
+    };
+    ExposureDay: {
+      start_ms: number;
+      showings: number;
+      clicks: number;
+      click_rate: number;
+      shown_items: number;
+      catalog_items: number;
+      catalog_coverage: number;
+      concentration: number;
+      core_items: number;
+      new_item_share: number;
+      is_narrow: boolean;
     };
     /** @description A property of the data that makes recommendations worse. */
     DataQualityWarning: {
@@ -5243,6 +5258,7 @@ export type CreateKeyResponse = components['schemas']['CreateKeyResponse'];
 export type DataCounts = components['schemas']['DataCounts'];
 export type DataQualityReport = components['schemas']['DataQualityReport'];
 export type DataQualityWarning = components['schemas']['DataQualityWarning'];
+export type ExposureDay = components['schemas']['ExposureDay'];
 export type DataSampleSize = components['schemas']['DataSampleSize'];
 export type DeclaredFeature = components['schemas']['DeclaredFeature'];
 export type Degradation = components['schemas']['Degradation'];

@@ -1008,7 +1008,10 @@ operations! {
             rpcs: ["GetDataQuality"],
             GetDataQuality: get("/v1/data-quality", "get_data_quality")
                 .summary("List warnings about the stored data")
-                .description("Each call reads up to 1,000 items, and up to 100 events of each of up to 1,000 users.")
+                .description(
+                    "Each call reads up to 1,000 items, and up to 100 events of each of up to 1,000 users. The figures \
+                     of what lists have shown cover all items."
+                )
                 .returns::<DataQualityReport>("The warnings, each with what to do"),
         }
         /// Records the start, the end or the undoing of an import.

@@ -5,11 +5,13 @@
 //! miss what is rare, such as one crawler among a million users.
 
 pub mod collector;
+mod exposure;
 
 use crate::listing::{EVENT_SAMPLE_LISTING, ITEM_LISTING, PageReader};
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
+use docent_gateway::data::exposure::ExposureReport;
 use docent_gateway::data::warnings::{self, EventWarningKind, MAX_WARNINGS};
 use docent_ingest::messages::{format_count, format_time, pluralize};
 use docent_types::Result;
@@ -51,8 +53,8 @@ impl<'a> QualityHandlers<'a> {
         Self { gateway }
     }
 
-    /// Reads a sample of the events and items, and returns warnings about it, and about what the collector has not
-    /// used. They name no user.
+    /// Reads a sample of the events and items, and returns warnings about it, about what the collector has not used
+    /// and about what lists have shown. They name no user.
     ///
     /// # Errors
     /// The error of any shard that the sample needs.
@@ -82,7 +84,17 @@ impl<'a> QualityHandlers<'a> {
             };
             let mut warnings = sample.warnings();
             warnings.extend(self.collector_warnings().await);
-            Ok(DataQualityReport { measured_at_ms: sample.now_ms, sample: size, warnings })
+
+            let with_bursts = true;
+            let exposure_report = ExposureReport::gather(self.gateway, with_bursts).await;
+            warnings.extend(exposure_report.iter().flat_map(exposure::warnings));
+            Ok(DataQualityReport {
+                measured_at_ms: sample.now_ms,
+                sample: size,
+                warnings,
+                advice: exposure::advice(exposure_report.as_ref()).into_iter().collect(),
+                exposure_days: exposure_report.map(|report| report.days).unwrap_or_default(),
+            })
         };
         self.gateway.admit(Operation::GetDataQuality, work)
     }

@@ -5,7 +5,7 @@
 use super::purges::encode_purge_status;
 use super::serving_state::encode_backup_status;
 use docent_api::backups::BackupStatus;
-use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize};
+use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize, ExposureDay};
 use docent_api::purges::PurgeStatus;
 use docent_gateway::data::events::{EventResult, IngestResponse};
 use docent_handlers::cluster::recovery::ReplicaLogStatus;
@@ -179,13 +179,31 @@ pub(super) fn encode_recommendation_page(page: RecommendationPage) -> v1::Recomm
 
 pub(super) fn encode_data_quality_report(report: DataQualityReport) -> v1::DataQualityReport {
     let DataSampleSize { users, events, items, has_all_events, has_all_items } = report.sample;
-    let warnings = report
-        .warnings
-        .into_iter()
-        .map(|DataQualityWarning { kind, message, fix }| v1::DataQualityWarning { kind, message, fix });
     v1::DataQualityReport {
         measured_at_ms: report.measured_at_ms,
         sample: Some(v1::DataSampleSize { users, events, items, has_all_events, has_all_items }),
-        warnings: warnings.collect(),
+        warnings: report.warnings.into_iter().map(encode_data_quality_warning).collect(),
+        advice: report.advice.into_iter().map(encode_data_quality_warning).collect(),
+        exposure_days: report.exposure_days.iter().map(encode_exposure_day).collect(),
+    }
+}
+
+fn encode_data_quality_warning(warning: DataQualityWarning) -> v1::DataQualityWarning {
+    v1::DataQualityWarning { kind: warning.kind, message: warning.message, fix: warning.fix }
+}
+
+fn encode_exposure_day(day: &ExposureDay) -> v1::ExposureDay {
+    v1::ExposureDay {
+        start_ms: day.start_ms,
+        showings: day.showings,
+        clicks: day.clicks,
+        click_rate: day.click_rate,
+        shown_items: day.shown_items,
+        catalog_items: day.catalog_items,
+        catalog_coverage: day.catalog_coverage,
+        concentration: day.concentration,
+        core_items: day.core_items,
+        new_item_share: day.new_item_share,
+        is_narrow: day.is_narrow,
     }
 }

@@ -190,9 +190,10 @@ describe("a new user on three nodes", () => {
 
     await tab.openView("Data");
     await link("Quality").click();
-    const { warnings } = await client.dataQuality();
+    const { warnings, advice } = await client.dataQuality();
     const staleData = warnings.find(({ kind }) => kind === "no_recent_events");
     await page.getByText(staleData.fix.replaceAll("`", "")).waitFor();
+    await page.getByText(advice[0].fix.replaceAll("`", "")).waitFor();
     await tab.inspect("data-quality");
     await link("Schema").click();
     await page.getByLabel("Find an event type").fill("rat");

@@ -1,11 +1,12 @@
 // Warnings about the stored data that would make recommendations worse, each with its fix.
 
-import type { DataQualityReport } from "@docent/client";
+import type { DataQualityReport, DataQualityWarning } from "@docent/client";
 import { CircleCheck, RefreshCw } from "lucide-react";
 import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
 import { formatList, pluralize } from "@/lib/format";
 import { Age, Button, Card, EmptyState, Loaded, Notice, ApiText } from "@/ui";
+import { ExposureCharts } from "./ExposureCharts";
 
 export function QualityTab() {
   // Each call reads a new sample, which is too costly to repeat by itself.
@@ -19,9 +20,12 @@ export function QualityTab() {
     </>
   );
   return (
-    <Card title="Data quality" description={quality.data && describeSample(quality.data)} actions={actions}>
-      <Loaded from={quality}>{({ warnings }) => <QualityWarnings warnings={warnings} />}</Loaded>
-    </Card>
+    <>
+      <Card title="Data quality" description={quality.data && describeSample(quality.data)} actions={actions}>
+        <Loaded from={quality}>{(report) => <Findings report={report} />}</Loaded>
+      </Card>
+      <ExposureCharts days={quality.data?.exposure_days ?? []} />
+    </>
   );
 }
 
@@ -31,28 +35,35 @@ function describeSample({ sample }: DataQualityReport): string {
   return `From ${extent} ${formatList(counts)}.`;
 }
 
-function QualityWarnings({ warnings }: Pick<DataQualityReport, "warnings">) {
-  if (warnings.length === 0) {
-    return (
-      <EmptyState icon={CircleCheck} tone="good" title="No problems were found">
-        Docent checked event types, values, timestamps, the spread over users and items, and the catalog’s metadata.
-      </EmptyState>
-    );
-  }
+function Findings({ report }: { report: DataQualityReport }) {
   return (
     <div className="stack tight">
-      {warnings.map((warning, index) => (
-        <Notice key={index} tone="warning">
-          <p>
-            <strong>
-              <ApiText text={warning.message} />
-            </strong>
-          </p>
-          <p>
-            <ApiText text={warning.fix} />
-          </p>
-        </Notice>
+      {report.warnings.length === 0 && (
+        <EmptyState icon={CircleCheck} tone="good" title="No problems were found">
+          Docent checked event types, values, timestamps, the spread over users and items, and the catalog’s metadata.
+        </EmptyState>
+      )}
+      {report.warnings.map((warning, index) => (
+        <Finding key={index} finding={warning} tone="warning" />
+      ))}
+      {report.advice.map((advice) => (
+        <Finding key={advice.kind} finding={advice} tone="accent" />
       ))}
     </div>
+  );
+}
+
+function Finding({ finding, tone }: { finding: DataQualityWarning; tone: "warning" | "accent" }) {
+  return (
+    <Notice tone={tone}>
+      <p>
+        <strong>
+          <ApiText text={finding.message} />
+        </strong>
+      </p>
+      <p>
+        <ApiText text={finding.fix} />
+      </p>
+    </Notice>
   );
 }

@@ -9,6 +9,7 @@
 //! window moves on, which it does every five minutes.
 
 mod clicks;
+pub mod exposure_report;
 
 pub(crate) use clicks::RatedItem;
 

@@ -2,6 +2,7 @@
 //! `docent_proto::internal::shard`.
 
 mod click_search;
+mod exposure_summary;
 mod product_search;
 mod request_span;
 
@@ -275,6 +276,11 @@ impl ShardService {
                     }
                     None => self.search(search, deadline).await.map(ShardResponse::Hits),
                 }
+            }
+            ShardRequest::SummarizeExposure { shard, with_bursts } => {
+                Box::pin(self.summarize_exposure(shard, with_bursts, deadline))
+                    .await
+                    .map(ShardResponse::ExposureSummary)
             }
             ShardRequest::ReadProducts { shard, attribute, known_digests, first_bucket } => {
                 let buckets = self.read_products(shard, &attribute, &known_digests, first_bucket);

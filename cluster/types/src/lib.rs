@@ -18,6 +18,7 @@
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
+//! | [`clicked_lists`] | the lists from which a user chose their likes, as training reads them |
 //! | [`experiment`] | experiments, the enrollment of users, and results |
 //! | [`audience`] | the limits of an item's audience |
 //! | [`statistics`] | intervals and checks for online experiments |
@@ -51,6 +52,7 @@ pub mod api_key;
 pub mod audience;
 pub mod backup;
 pub mod click_model;
+pub mod clicked_lists;
 pub mod codec;
 pub mod command;
 pub mod context;

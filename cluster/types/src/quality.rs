@@ -6,16 +6,18 @@
 //! `docs/decisions/0033-comparison-with-live-version.md`.
 
 pub mod baselines;
+pub mod exposure;
 pub mod replay;
 pub mod sequence;
 
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::training::AlgorithmSettings;
+use exposure::{ExposureBaseline, ExposureComparison};
 use replay::ReplayResult;
 
 /// The metric by which versions are compared. Its 95 % interval is stored as `ndcg@20.low` and `ndcg@20.high`.
 pub const COMPARISON_METRIC: &str = "ndcg@20";
-/// The names of the metrics that make up a [`ModelComparison`], in the order of its fields.
+/// The names of the metrics that make up a [`ModelComparison`], in the order of its first fields.
 pub const LIVE_COMPARISON_METRICS: [&str; 5] = [
     "live_comparison.live_version",
     "live_comparison.users",
@@ -37,7 +39,7 @@ pub const HOLDOUT_START_METRIC: &str = "holdout.start_ms";
 /// The names of a learned ranker's metrics: 1 if it is enabled, its number of trees, its gain in [`COMPARISON_METRIC`]
 /// over fixed weights, and that gain's standard error.
 pub const RANKER_METRICS: [&str; 4] = ["ranker.enabled", "ranker.trees", "ranker.gain", "ranker.gain.standard_error"];
-/// The names of two more ranker metrics: the number of stored recommendations among its training examples, and the
+/// The names of two more ranker metrics: the number of shown lists among its training examples, and the
 /// position bias with which it weighted likes.
 pub const LOGGED_EXAMPLE_METRICS: [&str; 2] = ["ranker.stored_recommendations", "ranker.position_bias"];
 
@@ -62,6 +64,8 @@ pub struct ModelComparison {
     pub baseline_ndcg: f64,
     /// Standard error of the difference.
     pub standard_error: f64,
+    /// The correction for what those users were shown.
+    pub exposure: ExposureComparison,
 }
 
 /// The result of comparing a new version with the live one. Each variant holds an explanation for the operator.
@@ -86,16 +90,29 @@ impl QualityVerdict {
 
 impl ModelComparison {
     fn is_worse(&self) -> bool {
-        self.baseline_ndcg - self.candidate_ndcg > SIGNIFICANCE_STANDARD_ERRORS * self.standard_error
+        let has_lower_ndcg =
+            self.baseline_ndcg - self.candidate_ndcg > SIGNIFICANCE_STANDARD_ERRORS * self.standard_error;
+        let is_explained =
+            self.exposure.explains_loss(ExposureBaseline::LiveVersion, self.candidate_ndcg, self.baseline_ndcg);
+        (has_lower_ndcg && !is_explained) || self.exposure.is_worse()
     }
 
     fn verdict(&self) -> QualityVerdict {
-        let ModelComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error } = self;
+        let ModelComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error, exposure } = self;
         let margin = SIGNIFICANCE_STANDARD_ERRORS * standard_error;
-        let text = format!(
+        let mut text = format!(
             "its {COMPARISON_METRIC} is {candidate_ndcg:.4}, against {baseline_ndcg:.4} for version {version} \
              (margin +-{margin:.4}), measured on the events of {users} users since version {version} was trained"
         );
+        if exposure.recommended_share >= 0.01 {
+            text += &format!(
+                ", which favour that version because {:.0} % came from Docent's lists",
+                100.0 * exposure.recommended_share
+            );
+        }
+        if let Some(order) = exposure.describe_order(&format!("version {version}")) {
+            text += &format!("; {order}");
+        }
         if self.is_worse() { QualityVerdict::Worse(text) } else { QualityVerdict::NotWorse(text) }
     }
 }
@@ -119,6 +136,7 @@ impl RegisteredModel {
             candidate_ndcg: candidate_ndcg?,
             baseline_ndcg: baseline_ndcg?,
             standard_error: standard_error?,
+            exposure: ExposureComparison::from_metrics(&self.metrics, ExposureBaseline::LiveVersion),
         };
         (comparison.users >= MIN_COMPARED_USERS).then_some(comparison)
     }
@@ -171,7 +189,7 @@ impl RegisteredModel {
             format!("{:+.4} (+-{:.4}) over the best fixed weights", gain?, SIGNIFICANCE_STANDARD_ERRORS * error?);
         let logged = match LOGGED_EXAMPLE_METRICS.map(|name| self.metric(name)) {
             [Some(count @ 1.0..), Some(bias)] => {
-                format!("; it read {count} stored recommendations, position bias {bias:.2}")
+                format!("; it read {count} shown lists, position bias {bias:.2}")
             }
             _ => String::new(),
         };
@@ -185,15 +203,20 @@ impl RegisteredModel {
     /// Returns a reason to hold the version back if it does not beat the simple baselines, and `None` if it does
     /// or if too few users were evaluated.
     pub fn below_baseline_reason(&self) -> Option<String> {
+        let exposure = self.holdout_exposure();
+        if exposure.is_worse() {
+            return exposure.describe_order("the most popular items");
+        }
         if let Some(replay) = ReplayResult::of(self) {
-            return replay.held_back_reason();
+            return replay.held_back_reason(&exposure);
         }
         let users = self.evaluated_users()?;
         let popularity = self.metric(BASELINE_METRICS[1])?;
         let (ndcg, _) = self.ndcg_with_interval()?;
         // An incremental version is measured on so few likes that it must lose by a significant margin.
         let standard_error = if self.is_incremental() { self.metric(BASELINE_METRICS[2])? } else { 0.0 };
-        let is_below = ndcg + SIGNIFICANCE_STANDARD_ERRORS * standard_error <= popularity;
+        let is_below = ndcg + SIGNIFICANCE_STANDARD_ERRORS * standard_error <= popularity
+            && !exposure.explains_loss(ExposureBaseline::Popularity, ndcg, popularity);
         // If neither finds any of those few likes, nothing is known.
         let has_evidence = users >= MIN_COMPARED_USERS && (popularity > 0.0 || !self.is_incremental());
         (has_evidence && is_below).then(|| {
@@ -202,6 +225,10 @@ impl RegisteredModel {
                 measured on {users} users with held-out interactions"
             )
         })
+    }
+
+    fn holdout_exposure(&self) -> ExposureComparison {
+        ExposureComparison::from_metrics(&self.metrics, ExposureBaseline::Popularity)
     }
 
     fn metric(&self, name: &str) -> Option<f64> {
@@ -254,6 +281,7 @@ impl ClusterMetadata {
         let descriptions = [
             model.describe_increment(),
             model.describe_quality(),
+            model.holdout_exposure().describe_shares(),
             self.compare_with_live(model).map(QualityVerdict::into_text),
         ];
         descriptions.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
@@ -316,6 +344,10 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
     };
     if (low * user_ratio..low).contains(&ndcg) {
         return inconclusive("this version was evaluated on fewer users, which may explain its lower score");
+    }
+
+    if ndcg < low && model.holdout_exposure().explains_loss(ExposureBaseline::LiveVersion, ndcg, baseline_ndcg) {
+        return inconclusive("held-out likes came from shown lists, which may explain this version's lower score");
     }
 
     let baseline_text = format!("that of live version {version}, {baseline_ndcg:.4} ({low:.4} to {high:.4})");

@@ -5,7 +5,6 @@ use crate::codec::FieldSince34;
 use crate::context::RequestContext;
 use crate::id::{EventId, ItemId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 /// A recommendation that was served to a user.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,14 +34,6 @@ pub struct Impression {
     pub position: u32,
     /// The probability with which exploration chose the item, if exploration was on.
     pub probability: Option<f32>,
-}
-
-/// A stored recommendation that led to a positive event, as training reads it.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ClickedRecommendation {
-    pub recommendation: StoredRecommendation,
-    /// The indexes of the items with a positive event that refers to this recommendation. It is never empty.
-    pub items: BTreeSet<usize>,
 }
 
 /// An event that refers to a stored recommendation and to one of its items.

@@ -76,6 +76,7 @@ pub mod record;
 pub mod restore;
 pub mod split;
 pub mod training;
+mod training_exposure;
 pub mod user;
 mod user_export;
 mod user_import;

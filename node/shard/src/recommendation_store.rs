@@ -7,13 +7,10 @@ use crate::record::{self, EventRecord, check_stored_id, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
-use docent_types::recommendation_store::{
-    AttributedEvent, ClickedRecommendation, RecommendationWithEvents, StoredRecommendation,
-};
-use docent_types::schema::Schema;
+use docent_types::recommendation_store::{AttributedEvent, RecommendationWithEvents, StoredRecommendation};
 use docent_types::{EventId, Result, Slot, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// The maximum number of events listed for one impression.
@@ -178,25 +175,6 @@ impl UserRecommendationStore<'_> {
             }
             Ok(ControlFlow::Continue(()))
         })
-    }
-
-    /// Returns the recommendations that led to a positive event, newest first. Scans all of the user's events, unless
-    /// no recommendation is stored.
-    pub fn read_clicked(&self, view: &dyn StateView, schema: &Schema) -> Result<Vec<ClickedRecommendation>> {
-        let recommendations = self.read_since(view, i64::MIN)?;
-        let mut clicks = vec![BTreeSet::new(); recommendations.len()];
-        self.join_events(view, &recommendations, |(index, item_index), _, event| {
-            if schema.signal(event.event_type, event.value) > 0.0 {
-                clicks[index].insert(item_index);
-            }
-            Ok(())
-        })?;
-        Ok(recommendations
-            .into_iter()
-            .zip(clicks)
-            .filter(|(_, items)| !items.is_empty())
-            .map(|(recommendation, items)| ClickedRecommendation { recommendation, items })
-            .collect())
     }
 
     /// Returns the newest `limit` recommendations served at or after `since_ms`, with the earliest events on each item.

@@ -18,9 +18,9 @@ use docent_train::{
     ItemInfo, ItemInput, ItemInterner, PartRef, PartSink, PartSource, Positive, PublishedPart, TrainError, UserHistory,
     UserInput,
 };
+use docent_types::clicked_lists::TrainingExposure;
 use docent_types::context::UserSideFeatures;
 use docent_types::item::Item;
-use docent_types::recommendation_store::ClickedRecommendation;
 use docent_types::schema::Schema;
 use docent_types::{ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, TenantId, UserId};
 use futures::FutureExt;
@@ -167,22 +167,13 @@ impl UserInput for SnapshotInput {
         Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
 
-    fn clicked_recommendations(&self, virtual_worker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {
-        if self.schema.recommendations.is_none() {
-            return Ok(Vec::new());
-        }
+    fn exposure(&self, virtual_worker: u16, id: &str) -> Result<TrainingExposure, TrainError> {
         let (shard, _) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
         let user_id = UserId::new(id).map_err(input_error)?;
-        let mut clicked = UserShard::new(self.hasher)
-            .stored_recommendations(&TenantId::default(), &user_id)
-            .read_clicked(&*shard.view, &self.schema)
-            .map_err(input_error)?;
-        for impression in clicked.iter_mut().flat_map(|clicked| &mut clicked.recommendation.items) {
-            if let Some(product_id) = self.products.product_id(impression.item_id.as_str()) {
-                impression.item_id = product_id.clone();
-            }
-        }
-        Ok(clicked)
+        let training_id = |item_id: &str| Arc::<str>::from(self.product_id(item_id).unwrap_or(item_id));
+        UserShard::new(self.hasher)
+            .training_exposure(&*shard.view, &TenantId::default(), &user_id, &self.schema, &training_id)
+            .map_err(input_error)
     }
 
     fn schema_revision(&self) -> u64 {

@@ -3,7 +3,7 @@
 use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::user_query::UserQueryService;
 use docent_gateway::Gateway;
-use docent_gateway::data::model_search::ModelSearcher;
+use docent_gateway::data::model_search::{ModelSearch, ModelSearcher};
 use docent_runtime::Deadline;
 use docent_serving::models::LoadedModels;
 use docent_serving::products::{ProductDirectories, ProductDirectory};
@@ -24,6 +24,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 /// The pause between two attempts at a query.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of variants by which a product is named among the candidates of a query.
+const MAX_CANDIDATE_VARIANTS: usize = 4;
 
 /// Builds queries on this node and sends them to the item shards.
 #[derive(Clone)]
@@ -87,8 +89,11 @@ impl ServingRecommender {
             history.excluded.iter().map(|id| ids.to_serving_id(id)).collect::<Result<_>>()?;
         let excluded = self.item_rows.fingerprints(&tenant, &excluded_ids)?;
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let hits =
-            ModelSearcher::new(&self.gateway).search_model_version(version, &query, &excluded, limit, deadline).await?;
+        let candidates =
+            history.candidates.as_ref().map(|candidates| ids.to_all_serving_ids(candidates)).transpose()?;
+        let search =
+            ModelSearch { version, query: &query, excluded: &excluded, limit, candidates: candidates.as_deref() };
+        let hits = ModelSearcher::new(&self.gateway).search_model_version(search, deadline).await?;
         Ok(hits.iter().map(|hit| ids.to_training_id(&hit.item_id)).collect())
     }
 
@@ -109,6 +114,21 @@ impl IdTranslation {
             Some(directory) => Ok(directory.variant_ids(&id).into_iter().min().unwrap_or(id)),
             None => Ok(id),
         }
+    }
+
+    /// Returns several variants of each product, because the first may be hidden.
+    fn to_all_serving_ids(&self, training_ids: &[Arc<str>]) -> Result<Vec<ItemId>> {
+        let mut ids = Vec::new();
+        for training_id in training_ids {
+            let id = ItemId::new(training_id)?;
+            if let Some(directory) = &self.0 {
+                let mut variants = directory.variant_ids(&id);
+                variants.sort_unstable();
+                ids.extend(variants.into_iter().take(MAX_CANDIDATE_VARIANTS));
+            }
+            ids.push(id);
+        }
+        Ok(ids)
     }
 
     fn to_training_id(&self, item_id: &ItemId) -> Arc<str> {

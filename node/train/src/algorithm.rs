@@ -209,6 +209,24 @@ pub trait EvaluationRanker: Send + Sync {
         limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError>;
 
+    /// Orders each user's `items`, which are ascending item numbers, best first. Items that the model does not rank are
+    /// left out. By default those are the ones beyond the user's best few thousand.
+    async fn order(
+        self: Arc<Self>,
+        session: &TrainingSession,
+        evaluation: Arc<EvaluationInput>,
+        users: Vec<usize>,
+        items: Vec<Vec<u32>>,
+    ) -> Result<Vec<Vec<u32>>, TrainError> {
+        const MAX_RANKED_ITEMS: usize = 4_096;
+        let limit = evaluation.positives.len().min(MAX_RANKED_ITEMS);
+        let mut lists = self.rank(session, evaluation, users, limit).await?;
+        for (list, items) in lists.iter_mut().zip(items) {
+            list.retain(|item| items.binary_search(item).is_ok());
+        }
+        Ok(lists)
+    }
+
     /// Returns another ranker for the comparison with the live version, if this one uses more than an
     /// [`AnonymousHistory`](crate::AnonymousHistory) tells that version.
     fn for_live_comparison(&self) -> Option<Arc<dyn EvaluationRanker>> {

@@ -1,9 +1,9 @@
 //! The traits through which the trainer reads its input and stores its output. The node implements them.
 use crate::{ItemInterner, PublishedPart, TrainError, memory::MemoryBudget, plan::PartRef, user_side::ItemKey};
 use docent_types::{
+    clicked_lists::TrainingExposure,
     context::{ContextFeature, EventDetails, UserSideFeatures},
     item::Item,
-    recommendation_store::ClickedRecommendation,
     schema::Schema,
 };
 use futures::future::BoxFuture;
@@ -90,12 +90,12 @@ pub trait UserInput: Send + Sync {
     /// As [`Self::users`].
     fn user(&self, virtual_worker: u16, id: &str, items: &mut ItemInterner) -> Result<Option<UserHistory>, TrainError>;
 
-    /// Returns the user's stored recommendations that led to a like, newest first. They cannot be cached between jobs,
-    /// because storing one does not add the user to [`Self::changed_users`].
+    /// Returns the lists from which a user chose their likes. They cannot be cached between jobs, because storing a
+    /// recommendation does not add the user to [`Self::changed_users`].
     ///
     /// # Errors
     /// As [`Self::users`].
-    fn clicked_recommendations(&self, virtual_worker: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError>;
+    fn exposure(&self, virtual_worker: u16, id: &str) -> Result<TrainingExposure, TrainError>;
 
     /// Returns the schema revision that defines what events mean, combined with a hash of the items' products if they
     /// have any. Histories cached under another value are invalid.
@@ -172,6 +172,8 @@ pub struct AnonymousHistory {
     pub now_ms: i64,
     /// The ids of the items to leave out of the results.
     pub excluded: Vec<Arc<str>>,
+    /// If set, only these items are ranked.
+    pub candidates: Option<Vec<Arc<str>>>,
 }
 
 impl AnonymousHistory {

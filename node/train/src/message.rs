@@ -261,6 +261,8 @@ pub enum TrainRequest {
         cutoffs: Vec<u16>,
         /// See [`crate::EvaluationSettings::users_max`].
         users_max: u32,
+        /// Users are assumed to look at position p of a list in proportion to `p^-position_bias`.
+        position_bias: f64,
     },
     /// Writes to this node's disk the states of its own virtual workers and of those that it replicates for other
     /// nodes. The response is [`TrainResponse::Exchanged`].
@@ -339,6 +341,10 @@ pub enum TrainResponse {
         sums: PartialSums,
         /// Partial sums for [`crate::LiveComparison`]. Empty if no version is live or it could not be queried.
         live_comparison: PartialSums,
+        /// The sums of the comparison with popularity on shown lists.
+        exposure: PartialSums,
+        /// The same for the live version. They are empty if `live_comparison` is.
+        live_exposure: PartialSums,
         /// The number of bytes that the worker fetched from other workers.
         bytes_pulled: u64,
     },

@@ -10,6 +10,9 @@ use docent_model::{AdjacencyMatrix, parallel};
 use docent_placement::hash::fingerprint;
 use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::Arc};
 
+/// The number of [`UserSide::sampled_user_ids`] per virtual worker.
+const MAX_SAMPLED_USER_IDS: usize = 1_024;
+
 /// An item's slot and id. Every worker orders items by this key.
 pub type ItemKey = (u16, Arc<str>);
 
@@ -35,6 +38,8 @@ pub struct UserSide {
     truncated: TruncationCounts,
     /// A seeded hash of each user's id, used to sample the users to evaluate.
     pub user_hashes: Vec<u64>,
+    /// By row, the ids of some users with held-out positives, with which the evaluation reads what they were shown.
+    pub(crate) sampled_user_ids: BTreeMap<usize, Arc<str>>,
     /// The sorted keys of all items that these users train on or hold out.
     pub referenced_items: Arc<Vec<ItemKey>>,
 }
@@ -130,6 +135,7 @@ struct SplitUsers {
     held_out_since_live: AdjacencyMatrix,
     timelines: Vec<UserTimeline>,
     user_hashes: Vec<u64>,
+    sampled_user_ids: Vec<(usize, Arc<str>)>,
     truncated: TruncationCounts,
 }
 
@@ -150,6 +156,7 @@ impl SplitUsers {
             held_out_since_live: AdjacencyMatrix::new(),
             timelines: Vec::new(),
             user_hashes: users.iter().map(|user| hasher.hash(&[&user.id])).collect(),
+            sampled_user_ids: Vec::new(),
             truncated: TruncationCounts::default(),
         };
         let live_position = options.live_snapshot_positions.get(usize::from(virtual_worker)).copied();
@@ -186,6 +193,11 @@ impl SplitUsers {
                 split.timelines.push(timeline.into_chronological(items.keys));
             }
         }
+
+        let mut sampled = Vec::from_iter((0..users.len()).filter(|index| !split.held_out.row(*index).0.is_empty()));
+        sampled.sort_by_key(|index| split.user_hashes[*index]);
+        sampled.truncate(MAX_SAMPLED_USER_IDS);
+        split.sampled_user_ids = sampled.into_iter().map(|index| (index, users[index].id.clone())).collect();
         Ok(split)
     }
 
@@ -400,6 +412,7 @@ pub(crate) fn build_user_side(
     // Concatenate the results in the order of the virtual workers.
     let mut virtual_workers = Vec::new();
     let mut user_hashes = Vec::new();
+    let mut sampled_user_ids = BTreeMap::new();
     let mut histories = Vec::new();
     let mut timelines = Vec::new();
     let mut train = Vec::new();
@@ -411,6 +424,7 @@ pub(crate) fn build_user_side(
         let (virtual_worker, users_to_cache, split) = result?;
         let first_row = user_hashes.len();
         user_hashes.extend(split.user_hashes);
+        sampled_user_ids.extend(split.sampled_user_ids.into_iter().map(|(index, id)| (first_row + index, id)));
         virtual_workers.push((virtual_worker, first_row..user_hashes.len()));
         if let Some(users) = users_to_cache {
             histories.push(VirtualWorkerUsers(virtual_worker, users));
@@ -446,6 +460,7 @@ pub(crate) fn build_user_side(
         timelines,
         truncated,
         user_hashes,
+        sampled_user_ids,
         referenced_items,
     };
     Ok((side, histories))
@@ -520,6 +535,7 @@ impl UserSide {
             timelines: Arc::new(self.timelines.without_holdout()),
             truncated: self.truncated,
             user_hashes: self.user_hashes.clone(),
+            sampled_user_ids: self.sampled_user_ids.clone(),
             referenced_items: self.referenced_items.clone(),
         }
     }
@@ -551,6 +567,7 @@ impl UserSide {
             timelines: self.timelines.clone(),
             truncated: self.truncated,
             user_hashes: self.user_hashes.clone(),
+            sampled_user_ids: self.sampled_user_ids.clone(),
             referenced_items: Arc::new(referenced_items),
         }
     }

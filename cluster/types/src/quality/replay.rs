@@ -1,6 +1,7 @@
 //! The metrics of a model whose job replays held-out requests as they would have been served, beside simple baselines.
 //! See `docs/decisions/0069-default-model.md`.
 
+use super::exposure::{ExposureBaseline, ExposureComparison};
 use super::{MIN_COMPARED_USERS, SIGNIFICANCE_STANDARD_ERRORS};
 use crate::metadata::RegisteredModel;
 
@@ -81,9 +82,11 @@ impl ReplayResult {
 
     /// Returns the reason to hold the model back, if it is worse than the baseline on enough users. A model that is
     /// merely not better goes live, because without one the lists have neither recent popularity nor favourites.
-    pub(super) fn held_back_reason(&self) -> Option<String> {
+    pub(super) fn held_back_reason(&self, exposure: &ExposureComparison) -> Option<String> {
         let ReplayResult { users, ndcg, baseline_ndcg, baseline, margin } = self;
-        let is_below = *users >= MIN_COMPARED_USERS && ndcg + margin < *baseline_ndcg;
+        let is_below = *users >= MIN_COMPARED_USERS
+            && ndcg + margin < *baseline_ndcg
+            && !exposure.explains_loss(ExposureBaseline::Popularity, *ndcg, *baseline_ndcg);
         is_below.then(|| {
             format!(
                 "its ndcg@20 of {ndcg:.4} does not beat that of {baseline}, {baseline_ndcg:.4} (margin +-{margin:.4}), \

@@ -12,13 +12,14 @@ pub struct ReplayedUser {
     /// out.
     pub examples: Vec<RankingExample>,
     pub logged: Vec<LoggedExample>,
+    /// The examples whose next like was chosen from a shown list. A ranker that was fitted or selected on them would
+    /// predict what was shown.
+    pub report_only: Vec<RankingExample>,
     /// The replay points that stand for real requests, on which the model is compared with the baselines.
     pub requests: Vec<ReplayedRequest>,
     /// True if the user's events were held out from the time that is the same for everybody.
     pub is_split_at_common_time: bool,
-    /// True if the user contributes only stored recommendations, and no held-out like was replayed.
-    pub is_logged_only: bool,
-    /// The number of replayed examples, including those without a hit.
+    /// The number of `examples`, plus those without a hit.
     pub replay_point_count: u32,
     /// The NDCG of some channels alone on the user's whole holdout. `None` for a cold-start user.
     pub standalone_ndcg: Option<Vec<f64>>,
@@ -29,7 +30,7 @@ pub struct ReplayedUser {
 }
 
 impl ReplayedUser {
-    /// Returns the examples from held-out likes, followed by those from stored recommendations.
+    /// Returns the examples from held-out likes, followed by those from shown lists.
     pub fn all_examples(&self) -> impl Iterator<Item = &RankingExample> {
         self.examples.iter().chain(self.logged.iter().map(|logged| &logged.example))
     }
@@ -40,6 +41,8 @@ impl ReplayedUser {
 pub struct ReplayedRequest {
     /// An index into [`ReplayedUser::examples`], or `None` if no candidate was a hit.
     pub example: Option<u32>,
+    /// True if `example` is an index into [`ReplayedUser::report_only`] instead.
+    pub is_report_only: bool,
     pub is_visit_start: bool,
     /// The number of the user's requests that this one stands for.
     pub weight: f32,
@@ -53,7 +56,7 @@ pub struct ReplayedRequest {
     pub hidden_repeat_count: u32,
 }
 
-/// A stored recommendation with a click. Its candidates are the items that were shown.
+/// A shown list with a click. Its candidates are the items that were shown.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LoggedExample {
     pub example: RankingExample,

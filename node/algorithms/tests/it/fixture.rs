@@ -23,9 +23,9 @@ use docent_train::{
 use docent_types::training::{AlgorithmRegistry, RawSettings, SettingValue};
 use docent_types::{
     ItemId,
+    clicked_lists::{ClickedList, ListedItem, ListedLike, TrainingExposure},
     context::{ContextFeature, EncodedContext, EventDetails, UserSideFeatures},
     item::Item,
-    recommendation_store::{ClickedRecommendation, Impression, StoredRecommendation},
     schema::{Schema, attribute::AttributeType, feature::FeatureSpec},
 };
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
@@ -58,6 +58,8 @@ pub(crate) struct TestUser {
     slot: u16,
     id: Arc<str>,
     pub(crate) positives: Vec<(Arc<str>, f32, i64)>,
+    /// The recommendations from which the user chose positives, newest first.
+    pub(crate) lists: Vec<ClickedList>,
 }
 
 impl TestUser {
@@ -108,6 +110,26 @@ impl TestDataset {
         Arc::new(data)
     }
 
+    /// Returns a copy in which a third of the users chose each like from a list of five items with the same timestamp.
+    pub(crate) fn with_shown_lists(&self) -> Arc<Self> {
+        let mut data = self.clone();
+        for user in data.users.iter_mut().filter(|user| user.slot < 4096 / 3) {
+            for (liked, _, time_ms) in user.positives.iter().rev() {
+                let others = self.items.iter().map(|item| &item.id).filter(|other| *other != liked);
+                let mut ids = Vec::from_iter(others.take(4));
+                ids.insert(usize::from((user.slot ^ slot(liked)) % 5), liked);
+                let items = ids.into_iter().zip(1..).map(|(id, position)| ListedItem {
+                    item_id: id.clone(),
+                    position,
+                    is_clicked: id == liked,
+                });
+                let context = context_features::encode_context([("device", device(liked))].into_iter());
+                user.lists.push(ClickedList { time_ms: *time_ms, context, items: items.collect() });
+            }
+        }
+        Arc::new(data)
+    }
+
     /// Returns a dataset with planted structure: each user likes only items of the user's own cluster.
     pub(crate) fn planted(users: u32, items: u32) -> Arc<Self> {
         Self::clustered(users, items, CLUSTERS, 0)
@@ -145,7 +167,7 @@ impl TestDataset {
             let time = |item: u32| i64::from((item * 7919 + user * 104_729) % 100);
             let positive = |item: u32| (item_id(item), 1.0 + (item % 3) as f32, time(item));
             let id: Arc<str> = format!("user-{user}").into();
-            TestUser { slot: slot(&id), id, positives: chosen.into_iter().map(positive).collect() }
+            TestUser { slot: slot(&id), id, positives: chosen.into_iter().map(positive).collect(), lists: Vec::new() }
         };
         let info = |item: u32| ItemInfo {
             slot: slot(&item_id(item)),
@@ -284,28 +306,11 @@ impl UserInput for DatasetView {
         user.map(|user| self.history(user, items)).transpose()
     }
 
-    /// Pretends that each like was a click in a recommendation of five items with the same timestamp.
-    fn clicked_recommendations(&self, _: u16, id: &str) -> Result<Vec<ClickedRecommendation>, TrainError> {
+    fn exposure(&self, _: u16, id: &str) -> Result<TrainingExposure, TrainError> {
         let user = self.data().users.iter().find(|user| *user.id == *id).unwrap();
-        let clicked = |(liked, _, timestamp_ms): &(Arc<str>, f32, i64)| {
-            let others = self.data().items.iter().map(|item| &item.id).filter(|other| *other != liked);
-            let mut ids = Vec::from_iter(others.take(4));
-            let clicked_index = usize::from((user.slot ^ slot(liked)) % 5);
-            ids.insert(clicked_index, liked);
-            let shown = |(position, id)| Impression { item_id: ItemId::new(id).unwrap(), position, probability: None };
-            let items = (1..).zip(ids).map(shown).collect();
-            let timestamp_ms = *timestamp_ms;
-            let response = StoredRecommendation {
-                recommendation_id: String::new(),
-                timestamp_ms,
-                version: 1,
-                scenario: None,
-                items,
-                is_shown: true,
-            };
-            ClickedRecommendation { recommendation: response, items: [clicked_index].into() }
-        };
-        Ok(user.positives.iter().rev().map(clicked).collect())
+        let clicks = user.lists.iter().flat_map(|list| &list.items).filter(|item| item.is_clicked);
+        let likes = clicks.map(|item| ListedLike { item_id: item.item_id.clone(), is_recommended: true }).collect();
+        Ok(TrainingExposure { lists: user.lists.clone(), likes })
     }
 
     fn schema_revision(&self) -> u64 {

@@ -25,11 +25,11 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
-    let data = TestDataset::planted(1_500, 240).cyclic();
+    let data = TestDataset::planted(1_500, 240).cyclic().with_shown_lists();
     let one = train_on_one_node(&data, time_split_plan).await;
     assert_eq!([one.metrics["ranker.enabled"], one.metrics["ranker.trees"]], [1.0, 40.0], "{:?}", one.metrics);
     assert!(
-        one.metrics["ranker.stored_recommendations"] > 1_000.0 && one.metrics["ranker.position_bias"] < 0.2,
+        one.metrics["ranker.stored_recommendations"] > 300.0 && one.metrics["ranker.position_bias"] < 0.3,
         "{:?}",
         one.metrics
     );
@@ -57,7 +57,7 @@ async fn the_fitted_ranker_is_not_used_with_too_few_users() {
 /// differ.
 #[tokio::test]
 async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
-    let data = TestDataset::planted(400, 120).cyclic();
+    let data = TestDataset::planted(400, 120).cyclic().with_shown_lists();
     let (cluster, outcome, replayed) = train_and_capture_examples(&data).await;
     let model = HYBRID.load(&outcome.global).unwrap();
     let shards = [0, 1, 2, 3].map(|shard| build_shard_retriever(&*model, &cluster, &outcome, &data, shard));
@@ -73,7 +73,9 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     }
     let mut examples = replayed.iter().flat_map(|user| &user.examples);
     assert!(examples.all(|example| example.hits[0].position == 4), "every like was in the fourth position");
-    assert!(replayed.iter().flat_map(|user| &user.logged).count() > 500);
+    assert!(replayed.iter().flat_map(|user| &user.logged).count() > 150);
+    let mut with_lists = replayed.iter().filter(|user| !user.logged.is_empty());
+    assert!(with_lists.all(|user| user.examples.is_empty()), "a like from a list is no evidence against other items");
     let examples = replayed.iter().flat_map(ReplayedUser::all_examples);
     let training_features: Vec<_> =
         examples.map(|example| example.candidates[example.hits[0].candidate as usize]).collect();

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's helper fails by panicking")]
 mod blend;
 mod checkpoints;
+mod closed_loop;
 mod dataset_size;
 mod fixture;
 mod history_cache;

@@ -243,9 +243,9 @@ impl<'a> RecommendHandlers<'a> {
             query: &candidate.query,
             excluded: &candidate.hidden,
             limit: REFERENCE_RANK,
-            single_item: None,
+            candidates: None,
         };
-        let item_search = ModelSearch { limit: 1, single_item: Some(item_id), ..top_search };
+        let item_search = ModelSearch { limit: 1, candidates: Some(std::slice::from_ref(item_id)), ..top_search };
 
         let item_hits =
             retry_after_splits(|| ModelSearcher::new(self.gateway).run_model_search(item_search, deadline)).await?;

@@ -21,8 +21,8 @@ pub struct ModelSearch<'a> {
     /// For ranges of slots, the items to leave out.
     pub excluded: &'a [(SlotRange, Fingerprints)],
     pub limit: u32,
-    /// If set, only this item is scored, and only its shard is called.
-    pub single_item: Option<&'a ItemId>,
+    /// If set, only these items are scored. For a single item, only its shard is called.
+    pub candidates: Option<&'a [ItemId]>,
 }
 
 /// Searches the item shards with the query of a model version.
@@ -37,8 +37,7 @@ impl<'a> ModelSearcher<'a> {
         Self { gateway }
     }
 
-    /// Returns the best `limit` items of all item shards for a query that model `version` built, best first. `excluded`
-    /// holds, for ranges of slots, the items to leave out.
+    /// Returns the best items of all item shards for a query that a model version built, best first.
     ///
     /// The search needs no admission, applies no business rules, and is neither stored nor counted as a request.
     ///
@@ -46,16 +45,10 @@ impl<'a> ModelSearcher<'a> {
     /// `Unavailable` unless every shard responds, because a partial list would misrepresent the version.
     pub fn search_model_version(
         self,
-        version: u64,
-        query: &'a EncodedQuery,
-        excluded: &'a [(SlotRange, Fingerprints)],
-        limit: u32,
+        search: ModelSearch<'a>,
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<Vec<ScoredItem>>> {
-        Box::pin(async move {
-            let search = ModelSearch { version, query, excluded, limit, single_item: None };
-            retry_after_splits(|| self.run_model_search(search, deadline)).await
-        })
+        Box::pin(async move { retry_after_splits(|| self.run_model_search(search, deadline)).await })
     }
 
     /// Runs a search like [`ModelSearcher::search_model_version`]. Fails with [`Error::shard_retired`] if it meets a
@@ -66,7 +59,8 @@ impl<'a> ModelSearcher<'a> {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<Vec<ScoredItem>>> {
         Box::pin(async move {
-            let ModelSearch { version, query, excluded, limit, single_item } = search;
+            let ModelSearch { version, query, excluded, limit, candidates } = search;
+            let single_item = candidates.filter(|ids| ids.len() == 1).map(|ids| &ids[0]);
             let view = self.gateway.metadata_view()?;
             let shards = match single_item {
                 Some(item_id) => vec![view.item_shard(&self.gateway.tenant(), item_id)?],
@@ -74,8 +68,8 @@ impl<'a> ModelSearcher<'a> {
             };
             // A follower may not have applied the creation of an item that has just been acknowledged.
             let preferred_leader = single_item.and_then(|_| self.gateway.router().leaders.get(shards[0]));
-            let scan_filter = single_item.map(|item_id| {
-                EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids([item_id])))
+            let scan_filter = candidates.map(|ids| {
+                EncodedQuery::new(&ScanFilter::default().with_additional_filter(ItemFilter::from_item_ids(ids)))
             });
             let all_excluded = || Fingerprints::for_slots(excluded, SlotRange { first: 0, end: SLOTS });
             let products = ProductGrouping::for_search(&view.cluster_metadata, Some(version), all_excluded);

@@ -19,13 +19,14 @@ use crate::{
     plan::{DatasetCounts, EVALUATION_RUN, FINAL_RUN, HoldoutStrategy, TrainingPhase},
     time_split::TimeCut,
     wire,
+    worker::reduce_exposure_sums,
 };
 use bytes::Bytes;
 use docent_model::{
     evaluation::{EvaluationReport, MetricSums},
     reduction_tree::{self, ReductionNode},
 };
-use docent_types::quality::HOLDOUT_START_METRIC;
+use docent_types::quality::{HOLDOUT_START_METRIC, LOGGED_EXAMPLE_METRICS, exposure::ExposureBaseline};
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use steps::JobSteps;
 use tokio_util::sync::CancellationToken;
+
+/// The position bias by which a model without a learned ranker is evaluated on shown lists.
+const ASSUMED_POSITION_BIAS: f64 = 0.5;
 
 /// Returns the time elapsed since an arbitrary fixed point.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -351,12 +355,15 @@ impl<'a> JobContext<'a> {
     /// Evaluates the model on the holdout and stores the reports in [`JobContext::evaluation_results`].
     pub async fn evaluate(&mut self, trained: &TrainedModel) -> Result<(), TrainError> {
         let Some(evaluation) = &self.plan.settings.evaluation else { return Ok(()) };
+        let [_, position_bias_metric] = LOGGED_EXAMPLE_METRICS;
+        let position_bias = self.evaluation_results.metrics.get(position_bias_metric).copied();
         let request = TrainRequest::Evaluate {
             key: trained.input.key,
             items: trained.input.item_counts.clone(),
             users: trained.input.counts.users,
             cutoffs: evaluation.cutoffs.clone(),
             users_max: evaluation.users_max,
+            position_bias: position_bias.unwrap_or(ASSUMED_POSITION_BIAS),
         };
         self.evaluation_results.reports = self.collect_reports(trained, &request, &evaluation.cutoffs).await?;
         Ok(())
@@ -371,14 +378,19 @@ impl<'a> JobContext<'a> {
     ) -> Result<Vec<EvaluationReport>, TrainError> {
         let mut metric_sums = Vec::new();
         let mut live_sums = Vec::new();
+        let mut exposure_sums = Vec::new();
+        let mut live_exposure_sums = Vec::new();
         // The steps before the ranking, such as building an index, and the comparison after it report no progress.
         let span = PhaseProgressRange { phase: TrainingPhase::Evaluate, shares: 0.3..0.8 };
         for (node, response) in self.broadcast_with_progress(&self.plan.assignment.user_nodes(), request, span).await? {
-            let TrainResponse::Evaluated { sums, live_comparison, bytes_pulled } = response else {
+            let TrainResponse::Evaluated { sums, live_comparison, exposure, live_exposure, bytes_pulled } = response
+            else {
                 return Err(unexpected_response(node));
             };
             metric_sums.extend(sums);
             live_sums.extend(live_comparison);
+            exposure_sums.extend(exposure);
+            live_exposure_sums.extend(live_exposure);
             self.bytes_pulled += bytes_pulled;
         }
 
@@ -391,6 +403,13 @@ impl<'a> JobContext<'a> {
         let sums_by_cutoff = sums_by_cutoff.filter(|sums| sums.len() == cutoffs.len()).ok_or_else(wrong_length)?;
         self.evaluation_results.baseline = PopularityBaseline::new(*popularity_sums);
         self.evaluation_results.comparison = self.compare_with_live(live_sums);
+        for (baseline, sums) in
+            [(ExposureBaseline::Popularity, exposure_sums), (ExposureBaseline::LiveVersion, live_exposure_sums)]
+        {
+            if let Some(comparison) = reduce_exposure_sums(sums) {
+                comparison.record(&mut self.evaluation_results.metrics, baseline);
+            }
+        }
 
         let item_count = usize::try_from(trained.input.counts.items).unwrap_or(usize::MAX);
         let exposure_counts =

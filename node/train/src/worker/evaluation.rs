@@ -1,6 +1,8 @@
 //! Offline evaluation on a user worker. The full catalog is ranked for each user with held-out positives; negatives are
 //! not sampled.
-use super::{item_numbering::ItemNumbering, session::TrainingSession, users::WorkerUsers};
+use super::{
+    exposure_comparison::ExposureEvaluator, item_numbering::ItemNumbering, session::TrainingSession, users::WorkerUsers,
+};
 use crate::{
     LiveComparison, TrainError, TrainResponse, VIRTUAL_WORKERS, algorithm::EvaluationRanker, message::BlobId, wire,
 };
@@ -57,10 +59,11 @@ impl TrainingSession {
         users_total: u64,
         cutoffs: &[u16],
         users_max: u32,
+        position_bias: f64,
     ) -> Result<TrainResponse, TrainError> {
         let ranker = self.trainer()?.build_ranker(numbering).await?;
         let evaluation = self.prepare_evaluation(numbering, users_max).await?.with_cutoffs(users_total, cutoffs)?;
-        self.run_evaluation(numbering, evaluation, ranker).await
+        self.run_evaluation(numbering, evaluation, ranker, position_bias).await
     }
 
     /// Prepares an evaluation of about `users_max` users across all workers (0 for all), without cutoffs.
@@ -93,6 +96,7 @@ impl TrainingSession {
         numbering: &ItemNumbering,
         evaluation: EvaluationInput,
         ranker: Arc<dyn EvaluationRanker>,
+        position_bias: f64,
     ) -> Result<TrainResponse, TrainError> {
         let evaluation = Arc::new(evaluation);
         let max_cutoff = usize::from(evaluation.max_cutoff());
@@ -108,9 +112,28 @@ impl TrainingSession {
         let exposure_bytes: Vec<u8> = exposure_counts.into_iter().flat_map(u32::to_le_bytes).collect();
         self.state().exposure_counts = Some(exposure_bytes.into());
 
+        let evaluator = ExposureEvaluator { session: self, numbering, evaluation: evaluation.clone(), position_bias };
+        let exposure = evaluator.compare(ranker.clone(), None).await?;
+
         let ranker = ranker.for_live_comparison().unwrap_or(ranker);
-        let live_comparison = self.compare_with_live(numbering, evaluation, ranker).await?;
-        Ok(TrainResponse::Evaluated { sums, live_comparison, bytes_pulled: self.take_bytes_pulled() })
+        let mut live_comparison = self.compare_with_live(numbering, evaluation, ranker.clone()).await?;
+        let mut live_exposure = Vec::new();
+        if let Some(live) = &self.request.live_baseline
+            && !live_comparison.is_empty()
+        {
+            live_exposure = evaluator.compare(ranker, Some(live.version)).await?;
+        }
+        // Without its correction, the comparison would favour the live version.
+        if live_exposure.is_empty() {
+            live_comparison.clear();
+        }
+        Ok(TrainResponse::Evaluated {
+            sums,
+            live_comparison,
+            exposure,
+            live_exposure,
+            bytes_pulled: self.take_bytes_pulled(),
+        })
     }
 
     /// Pulls `blob`, a table of rows with `dim` values, from every owner and arranges all rows by item number.

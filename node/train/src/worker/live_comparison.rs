@@ -36,19 +36,19 @@ const LIST_LENGTHS: [usize; 3] = [40, 200, 1_000];
 const MAX_USERS_PER_BATCH: usize = 256;
 
 /// A hash of an item's id. The two models number their items differently, so their lists are compared by hash.
-type ItemHash = u64;
+pub(super) type ItemHash = u64;
 /// Takes the place of the hash of an item that is taken down or deleted. No id has this hash.
 const HIDDEN_ITEM: ItemHash = 0;
 
-fn item_hash(id: &str) -> ItemHash {
+pub(super) fn item_hash(id: &str) -> ItemHash {
     let hash = blake3::hash(id.as_bytes());
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)) | 1
 }
 
 /// The items that count in the comparison.
-struct ComparableItems {
+pub(super) struct ComparableItems {
     /// The hash of each item of the new model, or [`HIDDEN_ITEM`], by item number.
-    by_number: Vec<ItemHash>,
+    pub(super) by_number: Vec<ItemHash>,
     /// The hashes of all comparable items, ascending. They include those that item selection left out of the new model.
     sorted: Vec<ItemHash>,
 }
@@ -160,6 +160,20 @@ impl TrainingSession {
         numbering: &ItemNumbering,
         loaded: &'a Arc<WorkerUsers>,
     ) -> Result<WorkerComparison<'a>, TrainError> {
+        let comparable = self.fetch_comparable_items(numbering).await?;
+        let worker_users = loaded.clone();
+        let work = move || {
+            let users = sample_users(&worker_users.side, &comparable);
+            (comparable, users)
+        };
+        let (comparable, users) = self.compute(work).await?;
+        Ok(WorkerComparison { session: self, side: &loaded.side, comparable, users })
+    }
+
+    pub(super) async fn fetch_comparable_items(
+        &self,
+        numbering: &ItemNumbering,
+    ) -> Result<ComparableItems, TrainError> {
         let mut by_number = vec![HIDDEN_ITEM; numbering.item_count()];
         let mut all_hashes = Vec::new();
         for (node, blob) in self.pull_from_owners(BlobId::ComparableItems).await? {
@@ -174,16 +188,12 @@ impl TrainingSession {
             all_hashes.extend(hashes.iter().copied().map(ItemHash::from_le_bytes));
         }
 
-        let worker_users = loaded.clone();
         let work = move || {
             all_hashes.retain(|hash| *hash != HIDDEN_ITEM);
             all_hashes.sort_unstable();
-            let comparable = ComparableItems { by_number, sorted: all_hashes };
-            let users = sample_users(&worker_users.side, &comparable);
-            (comparable, users)
+            ComparableItems { by_number, sorted: all_hashes }
         };
-        let (comparable, users) = self.compute(work).await?;
-        Ok(WorkerComparison { session: self, side: &loaded.side, comparable, users })
+        self.compute(work).await
     }
 }
 
@@ -263,7 +273,7 @@ fn sorted_hashes(side: &UserSide, referenced: &[u32]) -> Vec<ItemHash> {
 }
 
 /// Describes a user's training positives to the live version.
-fn anonymous_history(side: &UserSide, row: usize) -> AnonymousHistory {
+pub(super) fn anonymous_history(side: &UserSide, row: usize) -> AnonymousHistory {
     let item_id = |item: &u32| side.referenced_items[*item as usize].1.clone();
     let mut history = AnonymousHistory::default();
     if let Some(timeline) = side.timelines.users.get(row) {
@@ -297,8 +307,8 @@ fn zero_sums(side: &UserSide) -> SumsByVirtualWorker {
     side.virtual_workers.iter().map(|(virtual_worker, _)| (*virtual_worker, Default::default())).collect()
 }
 
-fn reduce_sums(sums: SumsByVirtualWorker) -> PartialSums {
-    let leaves = sums.into_iter().map(|(index, sums)| ReductionNode { level: 0, index, value: sums.to_vec() });
+pub(super) fn reduce_sums(sums: BTreeMap<u16, impl AsRef<[f64]>>) -> PartialSums {
+    let leaves = sums.into_iter().map(|(index, sums)| ReductionNode { level: 0, index, value: sums.as_ref().to_vec() });
     reduction_tree::merge_siblings(leaves.collect())
 }
 

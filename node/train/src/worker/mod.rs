@@ -2,6 +2,7 @@
 mod checkpoint;
 mod compute_thread;
 mod evaluation;
+mod exposure_comparison;
 mod history_cache;
 mod item_numbering;
 mod item_selection;
@@ -15,6 +16,7 @@ mod users;
 
 pub use checkpoint::{VirtualWorkerStates, concat_states};
 pub use evaluation::EvaluationInput;
+pub(crate) use exposure_comparison::reduce_exposure_sums;
 pub use item_numbering::{ItemNumbering, ItemOwners, OwnedItems};
 pub use publish::{PartWriter, PublishedOutput};
 pub use session::{TrainingSession, unknown_worker};

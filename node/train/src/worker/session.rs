@@ -229,8 +229,8 @@ impl TrainingSession {
             TrainRequest::Shuffle(_) => self.shuffle().await,
             TrainRequest::Algorithm { phase, .. } => self.trainer()?.run_phase(phase).await,
             TrainRequest::LocateItems { items, .. } => self.locate_items(&ItemNumbering::new(items)?).await,
-            TrainRequest::Evaluate { items, users, cutoffs, users_max, .. } => {
-                self.evaluate(&ItemNumbering::new(items)?, *users, cutoffs, *users_max).await
+            TrainRequest::Evaluate { items, users, cutoffs, users_max, position_bias, .. } => {
+                self.evaluate(&ItemNumbering::new(items)?, *users, cutoffs, *users_max, *position_bias).await
             }
             TrainRequest::Publish(_) => self.publish(self.part_writer()?).await,
             TrainRequest::SaveCheckpoint { barrier, checkpoint_replicas, driver_state, .. } => {

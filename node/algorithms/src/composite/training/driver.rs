@@ -223,6 +223,8 @@ async fn fit_and_evaluate(
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
+    // The evaluation reads the position bias from these metrics.
+    job.evaluation_results.metrics.extend(fitted.metrics);
     job.evaluate(trained).await?;
     if channels.sections.get(SequenceChannel.name()).is_some() && !fitted.ranker.uses_sequence_model() {
         channels.sections.insert(SequenceChannel.name(), Bytes::new());
@@ -231,7 +233,6 @@ async fn fit_and_evaluate(
     }
 
     let results = &mut job.evaluation_results;
-    results.metrics.extend(fitted.metrics);
     if let Some(report) = results.reports.iter().find(|report| report.cutoff == STANDALONE_CUTOFF) {
         for (name, gain) in fitted.standalone_gains {
             results.metrics.insert(format!("{name}{STANDALONE_SUFFIX}"), report.means.ndcg + gain);

@@ -53,6 +53,29 @@ impl CompositeRanker {
         session.compute(work).await?.into_iter().collect()
     }
 
+    /// Returns the best `limit` candidates of each user of a batch.
+    async fn top_candidates(
+        &self,
+        session: &TrainingSession,
+        evaluation: Arc<EvaluationInput>,
+        batch: Vec<usize>,
+        queries: Vec<ReplayQuery>,
+        candidates: Vec<ScoredCandidates>,
+        limit: usize,
+    ) -> Result<Vec<Vec<u32>>, TrainError> {
+        let ranker = self.clone();
+        let work = move || {
+            let tasks = batch.into_iter().zip(queries).zip(candidates).collect();
+            parallel::map(evaluation.threads, tasks, |((row, query), ScoredCandidates { numbers, features })| {
+                let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
+                let scores = ranker.rankers[usize::from(half)].scores(&ranker.model.features, &query.query, &features);
+                let top = top_n(numbers.into_iter().zip(scores).collect(), limit);
+                top.into_iter().map(|(number, _)| number).collect::<Vec<u32>>()
+            })
+        };
+        session.compute(work).await
+    }
+
     fn build_query(&self, user: TimelineView<'_>, known: &KnownItems) -> Result<ReplayQuery, TrainError> {
         let events = user.events(0);
         let mut liked = user.interactions(events.trained(), &self.event_types)?;
@@ -82,20 +105,27 @@ impl EvaluationRanker for CompositeRanker {
         for batch in into_batches(&evaluation.users.side, users, |row| *row) {
             let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
             let candidates = owners.retrieve(queries.clone(), limit).await?;
+            lists.extend(self.top_candidates(session, evaluation.clone(), batch, queries, candidates, limit).await?);
+        }
+        Ok(lists)
+    }
 
-            let ranker = self.clone();
-            let evaluation = evaluation.clone();
-            let work = move || {
-                let tasks = batch.into_iter().zip(queries).zip(candidates).collect();
-                parallel::map(evaluation.threads, tasks, |((row, query), ScoredCandidates { numbers, features })| {
-                    let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
-                    let scores =
-                        ranker.rankers[usize::from(half)].scores(&ranker.model.features, &query.query, &features);
-                    let top = top_n(numbers.into_iter().zip(scores).collect(), limit);
-                    top.into_iter().map(|(number, _)| number).collect::<Vec<u32>>()
-                })
-            };
-            lists.extend(session.compute(work).await?);
+    async fn order(
+        self: Arc<Self>,
+        session: &TrainingSession,
+        evaluation: Arc<EvaluationInput>,
+        users: Vec<usize>,
+        items: Vec<Vec<u32>>,
+    ) -> Result<Vec<Vec<u32>>, TrainError> {
+        let mut lists = Vec::with_capacity(users.len());
+        let mut items = items.into_iter();
+        for batch in into_batches(&evaluation.users.side, users, |row| *row) {
+            let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
+            let to_score = queries.iter().map(|query| query.query.clone()).zip(&mut items).collect();
+            let candidates = RemoteOwners(session).compute_features(to_score).await?;
+            lists.extend(
+                self.top_candidates(session, evaluation.clone(), batch, queries, candidates, usize::MAX).await?,
+            );
         }
         Ok(lists)
     }

@@ -86,6 +86,8 @@ pub enum CompositeBlob {
     ItemLikes(u16),
     /// Served by a user worker for a replay: the times of all of its users' likes.
     CatalogLikes,
+    /// Served by a user worker for a replay: the fingerprints of the items in its sample of shown lists.
+    ShownItems,
 }
 
 impl AlgorithmMessage for CompositeBlob {

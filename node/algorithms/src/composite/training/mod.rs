@@ -12,6 +12,7 @@
 //! | `timeline` | building queries from a user's timeline |
 //! | `like_log` | the times of all likes, from which a replay computes the live counts of its moment |
 //! | `replay_points` | choosing the moments of a timeline to replay, and what each should predict |
+//! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
 //! | `evaluation` | ranking for the offline evaluation |
 
@@ -24,6 +25,7 @@ mod owners;
 mod replay;
 mod replay_points;
 mod retained;
+mod shown_lists;
 mod statistics;
 mod timeline;
 mod worker;

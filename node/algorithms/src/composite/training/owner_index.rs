@@ -14,15 +14,16 @@ use bytes::Bytes;
 use docent_index::{Exclusions, IndexSettings, SearchEngineKind};
 use docent_model::parallel;
 use docent_model::ranker::FeatureVector;
+use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::ShardItems;
 use docent_train::message::AlgorithmMessage;
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::ItemNumbering;
 use docent_train::{ItemInput, SLOTS, TrainError, wire};
-use docent_types::item::ItemState;
+use docent_types::item::{Item, ItemState};
 use docent_types::{Error, ErrorKind, SlotRange};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -104,11 +105,13 @@ pub(super) fn merge_lists(merged: &mut ChannelLists, other: ChannelLists) {
 /// The serving index of some of the owner's virtual workers.
 struct IndexSegment {
     index: CompositeIndex,
-    /// The number in the whole model of each of the index's items, in ascending order.
+    /// The number in the whole model of each of the index's items.
     model_numbers: Vec<u32>,
     /// For each of the segment's virtual workers, the numbers of its items in the whole model and the number of its
     /// first item in the index.
     number_ranges: Vec<(Range<u32>, u32)>,
+    /// The number in the index of each untrained item, by its number in the whole model.
+    untrained_numbers: BTreeMap<u32, u32>,
 }
 
 /// What an owner needs to index its items.
@@ -120,6 +123,33 @@ pub(super) struct OwnerIndexInput<'a> {
     pub(super) numbering: &'a ItemNumbering,
     /// `None` if the replay has no live counts.
     pub(super) likes: Option<&'a LikeLogs>,
+    /// The ascending fingerprints of the items in the shown lists that are going to be replayed.
+    pub(super) shown_items: &'a [u64],
+}
+
+impl OwnerIndexInput<'_> {
+    /// Returns the items of a virtual worker that were shown but not trained, such as those that appeared after the
+    /// cut. They are keyed by numbers that follow those of the model's items.
+    fn untrained_shown_items(
+        &self,
+        virtual_worker: u16,
+        rows: Range<usize>,
+    ) -> Result<BTreeMap<u32, Item>, TrainError> {
+        let mut items = BTreeMap::new();
+        if self.shown_items.is_empty() {
+            return Ok(items);
+        }
+        let trained: HashSet<&str> = self.side.items[rows].iter().map(|(_, id)| &**id).collect();
+        self.metadata.visit_items(virtual_worker, &mut |item| {
+            let id = item.item_id.as_str();
+            if !trained.contains(id)
+                && let Ok(index) = self.shown_items.binary_search(&fingerprint(id))
+            {
+                items.insert((self.numbering.item_count() + index) as u32, item.clone());
+            }
+        })?;
+        Ok(items)
+    }
 }
 
 /// The index of all items of one owner.
@@ -251,6 +281,10 @@ impl IndexSegment {
             .iter()
             .filter(|(virtual_worker, _)| parts.contains_key(virtual_worker))
             .collect();
+        let mut untrained: BTreeMap<u32, Item> = BTreeMap::new();
+        for (virtual_worker, rows) in &virtual_workers {
+            untrained.extend(input.untrained_shown_items(*virtual_worker, rows.clone())?);
+        }
         let for_each_item = &|visit: &mut dyn FnMut(&ItemState)| {
             for (virtual_worker, rows) in &virtual_workers {
                 let ids: Vec<&str> = input.side.items[rows.clone()].iter().map(|(_, id)| &**id).collect();
@@ -258,6 +292,10 @@ impl IndexSegment {
                     visit(&ItemState::new(item.clone(), false));
                 });
                 visited.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+            }
+            // Hidden items can be scored but are never proposed. These may not have existed at the time of a query.
+            for item in untrained.values() {
+                visit(&ItemState::new(item.clone(), true));
             }
             Ok(())
         };
@@ -276,19 +314,24 @@ impl IndexSegment {
             number_ranges.push((range.clone(), model_numbers.len() as u32));
             model_numbers.extend(range);
         }
+        // The index numbers untrained items in the order in which it visits them.
+        let untrained_numbers = untrained.keys().copied().zip(model_numbers.len() as u32..).collect();
+        model_numbers.extend(untrained.keys().copied());
         let index = CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard);
         let index = index.map_err(|error| TrainError::Input(error.message))?;
         if let Some(LikeLogs { start_ms, items, catalog }) = input.likes {
             let states = |fingerprint| items.get(&fingerprint).map(|log| log.states(*start_ms)).unwrap_or_default();
             index.replay_likes(states, catalog.states(*start_ms));
         }
-        Ok(IndexSegment { index, model_numbers, number_ranges })
+        Ok(IndexSegment { index, model_numbers, number_ranges, untrained_numbers })
     }
 
     /// Converts an item's number in the whole model, or returns `None` if the item is in another segment.
     fn number_in_index(&self, model_number: u32) -> Option<u32> {
         let position = self.number_ranges.partition_point(|(range, _)| range.end <= model_number);
-        let (range, first_number) = self.number_ranges.get(position)?;
+        let Some((range, first_number)) = self.number_ranges.get(position) else {
+            return self.untrained_numbers.get(&model_number).copied();
+        };
         Some(first_number + model_number.checked_sub(range.start)?)
     }
 }

@@ -1,8 +1,11 @@
 //! Generates the ranker's training examples by replaying users' timelines against the item owners.
 //!
 //! A *replay point* lies just before a held-out event. Its query is built from the earlier events, and its ground truth
-//! is the likes from that point on. A stored recommendation is a replay point too, with its clicks as the ground truth.
-//! The channels were not trained on either ground truth.
+//! is the likes from that point on. A shown list is a replay point too, with its clicks as the ground truth. The
+//! channels were not trained on either ground truth.
+//!
+//! A like that was chosen from a shown list says nothing against the items outside of that list. The point before such a
+//! like is therefore only reported, and the ranker learns from the list instead (decision 0102).
 //!
 //! The user's own items are always candidates, even those that serving would hide. A candidate's score does not depend
 //! on the others, so one ranker serves lists both with and without them.
@@ -12,8 +15,10 @@
 use super::owner_index::{ChannelLists, ReplayQuery};
 use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
 use super::replay_points::{ChosenPoint, PointKind, TargetLike, choose_points, cold_start_points, next_likes};
+use super::shown_lists::{ShownListSample, click_indexes, split_at_list};
 use super::timeline::{TimelineView, UserEvents, into_batches};
 use crate::channels::{CandidateList, EventTypeTable};
+use crate::composite::query::with_time_features;
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
 use crate::ranker::learned::{LearnedRankerOptions, standalone_ndcg};
 use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser};
@@ -23,7 +28,7 @@ use docent_model::ranker::{Hit, RankingExample};
 use docent_train::timeline::TimelineEvent;
 use docent_train::worker::{EvaluationInput, TrainingSession};
 use docent_train::{TrainError, UserInput, VIRTUAL_WORKERS};
-use docent_types::recommendation_store::ClickedRecommendation;
+use docent_types::clicked_lists::ClickedList;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -32,11 +37,6 @@ use std::sync::Arc;
 pub(super) const BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 96;
 /// The number of replay points that a user may have. It is the larger the fewer users there are.
 const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
-/// The approximate number of stored recommendations per virtual worker that become examples.
-const LOGGED_EXAMPLES_PER_VIRTUAL_WORKER: usize = 96;
-const MAX_LOGGED_EXAMPLES_PER_USER: usize = 6;
-/// The maximum number of users per virtual worker whose stored recommendations are read, 131,072 in total.
-const MAX_LOGGED_USERS: usize = 2_048;
 /// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
 const VECTOR_RECALL_USERS_PER_BATCH: usize = 2;
 
@@ -46,6 +46,7 @@ pub(super) struct Replayer {
     pub(super) model: Arc<ModelParameters>,
     pub(super) evaluation: EvaluationInput,
     pub(super) input: Arc<dyn UserInput>,
+    pub(super) shown_lists: Arc<ShownListSample>,
     pub(super) event_types: EventTypeTable,
     /// The time from which everybody's events are held out, if the data is split by time.
     pub(super) common_cut_ms: Option<i64>,
@@ -57,9 +58,17 @@ pub(super) struct Replayer {
 struct SelectedUser {
     row: usize,
     events: UserEvents,
-    /// Empty for a blend, and if only stored recommendations are used.
+    /// Empty for a blend, and if only shown lists are used.
     points: Vec<ChosenPoint>,
-    clicked: Vec<ClickedRecommendation>,
+    clicked: Vec<ClickedList>,
+    /// The item and time of each like that was chosen from a shown list, whether or not that list is in `clicked`.
+    listed_likes: BTreeSet<(u32, i64)>,
+}
+
+impl SelectedUser {
+    fn is_listed(&self, event: &TimelineEvent) -> bool {
+        self.listed_likes.contains(&(event.item, event.timestamp_ms))
+    }
 }
 
 /// The likes that an example should predict.
@@ -107,19 +116,29 @@ struct ReplayPoint {
     whole_holdout: Option<GroundTruth>,
     /// Set if the point stands for real requests. Its hidden items are still given by their numbers.
     request: Option<ReplayedRequest>,
-    /// For a stored recommendation, the position at which each item was shown, by item number. These are its
+    /// For a shown list, the position at which each item was shown, by item number. These are its
     /// candidates.
     shown: Option<BTreeMap<u32, u32>>,
+    /// True if the next like was chosen from a shown list.
+    is_report_only: bool,
 }
 
 impl ReplayPoint {
     fn new(user: usize, query: ReplayQuery, ground_truth: GroundTruth) -> ReplayPoint {
-        ReplayPoint { user, query, ground_truth, whole_holdout: None, request: None, shown: None }
+        ReplayPoint {
+            user,
+            query,
+            ground_truth,
+            whole_holdout: None,
+            request: None,
+            shown: None,
+            is_report_only: false,
+        }
     }
 }
 
 impl Replayer {
-    /// Replays a sample of a virtual worker's users and of their stored recommendations.
+    /// Replays a sample of a virtual worker's users and of their shown lists.
     pub(super) async fn replay_virtual_worker(
         self: &Arc<Self>,
         session: &TrainingSession,
@@ -149,6 +168,7 @@ impl Replayer {
             events: self.user(row).events(self.user_hash(row)),
             points: Vec::new(),
             clicked: Vec::new(),
+            listed_likes: BTreeSet::new(),
         }
     }
 
@@ -157,12 +177,22 @@ impl Replayer {
         let Some(options) = &self.options else {
             return Ok(evaluated.into_iter().map(|row| self.without_points(row)).collect());
         };
+        let sampled_lists = self.shown_lists.by_row.range(rows.clone());
         let mut rows: Vec<usize> = rows.filter(|row| self.user(*row).timeline.has_held_out_events()).collect();
         rows.sort_by_key(|row| self.user_hash(*row));
 
         let mut users = self.select_points(&rows, options);
-        for (row, clicked) in self.read_clicked_recommendations(virtual_worker, &rows)? {
-            users.entry(row).or_insert_with(|| self.without_points(row)).clicked = clicked;
+        for selected in users.values_mut() {
+            let user = self.user(selected.row);
+            for list in self.input.exposure(virtual_worker, &user.timeline.id)?.lists {
+                for index in click_indexes(user, &selected.events, &list) {
+                    let click = selected.events.all[index];
+                    selected.listed_likes.insert((click.item, click.timestamp_ms));
+                }
+            }
+        }
+        for (&row, lists) in sampled_lists {
+            users.entry(row).or_insert_with(|| self.without_points(row)).clicked.clone_from(lists);
         }
         Ok(users.into_values().collect())
     }
@@ -197,34 +227,6 @@ impl Replayer {
         users
     }
 
-    /// Reads usable stored recommendations of the first of a virtual worker's `rows`. They are keyed by user row.
-    fn read_clicked_recommendations(
-        &self,
-        virtual_worker: u16,
-        rows: &[usize],
-    ) -> Result<BTreeMap<usize, Vec<ClickedRecommendation>>, TrainError> {
-        let mut clicked_by_row = BTreeMap::new();
-        let mut count = 0;
-        for &row in rows.iter().take(MAX_LOGGED_USERS) {
-            let user = self.user(row);
-            let mut clicked = self.input.clicked_recommendations(virtual_worker, &user.timeline.id)?;
-            if clicked.is_empty() {
-                continue;
-            }
-            let events = user.events(self.user_hash(row));
-            clicked.retain(|clicked| split_at_recommendation(user, &events, clicked).is_some());
-            clicked.truncate(MAX_LOGGED_EXAMPLES_PER_USER);
-            count += clicked.len();
-            if !clicked.is_empty() {
-                clicked_by_row.insert(row, clicked);
-            }
-            if count >= LOGGED_EXAMPLES_PER_VIRTUAL_WORKER {
-                break;
-            }
-        }
-        Ok(clicked_by_row)
-    }
-
     /// Replays some users, asking the owners first for the users' items and then for candidates with their features.
     async fn replay_batch(
         self: &Arc<Self>,
@@ -241,7 +243,7 @@ impl Replayer {
             self.measure_vector_recall(owners, &points, &mut replayed).await?;
         }
 
-        // The candidates of a stored recommendation are the items that it showed, so they are not retrieved.
+        // The candidates of a shown list are the items that it showed, so they are not retrieved.
         let (logged, mut points): (Vec<_>, Vec<_>) = points.into_iter().partition(|point| point.shown.is_some());
         let mut candidates = owners.retrieve(points.iter().map(|point| point.query.clone()).collect(), 0).await?;
         let mut to_score = Vec::with_capacity(logged.len());
@@ -267,8 +269,8 @@ impl Replayer {
         for selected in users {
             let user = self.user(selected.row);
             ids.extend(user.timeline.all_positives().map(|like| user.item_id(like.item).clone()));
-            let shown = selected.clicked.iter().flat_map(|clicked| &clicked.recommendation.items);
-            ids.extend(shown.map(|shown| Arc::from(shown.item_id.as_str())));
+            let shown = selected.clicked.iter().flat_map(|clicked| &clicked.items);
+            ids.extend(shown.map(|shown| shown.item_id.clone()));
         }
         ids
     }
@@ -277,7 +279,6 @@ impl Replayer {
         let cut_ms = self.user(user.row).timeline.cut_ms;
         ReplayedUser {
             half: cross_fit_fold(self.user_hash(user.row)),
-            is_logged_only: user.points.is_empty() && !user.clicked.is_empty(),
             is_split_at_common_time: cut_ms.is_some() && cut_ms == self.common_cut_ms,
             ..ReplayedUser::default()
         }
@@ -292,7 +293,7 @@ impl Replayer {
                 points.extend(self.plan_point(known, index, user, point, options.horizon.into())?);
             }
             for clicked in &user.clicked {
-                points.extend(self.plan_recommendation(known, index, user, clicked)?);
+                points.extend(self.plan_list(known, index, user, clicked)?);
             }
             Ok(points)
         });
@@ -337,11 +338,17 @@ impl Replayer {
         let user = self.user(selected.row);
         let past = &selected.events.all[chosen.history_start..chosen.offset];
         let future = &selected.events.all[chosen.offset..];
-        let next = next_likes(future, chosen.kind, horizon);
+        let is_report_only = selected.is_listed(&future[0]);
+        if is_report_only && chosen.request_weight == 0.0 {
+            return Ok(Vec::new());
+        }
+        let mut next = next_likes(future, chosen.kind, horizon);
+        next.retain(|like| is_report_only || !selected.is_listed(&like.event));
         let query = self.build_query(user, known, past, future[0].timestamp_ms)?;
-        let with_context = self.with_context(user, &query, &next);
+        let with_context = if is_report_only { None } else { self.with_context(user, &query, &next) };
 
         let mut point = ReplayPoint::new(index, ReplayQuery::with_repeats(query), GroundTruth::new(user, known, &next));
+        point.is_report_only = is_report_only;
         if chosen.offset == selected.events.trained_count
             && chosen.history_start == 0
             && !user.timeline.held_out.is_empty()
@@ -379,6 +386,7 @@ impl Replayer {
             |items: &BTreeSet<u32>| next.iter().filter(|like| items.contains(&like.event.item)).count() as u32;
         ReplayedRequest {
             example: None,
+            is_report_only: false,
             is_visit_start: chosen.kind == PointKind::VisitStart,
             weight: chosen.request_weight,
             hidden: hidden.iter().filter_map(|item| Some(known.get(user.item_id(*item))?.number)).collect(),
@@ -414,21 +422,21 @@ impl Replayer {
         Some((with_context, likes_in_context))
     }
 
-    /// Plans the replay point of a stored recommendation. Returns `None` unless the model knows both a clicked item and
+    /// Plans the replay point of a shown list. Returns `None` unless the model knows both a clicked item and
     /// one that was not clicked.
-    fn plan_recommendation(
+    fn plan_list(
         &self,
         known: &KnownItems,
         index: usize,
         selected: &SelectedUser,
-        clicked: &ClickedRecommendation,
+        clicked: &ClickedList,
     ) -> Result<Option<ReplayPoint>, TrainError> {
         let user = self.user(selected.row);
-        let Some((past, clicks)) = split_at_recommendation(user, &selected.events, clicked) else { return Ok(None) };
+        let Some((past, clicks)) = split_at_list(user, &selected.events, clicked) else { return Ok(None) };
         let mut shown = BTreeMap::new();
         let mut ground_truth = GroundTruth::default();
-        for item in &clicked.recommendation.items {
-            let Some(found) = known.get(item.item_id.as_str()) else { continue };
+        for item in &clicked.items {
+            let Some(found) = known.get(&item.item_id) else { continue };
             shown.insert(found.number, item.position);
             if clicks.iter().any(|click| *user.item_id(click.item) == found.id) {
                 ground_truth.known.push(Hit { position: item.position, ..Hit::new(found.number) });
@@ -438,7 +446,11 @@ impl Replayer {
         if ground_truth.known.is_empty() || ground_truth.known.len() == shown.len() {
             return Ok(None);
         }
-        let query = self.build_query(user, known, &past, clicked.recommendation.timestamp_ms)?;
+        // A list may be dated after its click, which the live counts must not include.
+        let now_ms = clicks.iter().map(|click| click.timestamp_ms).fold(clicked.time_ms, i64::min);
+        let mut query = self.build_query(user, known, &past, now_ms)?;
+        let clock_ms = self.model.statistics.has_clock.then_some(now_ms);
+        query.apply_context(&self.model, &with_time_features(clicked.context.clone(), clock_ms));
         Ok(Some(ReplayPoint {
             shown: Some(shown),
             ..ReplayPoint::new(index, ReplayQuery::with_repeats(query), ground_truth)
@@ -483,53 +495,21 @@ impl Replayer {
             user.standalone_ndcg = is_for_learned_ranker.then(|| standalone_ndcg(&whole));
         }
         let is_kept = !example.hits.is_empty() || !is_for_learned_ranker;
+        let examples = if point.is_report_only { &mut user.report_only } else { &mut user.examples };
         if let Some(request) = point.request {
             let mut hidden: Vec<u32> =
                 request.hidden.iter().filter_map(|number| candidates.index_of(*number)).collect();
             hidden.sort_unstable();
             user.requests.push(ReplayedRequest {
-                example: is_kept.then_some(user.examples.len() as u32),
+                example: is_kept.then_some(examples.len() as u32),
+                is_report_only: point.is_report_only,
                 hidden,
                 ..request
             });
         }
-        user.replay_point_count += 1;
+        user.replay_point_count += u32::from(!point.is_report_only);
         if is_kept {
-            user.examples.push(example);
+            examples.push(example);
         }
     }
-}
-
-/// Returns a user's events before a stored recommendation, and the held-out events that are its clicks.
-///
-/// Returns `None` if the channels were trained on one of its clicks or on a later event, and if either list is empty:
-/// the fitted ranker is never used without a history, and a click whose event was deleted is no longer a like.
-fn split_at_recommendation(
-    user: TimelineView<'_>,
-    events: &UserEvents,
-    ClickedRecommendation { recommendation, items }: &ClickedRecommendation,
-) -> Option<(Vec<TimelineEvent>, Vec<TimelineEvent>)> {
-    let mut click_indexes = Vec::new();
-    for offset in items {
-        let id = recommendation.items[*offset].item_id.as_str();
-        let on_item: Vec<usize> =
-            (0..events.all.len()).filter(|index| &**user.item_id(events.all[*index].item) == id).collect();
-        // An event's timestamp comes from the client, so a click may seem slightly earlier than its recommendation.
-        let first_after = on_item.iter().find(|index| events.all[**index].timestamp_ms >= recommendation.timestamp_ms);
-        click_indexes.extend(first_after.or(on_item.last()).copied());
-    }
-
-    let mut past = Vec::new();
-    let mut clicks = Vec::new();
-    for (index, event) in events.all.iter().enumerate() {
-        let is_click = click_indexes.contains(&index);
-        if !is_click && event.timestamp_ms <= recommendation.timestamp_ms {
-            past.push(*event);
-        } else if index < events.trained_count {
-            return None;
-        } else if is_click {
-            clicks.push(*event);
-        }
-    }
-    (!past.is_empty() && !clicks.is_empty()).then_some((past, clicks))
 }

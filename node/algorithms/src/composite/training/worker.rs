@@ -10,6 +10,7 @@ use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_wo
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
 use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{RetainedParts, RetainingPartSink};
+use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::channels::sequence::SequenceChannel;
 use crate::channels::vectors::VectorChannel;
@@ -36,7 +37,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -49,6 +50,8 @@ struct PhaseResults {
     blobs: BTreeMap<CompositeBlob, Bytes>,
     /// This worker's likes by context, until those of frequent features have been selected.
     context_likes: Option<Arc<ContextLikes>>,
+    /// The shown lists of this worker's users, until the ranker has been fitted.
+    shown_lists: Arc<ShownListSample>,
     /// The parts of this owner's virtual workers.
     parts: BTreeMap<u16, CompositePart>,
     /// The version that is being evaluated.
@@ -140,9 +143,46 @@ impl CompositeWorker {
         self.session.time_cut().filter(|_| self.options.is_some()).map(|cut| cut.replay_from_ms)
     }
 
+    /// Returns true if this run fits a learned ranker.
+    fn replays_shown_lists(&self) -> bool {
+        let request = &self.session.request;
+        self.options.is_some() && request.hold_out.is_some() && !request.is_incremental()
+    }
+
+    /// Samples the shown lists for the replay, and tells the owners which items they have.
+    async fn sample_shown_lists(&self) -> Result<(), TrainError> {
+        let users = self.session.users()?;
+        let input = self.session.user_input()?;
+        let results = self.results.clone();
+        let work = move || {
+            let sample = ShownListSample::read(&users.side, &*input)?;
+            let items = wire::encode(&sample.item_fingerprints());
+            let mut results = results.lock();
+            results.blobs.insert(CompositeBlob::ShownItems, items.into());
+            results.shown_lists = Arc::new(sample);
+            Ok::<(), TrainError>(())
+        };
+        self.session.compute(work).await?
+    }
+
+    /// Returns the ascending fingerprints of the items in the shown lists of all user workers.
+    async fn pull_shown_items(&self) -> Result<Vec<u64>, TrainError> {
+        let mut all = BTreeSet::new();
+        if self.replays_shown_lists() {
+            for node in self.session.request.assignment.user_nodes() {
+                let mut items: BTreeSet<u64> = self.pull(node, CompositeBlob::ShownItems).await?;
+                all.append(&mut items);
+            }
+        }
+        Ok(all.into_iter().collect())
+    }
+
     /// Counts this worker's likes by context feature and by item.
     async fn count_likes(&self) -> Result<(), TrainError> {
         let Some(options) = self.options.clone() else { return Ok(()) };
+        if self.replays_shown_lists() {
+            self.sample_shown_lists().await?;
+        }
         let users = self.session.users()?;
         let needs_daily_likes = self.needs_daily_likes()?;
         let replay_start_ms = self.replay_start_ms();
@@ -342,6 +382,7 @@ impl CompositeWorker {
         let side = session.items()?;
         let metadata = session.item_input()?;
         let likes = self.pull_like_logs(&side).await?;
+        let shown_items = self.pull_shown_items().await?;
         let results = self.results.clone();
         let work = move || {
             // An abandoned copy of this request may have used up the parts. It ran earlier on the same thread.
@@ -360,6 +401,7 @@ impl CompositeWorker {
                 metadata: &*metadata,
                 numbering: &numbering,
                 likes: likes.as_ref(),
+                shown_items: &shown_items,
             };
             let index = OwnerIndex::build(&input, parts)?;
             results.lock().index = Some(Arc::new(index));
@@ -372,11 +414,13 @@ impl CompositeWorker {
     async fn replay(&self, numbering: &ItemNumbering) -> Result<(), TrainError> {
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
         let users_max = BLEND_USERS_PER_VIRTUAL_WORKER * u32::from(VIRTUAL_WORKERS);
+        let shown_lists = self.results.lock().shown_lists.clone();
         let replayer = Arc::new(Replayer {
             preset: self.preset,
             model,
             evaluation: self.session.prepare_evaluation(numbering, users_max).await?,
             input: self.session.user_input()?,
+            shown_lists,
             event_types: EventTypeTable::new(&self.session.item_input()?.schema()),
             common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
             options: self.options.clone(),
@@ -415,6 +459,7 @@ impl CompositeWorker {
         }
         let mut results = self.results.lock();
         results.cross_fitted_rankers = Some(rankers);
+        results.shown_lists = Arc::default();
         results.blobs.retain(|blob, _| !matches!(blob, CompositeBlob::Examples(_) | CompositeBlob::ItemLikes(_)));
         Ok(())
     }

@@ -33,7 +33,7 @@ docent_types::settings! {
         replay_points: u32 = integer(64, 65_536), Fixed("8192");
         /// Position bias: a like at list position p (from 1) is weighted by p to this power, at most by 10
         position_bias: f64 = number(0.0, position_bias::MAX_BIAS), Fixed("0.5");
-        /// Estimate the position bias instead, if at least 100 stored recommendations with a click are usable
+        /// Estimate the position bias instead, if at least 100 shown lists with a click are usable
         estimate_position_bias: bool = flag(), Fixed("true");
         /// Learn from the hour and weekday (UTC) of events; lists then change with the time of the request
         time_context: bool = flag(), Fixed("false");

@@ -1,7 +1,7 @@
 //! Position bias. Users are assumed to examine position p, counted from 1, with a probability proportional to
 //! `p^-bias`.
 //!
-//! The exponent is estimated from stored recommendations. It is the weight of `-ln p` in a linear ranker that predicts
+//! The exponent is estimated from shown lists. It is the weight of `-ln p` in a linear ranker that predicts
 //! their clicks from that term and all other features. Each like is then weighted by its inverse propensity `p^bias`
 //! (Joachims, Swaminathan and Schnabel, *Unbiased learning-to-rank with biased feedback*, 2017).
 
@@ -10,7 +10,7 @@ use crate::ranker::{LoggedExample, ReplayedUser};
 use docent_model::arithmetic::{ln, power};
 use docent_model::ranker::RankingExample;
 
-/// The minimum number of stored recommendations for an estimate. With this many recommendations of ten items each, the
+/// The minimum number of shown lists for an estimate. With this many lists of ten items each, the
 /// standard error of the estimate is about 0.12.
 const MIN_LOGGED_EXAMPLES: usize = 100;
 /// The upper bound of the `position_bias` setting and of the estimate.
@@ -32,7 +32,7 @@ impl LoggedExample {
     }
 }
 
-/// Returns the bias that best explains the clicks on stored recommendations, or `assumed` if there are too few.
+/// Returns the bias that best explains the clicks on shown lists, or `assumed` if there are too few.
 pub(super) fn estimate(users: &[ReplayedUser], assumed: f64) -> f64 {
     let examples: Vec<RankingExample> =
         users.iter().flat_map(|user| &user.logged).map(LoggedExample::with_position_feature).collect();
@@ -48,10 +48,21 @@ pub(super) fn estimate(users: &[ReplayedUser], assumed: f64) -> f64 {
 
 /// Sets the inverse propensity weight of each of a user's hits from its position.
 pub(super) fn correct(user: &mut ReplayedUser, bias: f64) {
-    let examples = user.examples.iter_mut().chain(user.logged.iter_mut().map(|logged| &mut logged.example));
-    for hit in examples.flat_map(|example| &mut example.hits) {
-        hit.inverse_propensity = power(f64::from(hit.position).max(1.0), bias).min(MAX_WEIGHT) as f32;
+    for hit in user.examples.iter_mut().flat_map(|example| &mut example.hits) {
+        hit.inverse_propensity = inverse_propensity(hit.position, bias);
     }
+    for LoggedExample { example, positions } in &mut user.logged {
+        // The average click of a list gets a weight of 1. Larger weights would pass for more evidence against the prior.
+        let propensities = positions.iter().map(|position| 1.0 / inverse_propensity(*position, bias));
+        let mean_propensity = propensities.sum::<f32>() / positions.len() as f32;
+        for hit in &mut example.hits {
+            hit.inverse_propensity = mean_propensity * inverse_propensity(hit.position, bias);
+        }
+    }
+}
+
+fn inverse_propensity(position: u32, bias: f64) -> f32 {
+    power(f64::from(position).max(1.0), bias).min(MAX_WEIGHT) as f32
 }
 
 #[cfg(test)]

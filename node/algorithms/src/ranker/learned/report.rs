@@ -77,7 +77,8 @@ impl UserScores {
         let without_hits = RankingExample::default();
         let mut scores = UserScores::default();
         for request in &user.requests {
-            let example = request.example.and_then(|index| user.examples.get(index as usize));
+            let examples = if request.is_report_only { &user.report_only } else { &user.examples };
+            let example = request.example.and_then(|index| examples.get(index as usize));
             scores.add(request, example.unwrap_or(&without_hits), ranker);
         }
         scores
@@ -184,6 +185,7 @@ mod tests {
             RankingExample { candidates: vec![own, popular], hits: vec![Hit::new(1)], ..RankingExample::default() };
         let request = ReplayedRequest {
             example: Some(0),
+            is_report_only: false,
             is_visit_start: true,
             weight: 1.0,
             hidden,

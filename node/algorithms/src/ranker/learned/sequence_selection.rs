@@ -26,7 +26,7 @@ impl CrossValidation {
                 .unwrap_or_else(|_| start.clone())
         });
         let rankers = [fitted[0].clone(), fitted[1].clone()];
-        let validated: Vec<&ReplayedUser> = users.iter().filter(|user| !user.is_logged_only).collect();
+        let validated: Vec<&ReplayedUser> = users.iter().collect();
         CrossValidation {
             losses: loss_by_user(&validated, &rankers),
             ndcg: ndcg_by_user(&validated, &rankers),
@@ -38,7 +38,7 @@ impl CrossValidation {
 fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut FeatureVector> {
     let examples = users.iter_mut().flat_map(|user| {
         let logged = user.logged.iter_mut().map(|logged| &mut logged.example);
-        user.examples.iter_mut().chain(logged)
+        user.examples.iter_mut().chain(&mut user.report_only).chain(logged)
     });
     examples.flat_map(|example| &mut example.candidates)
 }

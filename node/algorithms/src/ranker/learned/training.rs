@@ -10,7 +10,7 @@ use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
 use crate::ranker::{FittedRanker, ModelRanker, ReplayedUser};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, RankingExample, VisitRankers, WeightPrior};
+use docent_model::ranker::{FeatureVector, LinearRanker, RankingExample, VisitRankers, WeightPrior};
 use docent_model::reduction_tree::TreeSum;
 use docent_train::TrainError;
 use docent_types::quality::{LOGGED_EXAMPLE_METRICS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
@@ -27,6 +27,9 @@ const RIDGE_PENALTY: f64 = 12.0;
 /// Without smoothing, data in which nobody strays from their taste gives other items such low odds that no boost can
 /// bring them into a list.
 const LABEL_SMOOTHING: f32 = 0.14;
+/// The share of the default weights in a ranker that learns mostly from shown lists. Such lists hold only what some
+/// ranking preferred, so a feature can be useless within them and still be what sets them apart from the catalog.
+const DEFAULT_WEIGHTS_SHARE: f32 = 0.3;
 
 /// The channels whose standalone NDCG is reported, each with the feature that it ranks by.
 const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 5] = [
@@ -66,15 +69,14 @@ pub(crate) fn fit_ranker(
     Ok(fitted)
 }
 
-/// Selects the ranker. Stored recommendations are used for fitting but not for validation, because they contain only
-/// the items that an earlier version ranked highest.
+/// Selects the ranker.
 fn select_ranker(
     all_users: &[ReplayedUser],
     trees: u16,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
-    let users: Vec<&ReplayedUser> = all_users.iter().filter(|user| !user.is_logged_only).collect();
+    let users: Vec<&ReplayedUser> = all_users.iter().collect();
     let defaults = VisitRankers::from(default_weights());
     let fit_half = |half| fit_without_half(all_users, Some(half), &defaults, [trees; 2], stop);
     let [first, second] = &parallel::map(threads, vec![0, 1], fit_half)[..] else {
@@ -88,10 +90,18 @@ fn select_ranker(
     };
     let fitted_ndcg = ndcg_by_user(&users, &fitted);
 
-    // The fitted ranker must be significantly better than the best fixed one.
-    let baseline = best_baseline(&users, threads);
+    // The fitted ranker must be significantly better than the best fixed one. Within shown lists NDCG is too noisy for
+    // that: versions would alternate between fitted and fixed weights, whose scores have different scales.
+    let is_selected_by_loss = has_mostly_shown_lists(all_users);
+    let baseline =
+        if is_selected_by_loss { [defaults.clone(), defaults.clone()] } else { best_baseline(&users, threads) };
     let gain = ndcg_gain(&fitted_ndcg, &ndcg_by_user(&users, &baseline));
-    let use_fitted = users.len() >= MIN_REPLAYED_USERS && gain.is_significant();
+    let is_better = if is_selected_by_loss {
+        ndcg_gain(&loss_by_user(&users, &baseline), &loss_by_user(&users, &fitted)).mean() > 0.0
+    } else {
+        gain.is_significant()
+    };
+    let use_fitted = users.len() >= MIN_REPLAYED_USERS && is_better;
     let (ranker, cross_fitted) = if use_fitted {
         (fit_without_half(all_users, None, &fitted[0], trees, stop)?, fitted)
     } else {
@@ -103,7 +113,8 @@ fn select_ranker(
     let mut metrics: BTreeMap<String, f64> = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).collect();
     metrics.extend(standalone_metrics(&users));
     metrics.extend(report::replay_metrics(&users, &cross_fitted, threads));
-    let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| &user.examples).collect();
+    let replayed_examples: Vec<&RankingExample> =
+        users.iter().flat_map(|user| user.examples.iter().chain(&user.report_only)).collect();
     Ok(FittedRanker {
         ranker: ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples))),
         cross_fitted: cross_fitted
@@ -130,11 +141,29 @@ fn keep_trees_if_useful(users: &[&ReplayedUser], rankers: &mut [VisitRankers; 2]
     is_useful
 }
 
+/// Returns true if most examples are shown lists, and too few others tell how to rank the whole catalog.
+fn has_mostly_shown_lists(users: &[ReplayedUser]) -> bool {
+    let list_count: usize = users.iter().map(|user| user.logged.len()).sum();
+    list_count > users.iter().map(|user| user.examples.len()).sum::<usize>()
+}
+
+/// Gives the default weights a share of [`DEFAULT_WEIGHTS_SHARE`].
+fn mix_with_default_weights(linear: &mut LinearRanker) {
+    let defaults = default_weights();
+    let weights = linear.base.iter_mut().chain(&mut linear.early);
+    for (weight, default) in weights.zip(defaults.base.into_iter().chain(defaults.early)) {
+        *weight += DEFAULT_WEIGHTS_SHARE * (default - *weight);
+    }
+}
+
 /// Returns true if there are enough examples within visits and at their starts to fit a ranker for each.
 fn has_examples_of_both_kinds(users: &[ReplayedUser]) -> bool {
-    let examples = users.iter().flat_map(|user| &user.examples);
     [false, true].into_iter().all(|is_visit_start| {
-        examples.clone().filter(|example| example.query.is_visit_start == is_visit_start).count()
+        users
+            .iter()
+            .flat_map(ReplayedUser::all_examples)
+            .filter(|example| example.query.is_visit_start == is_visit_start)
+            .count()
             >= MIN_EXAMPLES_PER_KIND
     })
 }
@@ -158,8 +187,12 @@ pub(super) fn fit_without_half(
         let linear = start.get(is_visit_start).linear.fit_with_prior(&prior, &examples);
         fit_boosted_trees(linear, &examples, trees[usize::from(is_visit_start)], stop)
     };
-    let within_visit = fit(false)?;
-    let visit_start = if are_separate { fit(true)? } else { within_visit.clone() };
+    let mut within_visit = fit(false)?;
+    let mut visit_start = if are_separate { fit(true)? } else { within_visit.clone() };
+    if has_mostly_shown_lists(users) {
+        mix_with_default_weights(&mut within_visit.linear);
+        mix_with_default_weights(&mut visit_start.linear);
+    }
     Ok(VisitRankers { within_visit, visit_start })
 }
 
@@ -179,7 +212,12 @@ fn best_baseline(users: &[&ReplayedUser], threads: usize) -> [VisitRankers; 2] {
 
 /// Returns each user's mean NDCG. Rankers are compared by user, because one user's replay points are not independent.
 pub(super) fn ndcg_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2]) -> Vec<f64> {
-    users.iter().map(|user| weighted_ndcg_sum(user, rankers) / f64::from(user.replay_point_count).max(1.0)).collect()
+    let mut means = Vec::with_capacity(users.len());
+    for user in users {
+        let example_count = f64::from(user.replay_point_count) + user.logged.len() as f64;
+        means.push(weighted_ndcg_sum(user, rankers) / example_count.max(1.0));
+    }
+    means
 }
 
 /// Returns the summed loss of each user's examples under the ranker for the user's half.
@@ -188,7 +226,7 @@ pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2])
     for user in users {
         let ranker = &rankers[usize::from(user.half % 2)];
         let loss = |example: &RankingExample| example.loss(&ranker.scores(example.query, &example.candidates)).0;
-        losses.push(user.examples.iter().map(loss).sum());
+        losses.push(user.all_examples().map(loss).sum());
     }
     losses
 }
@@ -206,8 +244,7 @@ pub(super) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
 /// Sums the propensity-weighted NDCG of a user's examples under the ranker for the user's half.
 fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[VisitRankers; 2]) -> f64 {
     let ranker = &rankers[usize::from(user.half % 2)];
-    user.examples
-        .iter()
+    user.all_examples()
         .map(|example| example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates)))
         .sum()
 }

@@ -431,6 +431,12 @@ pub struct StoredRecommendation {
     /// The request's option `shown`. If false, the list does not count towards fatigue.
     #[prost(bool, tag = "10")]
     pub shown: bool,
+    /// The short entries of the request's context, with `place` rounded to 0.01 degrees.
+    #[prost(btree_map = "string, string", tag = "11")]
+    pub context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Impression {
@@ -445,6 +451,12 @@ pub struct Impression {
     /// The first 10 events that refer to this recommendation and item.
     #[prost(message, repeated, tag = "4")]
     pub events: ::prost::alloc::vec::Vec<AttributedEvent>,
+    /// What the click model assumed about this user and item, if it ranked the list.
+    #[prost(btree_map = "string, float", tag = "5")]
+    pub features: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        f32,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AttributedEvent {
@@ -786,7 +798,7 @@ pub struct RecommendedItem {
     pub id: ::prost::alloc::string::String,
     #[prost(float, tag = "2")]
     pub score: f32,
-    /// One of `model`, `popular`, `similar`, `bought_together`, `history`, `pinned` and `explored`.
+    /// One of `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored` and `trial`.
     #[prost(string, tag = "3")]
     pub source: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
@@ -873,6 +885,10 @@ pub struct RankingOptions {
     /// How strongly to prefer less popular items that differ from the user's history, from 0 to 1.
     #[prost(double, optional, tag = "32")]
     pub serendipity: ::core::option::Option<f64>,
+    /// The largest fraction of positions that go to items whose click rate is still uncertain, from 0 to 1. Default: 0.2,
+    /// but 0 with `exploration` or `candidates`.
+    #[prost(double, optional, tag = "33")]
+    pub trials: ::core::option::Option<f64>,
     /// The name of an item attribute that holds user ids. Items that list the requesting user there are excluded.
     #[prost(string, tag = "4")]
     pub exclude_own: ::prost::alloc::string::String,
@@ -2019,6 +2035,50 @@ pub struct DataQualityReport {
     pub sample: ::core::option::Option<DataSampleSize>,
     #[prost(message, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<DataQualityWarning>,
+    /// What would improve recommendations although the data has no fault. The only kind so far is `no_exposure`.
+    #[prost(message, repeated, tag = "4")]
+    pub advice: ::prost::alloc::vec::Vec<DataQualityWarning>,
+    /// Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report.
+    #[prost(message, repeated, tag = "5")]
+    pub exposure_days: ::prost::alloc::vec::Vec<ExposureDay>,
+}
+/// What lists showed on one day in UTC.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ExposureDay {
+    /// Start of the day, in milliseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub start_ms: i64,
+    /// Number of impressions, and of places in stored lists without impressions.
+    #[prost(uint64, tag = "2")]
+    pub showings: u64,
+    /// Number of showings that led to a click or another like.
+    #[prost(uint64, tag = "3")]
+    pub clicks: u64,
+    /// Clicks per showing, from 0 to 1.
+    #[prost(double, tag = "4")]
+    pub click_rate: f64,
+    /// Number of distinct items that were shown.
+    #[prost(uint64, tag = "5")]
+    pub shown_items: u64,
+    /// Number of items that were shown, or were published by then and are available now. A product counts once.
+    #[prost(uint64, tag = "6")]
+    pub catalog_items: u64,
+    /// Share of the catalog that was shown, from 0 to 1.
+    #[prost(double, tag = "7")]
+    pub catalog_coverage: f64,
+    /// Share of the showings that the ten most shown items had, from 0 to 1.
+    #[prost(double, tag = "8")]
+    pub concentration: f64,
+    /// Smallest number of items that together had 95 % of the showings.
+    #[prost(uint64, tag = "9")]
+    pub core_items: u64,
+    /// Share of the showings that items in their first seven days had, from 0 to 1.
+    #[prost(double, tag = "10")]
+    pub new_item_share: f64,
+    /// Whether the core items were too few for this catalog and this traffic.
+    #[prost(bool, tag = "11")]
+    pub is_narrow: bool,
 }
 /// How much of the stored data the warnings are based on.
 #[derive(serde::Serialize)]
@@ -2084,7 +2144,7 @@ pub struct Schema {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The settings of the recommendation store, which is disabled if this is absent.
+    /// The settings of the recommendation store. Without them, it keeps only the lists from which Docent learns.
     #[prost(message, optional, tag = "40")]
     pub recommendations: ::core::option::Option<RecommendationStoreSettings>,
     /// Features for the ranker, by name; at most 8. They take effect with the next training.

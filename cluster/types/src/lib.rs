@@ -19,6 +19,7 @@
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
 //! | [`click_model`] | the features and weights by which lists learn from what was shown |
 //! | [`recommendation_store`] | stored recommendations and the events that followed them |
+//! | [`clicked_lists`] | the lists from which a user chose their likes, as training reads them |
 //! | [`experiment`] | experiments, the enrollment of users, and results |
 //! | [`audience`] | the limits of an item's audience |
 //! | [`statistics`] | intervals and checks for online experiments |
@@ -52,6 +53,7 @@ pub mod api_key;
 pub mod audience;
 pub mod backup;
 pub mod click_model;
+pub mod clicked_lists;
 pub mod codec;
 pub mod command;
 pub mod context;

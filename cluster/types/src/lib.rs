@@ -50,6 +50,7 @@ pub mod anonymity;
 pub mod api_key;
 pub mod audience;
 pub mod backup;
+pub mod burst;
 pub mod click_model;
 pub mod codec;
 pub mod command;

@@ -629,9 +629,15 @@ mod tests {
     fn popularity_counts(days: &[DayRow]) -> PopularityCounts {
         let mut buckets = Vec::new();
         for &(day, likes, dislikes) in days {
-            buckets.push(BucketCounts { start: day * PERIODS_PER_DAY, likes, dislikes, first_likes: likes });
+            buckets.push(BucketCounts {
+                start: day * PERIODS_PER_DAY,
+                likes,
+                dislikes,
+                first_likes: likes,
+                ..BucketCounts::default()
+            });
         }
-        PopularityCounts { event_count: 1, buckets }
+        PopularityCounts { event_count: 1, buckets, exposure: None }
     }
 
     fn noon_ms(day: i32) -> i64 {

@@ -1,9 +1,9 @@
-//! Counts how many of a user shard's users like each item, and decides when to count again.
+//! Counts how many of a user shard's users like and were shown each item, and decides when to count again.
 //!
-//! The events are the only source of truth. A leader first scans all of them, at about half a microsecond each. It then
-//! keeps the state of the store that it counted, the *baseline*, and notes which users change. The next count reads
-//! only those users, in the baseline and in the current state, and adds the difference. The result is exactly that of
-//! a full scan, so repeats, erasures and merges need no treatment of their own.
+//! Events and stored recommendations are the only source of truth. A leader first scans all of them, at about half a
+//! microsecond for an event. It then keeps the state of the store that it counted, the *baseline*, and notes which users
+//! change. The next count reads only those users, in the baseline and in the current state, and adds the difference.
+//! The result is exactly that of a full scan, so repeats, erasures and merges need no treatment of their own.
 
 mod chunks;
 mod count;
@@ -42,6 +42,10 @@ const MAX_CHANGED_USERS: usize = 100_000;
 /// A baseline keeps old files of the store alive, for which a purge has to wait. An unchanged shard therefore moves its
 /// baseline to the current state at this age.
 const BASELINE_RENEWAL_AGE: Duration = Duration::from_secs(1);
+/// While only stored recommendations change, the time between counts is this many times their duration, up to
+/// [`MAX_LIST_COUNT_DELAY`]. Every query can store one, and it says little until an event follows.
+const LIST_COUNT_DURATIONS: u32 = 400;
+const MAX_LIST_COUNT_DELAY: Duration = Duration::from_secs(30);
 /// A baseline of this age is dropped, because nobody seems to request counts.
 const MAX_BASELINE_AGE: Duration = Duration::from_secs(120);
 
@@ -62,6 +66,8 @@ struct LatestCounts {
     user_count: u64,
     /// The monotonic time at which the counted state was current.
     counted_at: Duration,
+    /// The applied log index of that state.
+    counted_index: u64,
     /// How long the latest count took.
     count_duration: Duration,
     /// The monotonic time from which an update is overdue if the shard has changed.
@@ -84,8 +90,18 @@ impl LatestCounts {
         previous.schema_revision == input.schema_revision
             && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
+            && previous.has_exposure_format == input.has_exposure_format
+            // Exposure decays by whole days.
+            && (previous.layout.day() == input.layout.day() || !self.counts.has_exposure())
             && baseline.applied_index >= changed.incomplete_through
             && changed.last_change.len() as u64 * UPDATE_COST_FACTOR <= self.user_count
+    }
+
+    /// Returns the monotonic time from which to count if only stored recommendations have changed.
+    fn lists_due_at(&self, can_update: bool) -> Duration {
+        let delay = (self.count_duration * LIST_COUNT_DURATIONS).clamp(BASELINE_RENEWAL_AGE, MAX_LIST_COUNT_DELAY);
+        let due_at = self.counted_at + delay;
+        if can_update { due_at } else { due_at.max(self.scanned_at + self.scan_cost * BULK_SCAN_CPU_DIVISOR) }
     }
 
     /// Returns the monotonic time from which a full scan is overdue if the shard needs one.
@@ -117,15 +133,17 @@ impl ChangeRate {
     }
 }
 
-/// Everything that a shard's counts depend on.
+/// Everything that a shard's counts depend on, except for its stored recommendations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CountInput {
-    /// The log index of the last change to a user. Other entries, such as stored recommendations, do not matter.
+    /// The log index of the last change to a user.
     pub change_index: u64,
     pub schema_revision: u64,
     /// See [`CountedProducts::generation`].
     pub products_generation: u64,
     pub layout: BucketLayout,
+    /// See [`CountRules::has_exposure_format`].
+    pub has_exposure_format: bool,
 }
 
 /// A state of the store that may be kept for minutes.
@@ -186,6 +204,8 @@ pub enum CountReason {
     Changed,
     /// The shard has changed, and there has been no CPU budget for too long.
     Overdue,
+    /// Only stored recommendations have changed.
+    ListsChanged,
     /// Only the baseline needs to be renewed.
     OldBaseline,
 }
@@ -202,7 +222,8 @@ impl ShardPopularity {
         counts.changed_chunks(known_digests)
     }
 
-    /// Records that the entries up to `log_index`, which have been committed to the store, changed these users.
+    /// Records that the entries up to `log_index`, which have been committed to the store, changed these users or
+    /// their stored recommendations.
     pub fn record_changes(&self, log_index: u64, users: &[UserId]) {
         if users.is_empty() {
             return;
@@ -253,6 +274,11 @@ impl ShardPopularity {
             latest.unchanged_since = polled_at;
         }
         if latest.input == Some(input) {
+            let changed = self.changed_users.lock();
+            if !changed.last_change.is_empty() || changed.incomplete_through > latest.counted_index {
+                let due_at = latest.lists_due_at(latest.can_update(input, &changed));
+                return (polled_at >= due_at).then_some(CountReason::ListsChanged);
+            }
             let taken_at = latest.baseline.as_ref()?.taken_at;
             return (polled_at >= taken_at + BASELINE_RENEWAL_AGE).then_some(CountReason::OldBaseline);
         }
@@ -311,6 +337,7 @@ impl ShardPopularity {
         latest.counts = Arc::new(counts);
         latest.user_count = user_count;
         latest.counted_at = baseline.taken_at;
+        latest.counted_index = baseline.applied_index;
         latest.baseline = Some(baseline);
     }
 

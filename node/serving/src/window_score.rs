@@ -78,7 +78,7 @@ mod tests {
         let mut buckets = Vec::new();
         for (age_days, &likes) in (0..).zip(likes.iter().rev()) {
             let start = NOW - PERIODS_PER_HOUR - age_days * PERIODS_PER_DAY;
-            buckets.insert(0, BucketCounts { start, likes, dislikes: 0, first_likes: likes });
+            buckets.insert(0, BucketCounts { start, likes, first_likes: likes, ..BucketCounts::default() });
         }
         buckets
     }
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn repeated_likes_of_the_same_users_do_not_trend() {
-        let first = BucketCounts { start: NOW - 20 * PERIODS_PER_DAY, likes: 0, dislikes: 0, first_likes: 50 };
-        let newest = BucketCounts { start: NOW, likes: 50, dislikes: 0, first_likes: 0 };
+        let first = BucketCounts { start: NOW - 20 * PERIODS_PER_DAY, first_likes: 50, ..BucketCounts::default() };
+        let newest = BucketCounts { start: NOW, likes: 50, ..BucketCounts::default() };
         assert_eq!(score_in_window(WindowScore::Trending { hours: 24 }, &[first, newest], NOW, 1), None);
     }
 }

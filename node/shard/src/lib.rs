@@ -99,6 +99,8 @@ pub struct ApplyEffects {
     pub tenant: TenantId,
     /// Users whose profile, consent, blocks or events changed, erased ones included; sorted.
     pub users_changed: Vec<UserId>,
+    /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
+    pub users_with_changed_lists: Vec<UserId>,
     /// The current state of items that were created or had their metadata changed.
     pub items_upserted: Vec<ItemState>,
     /// Items that were taken down.

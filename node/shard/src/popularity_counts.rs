@@ -4,14 +4,22 @@
 //! number of distinct users. The counts are computed from the events and never stored. They are signed integers, so
 //! the same types describe a change of counts, and a sum depends neither on the order nor on the sharding.
 
+mod segment;
+mod user_exposure;
+
+pub use segment::{decode_segments, encode_segment};
+
 use crate::UserShard;
+use crate::exposure::ExposureCounts;
 use crate::key::{self, RecordKind};
-use crate::record::{EventRecord, decode};
+use crate::record::{EventRecord, check_stored_id, decode};
 use crate::view::StateView;
+use docent_types::burst::HistoryDepth;
 use docent_types::error::Result;
-use docent_types::schema::Schema;
+use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// The length of a *period*, which is the unit of time of the counts: five minutes.
@@ -54,6 +62,11 @@ impl BucketLayout {
         BucketLayout { hour_start: round_down(period_number(now_ms), PERIODS_PER_HOUR) }
     }
 
+    /// Returns the number of the UTC day that contains the layout's hour.
+    pub fn day(self) -> i32 {
+        self.hour_start.div_euclid(PERIODS_PER_DAY)
+    }
+
     /// Returns the first period of the bucket that contains `period`.
     fn bucket_start(self, period: i32) -> i32 {
         for tier in &BUCKET_TIERS {
@@ -70,7 +83,7 @@ fn round_down(period: i32, size: i32) -> i32 {
     period.saturating_sub(period.rem_euclid(size))
 }
 
-/// The numbers of users whose signals for an item fall into one bucket of time.
+/// The numbers of users with one depth of history whose signals for an item fall into one bucket of time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketCounts {
     /// The [`period_number`] at which the bucket starts.
@@ -82,6 +95,9 @@ pub struct BucketCounts {
     /// Users who still like the item, and whose oldest like is in this bucket. A repeated like does not move it, so
     /// these counts can be compared between two spans of time.
     pub first_likes: i32,
+    /// How much history these users have now. Only [`encode_segment`] encodes it.
+    #[serde(skip)]
+    pub depth: HistoryDepth,
 }
 
 /// The counts of one item, or a change of them.
@@ -89,14 +105,17 @@ pub struct BucketCounts {
 pub struct PopularityCounts {
     /// The number of stored events of any type.
     pub event_count: i64,
-    /// The buckets that have a count other than 0, in ascending order of time.
+    /// The buckets that have a count other than 0, in ascending order of time and then of depth.
     pub buckets: Vec<BucketCounts>,
+    /// The showings and their clicks, or `None` if all those counts are 0. Only [`encode_segment`] encodes it.
+    #[serde(skip)]
+    pub exposure: Option<Box<ExposureCounts>>,
 }
 
 impl PopularityCounts {
     /// Returns true if all counts are 0.
     pub fn is_empty(&self) -> bool {
-        self.event_count == 0 && self.buckets.is_empty()
+        self.event_count == 0 && self.buckets.is_empty() && self.exposure.is_none()
     }
 
     /// Adds one user's signal.
@@ -111,20 +130,21 @@ impl PopularityCounts {
 
     fn add_weighted_signal(&mut self, signal: UserItemSignal, layout: BucketLayout, weight: i32) {
         self.event_count += signal.event_count as i64 * i64::from(weight);
+        let empty = BucketCounts { depth: signal.depth, ..BucketCounts::default() };
         match signal.feedback {
             Some(TimedFeedback::Like { first_ms, newest_ms }) => {
                 let start = layout.bucket_start(period_number(newest_ms));
                 let first_start = layout.bucket_start(period_number(first_ms));
                 if first_start == start {
-                    self.add_bucket(BucketCounts { start, likes: weight, dislikes: 0, first_likes: weight });
+                    self.add_bucket(BucketCounts { start, likes: weight, first_likes: weight, ..empty });
                 } else {
-                    self.add_bucket(BucketCounts { start, likes: weight, dislikes: 0, first_likes: 0 });
-                    self.add_bucket(BucketCounts { start: first_start, likes: 0, dislikes: 0, first_likes: weight });
+                    self.add_bucket(BucketCounts { start, likes: weight, ..empty });
+                    self.add_bucket(BucketCounts { start: first_start, first_likes: weight, ..empty });
                 }
             }
             Some(TimedFeedback::Dislike { newest_ms }) => {
                 let start = layout.bucket_start(period_number(newest_ms));
-                self.add_bucket(BucketCounts { start, likes: 0, dislikes: weight, first_likes: 0 });
+                self.add_bucket(BucketCounts { start, dislikes: weight, ..empty });
             }
             None => {}
         }
@@ -136,6 +156,15 @@ impl PopularityCounts {
         for bucket in &other.buckets {
             self.add_bucket(*bucket);
         }
+        if let Some(exposure) = &other.exposure {
+            self.add_exposure(exposure, 1);
+        }
+    }
+
+    /// Adds `factor` times some counts of exposure.
+    pub fn add_exposure(&mut self, other: &ExposureCounts, factor: i64) {
+        self.exposure.get_or_insert_default().add_times(other, factor);
+        self.exposure.take_if(|exposure| exposure.is_empty());
     }
 
     /// Reverses the sign of every count.
@@ -145,6 +174,9 @@ impl PopularityCounts {
             bucket.likes = -bucket.likes;
             bucket.dislikes = -bucket.dislikes;
             bucket.first_likes = -bucket.first_likes;
+        }
+        if let Some(exposure) = self.exposure.take() {
+            self.add_exposure(&exposure, -1);
         }
     }
 
@@ -156,7 +188,7 @@ impl PopularityCounts {
     }
 
     fn add_bucket(&mut self, other: BucketCounts) {
-        match self.buckets.binary_search_by_key(&other.start, |bucket| bucket.start) {
+        match self.buckets.binary_search_by_key(&(other.start, other.depth), |bucket| (bucket.start, bucket.depth)) {
             Ok(index) => {
                 let bucket = &mut self.buckets[index];
                 bucket.likes += other.likes;
@@ -172,20 +204,8 @@ impl PopularityCounts {
 }
 
 /// Item ids with their counts, or with changes of them. A *segment* is such a list, sorted by id and encoded by
-/// [`crate::record::encode`].
+/// [`encode_segment`].
 pub type ItemCounts<'a> = Vec<(&'a str, PopularityCounts)>;
-
-/// Returns the entries of several segments, one after the other.
-///
-/// # Errors
-/// `Corrupt` if a segment cannot be decoded.
-pub fn decode_segments<'a>(segments: impl IntoIterator<Item = &'a [u8]>) -> Result<ItemCounts<'a>> {
-    let mut entries = Vec::new();
-    for segment in segments {
-        entries.extend(decode::<ItemCounts<'a>>("a user shard's popularity counts", segment)?);
-    }
-    Ok(entries)
-}
 
 /// Adds up the entries of each item. The result is sorted by id, and leaves out items whose counts cancel.
 pub fn sum_by_item(mut entries: ItemCounts<'_>) -> ItemCounts<'_> {
@@ -209,6 +229,8 @@ pub struct UserItemSignal {
     pub event_count: u64,
     /// `None` if all events are neutral.
     pub feedback: Option<TimedFeedback>,
+    /// How much history the user has on all items together.
+    pub depth: HistoryDepth,
 }
 
 /// Whether a user's newest signal for an item is a like or a dislike, which wins a tie. Times are in milliseconds since
@@ -226,28 +248,68 @@ struct PopularityEvent {
     timestamp_ms: i64,
     /// `Some(true)` for a like, `Some(false)` for a dislike, and `None` for an event that counts as neither.
     is_like: Option<bool>,
+    /// True for any like or dislike, also of a type that does not count towards popularity.
+    is_feedback: bool,
+    /// True for an impression, and for a like with a recommendation id.
+    shows_exposure: bool,
 }
 
 impl PopularityEvent {
-    fn decode(
-        value: &[u8],
-        schema: &Schema,
-        item_number: &mut dyn FnMut(&str) -> Result<u32>,
-    ) -> Result<PopularityEvent> {
-        let event: EventRecord<'_> = decode("event", value)?;
-        let is_like = if schema.signal(event.event_type, event.value) < 0.0 {
+    fn new(event: &EventRecord<'_>, item: u32, schema: &Schema) -> PopularityEvent {
+        let event_type = schema.types.get(event.event_type);
+        let signal = event_type.map_or(0.0, |declared| declared.signal(event.value));
+        let is_impression = event_type.is_some_and(|declared| declared.meaning == FeedbackKind::Impression);
+        let is_like = if signal < 0.0 {
             Some(false)
         } else if schema.counts_as_popular(event.event_type, event.value) {
             Some(true)
         } else {
             None
         };
-        Ok(PopularityEvent { item: item_number(event.item_id)?, timestamp_ms: event.timestamp_ms, is_like })
+        PopularityEvent {
+            item,
+            timestamp_ms: event.timestamp_ms,
+            is_like,
+            is_feedback: is_like.is_some() || signal > 0.0,
+            shows_exposure: is_impression || (signal > 0.0 && event.recommendation_id.is_some()),
+        }
+    }
+
+    fn decode(
+        value: &[u8],
+        schema: &Schema,
+        item_number: &mut dyn FnMut(&str) -> Result<u32>,
+    ) -> Result<PopularityEvent> {
+        let event: EventRecord<'_> = decode("event", value)?;
+        Ok(PopularityEvent::new(&event, item_number(event.item_id)?, schema))
+    }
+
+    fn shows_exposure_since(&self, since_ms: i64) -> bool {
+        self.shows_exposure && self.timestamp_ms >= since_ms
     }
 }
 
+/// The result of [`UserShard::item_signals`].
+#[derive(Debug)]
+pub struct UserSignals {
+    /// In ascending order of item number.
+    pub items: Vec<(u32, UserItemSignal)>,
+    /// False if [`UserShard::exposure_counts`] would find nothing.
+    pub may_have_exposure: bool,
+}
+
+/// The result of [`scan_user_item_signals`].
+#[derive(Debug)]
+pub struct ScannedUsers {
+    /// The number of users who have events.
+    pub user_count: u64,
+    /// The users, with or without events, for whom [`UserShard::exposure_counts`] may find something.
+    pub with_exposure: BTreeSet<UserId>,
+}
+
 impl UserShard {
-    /// Returns one user's signals, in ascending order of the number that `item_number` assigns to each item's id.
+    /// Returns one user's signals, by the number that `item_number` assigns to each item's id. Events before
+    /// `exposure_since_ms` are no sign of exposure.
     ///
     /// # Errors
     /// Fails if the store cannot be read, or with the first error from `item_number`.
@@ -257,24 +319,27 @@ impl UserShard {
         tenant: &TenantId,
         user_id: &UserId,
         schema: &Schema,
+        exposure_since_ms: i64,
         item_number: &mut dyn FnMut(&str) -> Result<u32>,
-    ) -> Result<Vec<(u32, UserItemSignal)>> {
-        let mut events = Vec::new();
+    ) -> Result<UserSignals> {
+        let mut events: Vec<PopularityEvent> = Vec::new();
         view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
             events.push(PopularityEvent::decode(value, schema, item_number)?);
             Ok(ControlFlow::Continue(()))
         })?;
+        let may_have_exposure = events.iter().any(|event| event.shows_exposure_since(exposure_since_ms))
+            || view.contains(&self.key(tenant, RecordKind::RecommendationWindow, user_id))?;
         let mut signals = Vec::new();
         flush_user_signals(&mut events, &mut |item, signal| {
             signals.push((item, signal));
             Ok(())
         })?;
-        Ok(signals)
+        Ok(UserSignals { items: signals, may_have_exposure })
     }
 }
 
-/// Visits each pair of a user in `slots` and an item on which that user has events, and returns the number of those
-/// users. Items are identified by the number that `item_number` assigns to their id.
+/// Visits each pair of a user in `slots` and an item on which that user has events. Items are identified by the number
+/// that `item_number` assigns to their id. Events before `exposure_since_ms` are no sign of exposure.
 ///
 /// # Errors
 /// Fails if the store cannot be read, or with the first error from `item_number` or `visit`.
@@ -283,20 +348,27 @@ pub fn scan_user_item_signals(
     tenant: &TenantId,
     slots: SlotRange,
     schema: &Schema,
+    exposure_since_ms: i64,
     item_number: &mut dyn FnMut(&str) -> Result<u32>,
     visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
-) -> Result<u64> {
+) -> Result<ScannedUsers> {
+    let mut with_exposure = BTreeSet::new();
+    let mut current_user_has_exposure = false;
     let mut user_count = 0;
     let mut current_slot = Slot(slots.first);
     let mut current_user_key: Vec<u8> = Vec::new();
     let mut user_events: Vec<PopularityEvent> = Vec::new();
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
     view.scan(&from, Some(&to), &mut |key, value| {
-        let Some(parsed) =
-            key::parse(key).filter(|parsed| parsed.tenant == tenant.as_str() && parsed.kind == RecordKind::Event)
-        else {
+        let Some(parsed) = key::parse(key).filter(|parsed| parsed.tenant == tenant.as_str()) else {
             return Ok(ControlFlow::Continue(()));
         };
+        if parsed.kind == RecordKind::RecommendationWindow {
+            with_exposure.insert(user_of_key(parsed.suffix)?);
+        }
+        if parsed.kind != RecordKind::Event {
+            return Ok(ControlFlow::Continue(()));
+        }
 
         // The user's key includes the id's terminator, so it is not a prefix of any other user's keys.
         let is_same_user =
@@ -304,17 +376,41 @@ pub fn scan_user_item_signals(
         if !is_same_user {
             flush_user_signals(&mut user_events, visit)?;
             user_count += 1;
+            current_user_has_exposure = false;
             let (_, event_id) = key::split_id(parsed.suffix)?;
             current_slot = parsed.slot;
             current_user_key.clear();
             current_user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
         }
 
-        user_events.push(PopularityEvent::decode(value, schema, item_number)?);
+        let event = PopularityEvent::decode(value, schema, item_number)?;
+        if !current_user_has_exposure && event.shows_exposure_since(exposure_since_ms) {
+            current_user_has_exposure = true;
+            with_exposure.insert(user_of_key(parsed.suffix)?);
+        }
+        user_events.push(event);
         Ok(ControlFlow::Continue(()))
     })?;
     flush_user_signals(&mut user_events, visit)?;
-    Ok(user_count)
+    Ok(ScannedUsers { user_count, with_exposure })
+}
+
+fn user_of_key(suffix: &[u8]) -> Result<UserId> {
+    let (user_id, _) = key::split_id(suffix)?;
+    check_stored_id(UserId::new(user_id))
+}
+
+/// Classifies a user by all of their events, which must be sorted by item.
+fn history_depth(events: &[PopularityEvent]) -> HistoryDepth {
+    let mut items = 0;
+    let mut feedback_items = 0;
+    for item_events in events.chunk_by(|a, b| a.item == b.item) {
+        items += 1;
+        feedback_items += usize::from(item_events.iter().any(|event| event.is_feedback));
+    }
+    let first_ms = events.iter().map(|event| event.timestamp_ms).min().unwrap_or(0);
+    let last_ms = events.iter().map(|event| event.timestamp_ms).max().unwrap_or(0);
+    HistoryDepth::new(items, feedback_items, last_ms.saturating_sub(first_ms))
 }
 
 /// Aggregates one user's events by item, visits each aggregate, and empties `user_events`.
@@ -323,8 +419,10 @@ fn flush_user_signals(
     visit: &mut dyn FnMut(u32, UserItemSignal) -> Result<()>,
 ) -> Result<()> {
     user_events.sort_unstable_by_key(|event| event.item);
+    let depth = history_depth(user_events);
     for item_events in user_events.chunk_by(|a, b| a.item == b.item) {
-        let signal = UserItemSignal { event_count: item_events.len() as u64, feedback: timed_feedback(item_events) };
+        let signal =
+            UserItemSignal { event_count: item_events.len() as u64, feedback: timed_feedback(item_events), depth };
         visit(item_events[0].item, signal)?;
     }
     user_events.clear();
@@ -359,7 +457,7 @@ mod tests {
 
     fn like_at(period: i32) -> UserItemSignal {
         let feedback = TimedFeedback::Like { first_ms: time_ms(period), newest_ms: time_ms(period) };
-        UserItemSignal { event_count: 1, feedback: Some(feedback) }
+        UserItemSignal { event_count: 1, feedback: Some(feedback), depth: HistoryDepth::Established }
     }
 
     /// Counts one user's events, each a period and whether it is a like. Returns the start, likes, dislikes and first
@@ -367,7 +465,13 @@ mod tests {
     fn count(events: &[(i32, Option<bool>)]) -> Vec<[i32; 4]> {
         let mut user_events = Vec::new();
         for &(period, is_like) in events {
-            user_events.push(PopularityEvent { item: 7, timestamp_ms: time_ms(period), is_like });
+            user_events.push(PopularityEvent {
+                item: 7,
+                timestamp_ms: time_ms(period),
+                is_like,
+                is_feedback: is_like.is_some(),
+                shows_exposure: false,
+            });
         }
         let mut counts = PopularityCounts::default();
         let mut visit = |_, signal| {

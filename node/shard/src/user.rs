@@ -165,14 +165,16 @@ impl UserShard {
                 for (user_id, recommendation) in &recommendations {
                     self.stored_recommendations(&tenant, user_id).store(tx, recommendation, schema_revision)?;
                 }
-                Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
+                let users_with_changed_lists = recommendations.into_iter().map(|(user_id, _)| user_id).collect();
+                Ok((UserOutcome::Done, ApplyEffects { users_with_changed_lists, ..ApplyEffects::for_tenant(tenant) }))
             }
             UserCommand::ExpireRecommendations { tenant, user_ids, before_ms } => {
                 let mut expired_count = 0;
                 for user_id in &user_ids {
                     expired_count += self.stored_recommendations(&tenant, user_id).expire(tx, before_ms)?;
                 }
-                Ok((UserOutcome::Deleted(expired_count), ApplyEffects::for_tenant(tenant)))
+                let effects = ApplyEffects { users_with_changed_lists: user_ids, ..ApplyEffects::for_tenant(tenant) };
+                Ok((UserOutcome::Deleted(expired_count), effects))
             }
             UserCommand::Enroll { tenant, user_id, enrollment } => {
                 self.enroll(tx, &tenant, &user_id, enrollment)?;

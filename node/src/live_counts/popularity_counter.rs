@@ -14,6 +14,7 @@ use docent_serving::shard_popularity::{
     CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
 };
 use docent_shard::popularity_counts::BucketLayout;
+use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result, UserId};
 use parking_lot::Mutex;
@@ -28,6 +29,10 @@ const CPU_BURST_ALLOWANCE: Duration = Duration::from_secs(10);
 
 impl ServiceState for ShardPopularity {
     fn on_users_changed(&self, log_index: u64, user_ids: &[UserId]) {
+        self.record_changes(log_index, user_ids);
+    }
+
+    fn on_lists_changed(&self, log_index: u64, user_ids: &[UserId]) {
         self.record_changes(log_index, user_ids);
     }
 
@@ -93,6 +98,7 @@ impl PopularityCounter {
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
         let schema = self.cluster_metadata.borrow().collection.schema.clone();
+        let has_exposure_format = self.cluster_metadata.borrow().format() >= EXPOSURE_FORMAT;
         let layout = BucketLayout::at(self.clock.now_ms());
         let products = self.current_products(&mut budget_used_until);
         let input = CountInput {
@@ -100,6 +106,7 @@ impl PopularityCounter {
             schema_revision: schema.revision,
             products_generation: products.generation,
             layout,
+            has_exposure_format,
         };
         let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
         let popularity = users.services.get::<ShardPopularity>();
@@ -114,7 +121,13 @@ impl PopularityCounter {
                     .threads
                     .run_blocking(move || {
                         let started_at = counter.clock.monotonic();
-                        let rules = CountRules { hasher: counter.hasher, schema: &schema, layout, products: &products };
+                        let rules = CountRules {
+                            hasher: counter.hasher,
+                            schema: &schema,
+                            layout,
+                            products: &products,
+                            has_exposure_format,
+                        };
                         let popularity = users.services.get::<ShardPopularity>();
                         let method = popularity.count(current, input, &rules, slots)?;
                         let now = counter.clock.monotonic();

@@ -16,6 +16,9 @@ pub(crate) trait ServiceState: Any + Send + Sync {
     /// Reports the users that a batch of entries changed, which may be none. `log_index` is that of its last entry.
     fn on_users_changed(&self, _log_index: u64, _user_ids: &[UserId]) {}
 
+    /// Reports users whose stored recommendations that batch changed. The `ChangeTracker` does not record them.
+    fn on_lists_changed(&self, _log_index: u64, _user_ids: &[UserId]) {}
+
     /// Reports that any user may have changed up to `log_index`, because a snapshot was installed or a backup restored.
     fn on_state_replaced(&self, _log_index: u64) {}
 }
@@ -50,6 +53,12 @@ impl ServiceStates {
     pub(super) fn notify_users_changed(&self, log_index: u64, user_ids: &[UserId]) {
         for (_, state) in &self.0 {
             state.on_users_changed(log_index, user_ids);
+        }
+    }
+
+    pub(super) fn notify_lists_changed(&self, log_index: u64, user_ids: &[UserId]) {
+        for (_, state) in &self.0 {
+            state.on_lists_changed(log_index, user_ids);
         }
     }
 

@@ -143,6 +143,9 @@ fn publish_user_changes(users: &UserReplicaState, log_index: u64, effects: &[App
     let changed: Vec<_> = effects.iter().flat_map(|effect| effect.users_changed.iter().cloned()).collect();
     users.changes.record(log_index, changed.iter().map(|user| user.as_arc().clone()));
     users.services.notify_users_changed(log_index, &changed);
+    for effect in effects.iter().filter(|effect| !effect.users_with_changed_lists.is_empty()) {
+        users.services.notify_lists_changed(log_index, &effect.users_with_changed_lists);
+    }
 }
 
 /// Returns the ids of the items that a command created, changed or deleted.

@@ -168,7 +168,8 @@ impl Bench {
                 let next = numbers.len() as u32;
                 Ok(numbers.get(item).copied().unwrap_or_else(|| *numbers.entry(item.to_owned()).or_insert(next)))
             };
-            scan_user_item_signals(&view, &self.tenant, ALL_SLOTS, &Schema::default(), &mut number, &mut |_, _| {
+            let schema = Schema::default();
+            scan_user_item_signals(&view, &self.tenant, ALL_SLOTS, &schema, i64::MAX, &mut number, &mut |_, _| {
                 pairs += 1;
                 Ok(())
             })?;

@@ -119,7 +119,7 @@ fn shard() -> (ItemIndex, RwLock<PopularityIndex>) {
     for number in 0..ITEMS {
         let buckets = vec![BucketCounts { likes: likes(number).into(), ..BucketCounts::default() }];
         popularity.upsert_item(&id(number), true, &[]);
-        popularity.add_counts(&id(number), &PopularityCounts { event_count: 1, buckets });
+        popularity.add_counts(&id(number), &PopularityCounts { event_count: 1, buckets, exposure: None });
     }
     (index, RwLock::new(popularity))
 }

@@ -114,7 +114,7 @@ impl TestShard {
         let mut entries = Vec::new();
         for &(id, likes) in likes {
             let buckets = vec![BucketCounts { likes, ..BucketCounts::default() }];
-            entries.push((id, PopularityCounts { event_count: likes.into(), buckets }));
+            entries.push((id, PopularityCounts { event_count: likes.into(), buckets, exposure: None }));
         }
         let virtual_worker = if likes[0].0.is_empty() { CATALOG_COUNTS_WORKER } else { 0 };
         let chunk =

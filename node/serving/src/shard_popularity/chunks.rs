@@ -8,8 +8,9 @@ use bytes::Bytes;
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
-use docent_shard::popularity_counts::{BucketLayout, ItemCounts, PopularityCounts, decode_segments, sum_by_item};
-use docent_shard::record::encode;
+use docent_shard::popularity_counts::{
+    BucketLayout, ItemCounts, PopularityCounts, decode_segments, encode_segment, sum_by_item,
+};
 use docent_types::{Result, TenantId};
 use std::collections::BTreeMap;
 
@@ -70,12 +71,21 @@ impl EncodedCounts {
         Ok(())
     }
 
-    /// Returns the number of counted events. It decodes only the sum over the whole catalog.
-    pub(super) fn event_count(&self) -> Result<u64> {
+    /// Decodes the sum over the whole catalog.
+    fn catalog(&self) -> Result<PopularityCounts> {
         let segments = self.0.get(&CATALOG_COUNTS_WORKER).into_iter().flatten();
         let entries = decode_segments(segments.map(|segment| &segment.bytes[..]))?;
-        let event_count: i64 = entries.iter().map(|(_, counts)| counts.event_count).sum();
-        Ok(event_count.try_into().unwrap_or(0))
+        Ok(sum_by_item(entries).pop().map(|(_, counts)| counts).unwrap_or_default())
+    }
+
+    /// Returns the number of counted events.
+    pub(super) fn event_count(&self) -> Result<u64> {
+        Ok(self.catalog()?.event_count.try_into().unwrap_or(0))
+    }
+
+    /// Returns false if it is certain that no exposure was counted.
+    pub(super) fn has_exposure(&self) -> bool {
+        !self.catalog().is_ok_and(|catalog| catalog.exposure.is_none())
     }
 
     /// Returns what a caller with `known_digests` lacks, up to about [`TARGET_RESPONSE_BYTES`]. A virtual worker without
@@ -113,7 +123,7 @@ fn push_segment(segments: &mut Vec<Segment>, entries: ItemCounts<'_>) {
         return;
     }
     // The copy has no spare capacity.
-    let bytes = Bytes::copy_from_slice(&encode(&entries));
+    let bytes = Bytes::copy_from_slice(&encode_segment(&entries));
     let previous_digest = segments.last().map_or(0, |segment| segment.digest);
     let hash = blake3::Hasher::new().update(&previous_digest.to_le_bytes()).update(&bytes).finalize();
     let digest = hash.as_bytes().first_chunk().map_or(0, |prefix| u64::from_le_bytes(*prefix));

@@ -3,10 +3,12 @@
 use super::chunks::EncodedCounts;
 use super::products::CountedProducts;
 use docent_placement::SlotHasher;
+use docent_shard::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
 use docent_shard::popularity_counts::{
     BucketLayout, ItemCounts, PopularityCounts, UserItemSignal, scan_user_item_signals,
 };
 use docent_shard::{StateView, UserShard};
+use docent_types::burst::HistoryDepth;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, TenantId, UserId};
 use std::collections::HashMap;
@@ -18,6 +20,8 @@ pub struct CountRules<'a> {
     pub schema: &'a Schema,
     pub layout: BucketLayout,
     pub products: &'a CountedProducts,
+    /// False until the upgrade from release 0.1.0 is finalized. That release can read neither exposure nor newcomers.
+    pub has_exposure_format: bool,
 }
 
 impl CountRules<'_> {
@@ -25,25 +29,29 @@ impl CountRules<'_> {
     pub(super) fn count_all(&self, view: &dyn StateView, slots: SlotRange) -> Result<(EncodedCounts, u64)> {
         let mut numbering = ItemNumbering::new(self.products);
         let mut counts = CountsByNumber::default();
-        let user_count = scan_user_item_signals(
+        let scanned = scan_user_item_signals(
             view,
             &TenantId::default(),
             slots,
             self.schema,
+            window_start_ms(self.layout.day()),
             &mut |id| Ok(numbering.number_event(id, 1)),
             &mut |number, signal| {
-                counts.of_item(number).add_signal(signal, self.layout);
+                counts.of_item(number).add_signal(self.in_cluster_format(signal), self.layout);
                 Ok(())
             },
         )?;
+        for user_id in &scanned.with_exposure {
+            counts.add_exposure(&self.read_exposure(view, user_id, &mut numbering)?, 1);
+        }
         let mut encoded = EncodedCounts::default();
         let catalog = counts.sum();
         encoded.add(counts.by_item(&numbering), catalog, self.hasher, self.layout)?;
-        Ok((encoded, user_count))
+        Ok((encoded, scanned.user_count))
     }
 
     /// Turns the counts of the state `before` into those of the state `after`. `users` must include everyone whose
-    /// events differ between the two, each once. Returns the change in the number of users who have events.
+    /// records differ between the two, each once. Returns the change in the number of users who have events.
     pub(super) fn update(
         &self,
         encoded: &mut EncodedCounts,
@@ -55,23 +63,51 @@ impl CountRules<'_> {
         let tenant = TenantId::default();
         let mut numbering = ItemNumbering::new(self.products);
         let mut changes = CountsByNumber::default();
+        let since_ms = window_start_ms(self.layout.day());
         let mut user_count_change = 0;
         for user_id in users {
-            let old = machine
-                .item_signals(before, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number_event(id, -1)))?;
-            let new = machine
-                .item_signals(after, &tenant, user_id, self.schema, &mut |id| Ok(numbering.number_event(id, 1)))?;
-            user_count_change += i64::from(old.is_empty()) - i64::from(new.is_empty());
-            for (number, signal) in signals_not_in(&old, &new) {
-                changes.of_item(number).subtract_signal(signal, self.layout);
+            let old = machine.item_signals(before, &tenant, user_id, self.schema, since_ms, &mut |id| {
+                Ok(numbering.number_event(id, -1))
+            })?;
+            let new = machine.item_signals(after, &tenant, user_id, self.schema, since_ms, &mut |id| {
+                Ok(numbering.number_event(id, 1))
+            })?;
+            user_count_change += i64::from(old.items.is_empty()) - i64::from(new.items.is_empty());
+            for (number, signal) in signals_not_in(&old.items, &new.items) {
+                changes.of_item(number).subtract_signal(self.in_cluster_format(signal), self.layout);
             }
-            for (number, signal) in signals_not_in(&new, &old) {
-                changes.of_item(number).add_signal(signal, self.layout);
+            for (number, signal) in signals_not_in(&new.items, &old.items) {
+                changes.of_item(number).add_signal(self.in_cluster_format(signal), self.layout);
+            }
+            if old.may_have_exposure {
+                changes.add_exposure(&self.read_exposure(before, user_id, &mut numbering)?, -1);
+            }
+            if new.may_have_exposure {
+                changes.add_exposure(&self.read_exposure(after, user_id, &mut numbering)?, 1);
             }
         }
         let catalog = changes.sum();
         encoded.add(changes.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok(user_count_change)
+    }
+
+    fn in_cluster_format(&self, signal: UserItemSignal) -> UserItemSignal {
+        if self.has_exposure_format { signal } else { UserItemSignal { depth: HistoryDepth::Established, ..signal } }
+    }
+
+    fn read_exposure(
+        &self,
+        view: &dyn StateView,
+        user_id: &UserId,
+        numbering: &mut ItemNumbering<'_>,
+    ) -> Result<UserExposureCounts> {
+        if !self.has_exposure_format {
+            return Ok(UserExposureCounts::default());
+        }
+        let machine = UserShard::new(self.hasher);
+        let tenant = TenantId::default();
+        let today = self.layout.day();
+        machine.exposure_counts(view, &tenant, user_id, self.schema, today, &mut |id| numbering.number_item(id))
     }
 }
 
@@ -113,6 +149,12 @@ impl ItemNumbering<'_> {
         self.number(siblings[0].as_str())
     }
 
+    /// Returns the number of an item without counting an event.
+    fn number_item(&mut self, id: &str) -> u32 {
+        let products = self.products;
+        self.number(products.siblings(id).map_or(id, |siblings| siblings[0].as_str()))
+    }
+
     fn number(&mut self, id: &str) -> u32 {
         if let Some(number) = self.numbers.get(id) {
             return *number;
@@ -127,37 +169,52 @@ impl ItemNumbering<'_> {
 
 /// The counts of items, indexed by their numbers in an [`ItemNumbering`].
 #[derive(Default)]
-struct CountsByNumber(Vec<PopularityCounts>);
+struct CountsByNumber {
+    items: Vec<PopularityCounts>,
+    /// What the catalog has in addition to the sum of its items.
+    catalog_only: PopularityCounts,
+}
 
 impl CountsByNumber {
     fn of_item(&mut self, number: u32) -> &mut PopularityCounts {
         let index = number as usize;
-        if self.0.len() <= index {
-            self.0.resize(index + 1, PopularityCounts::default());
+        if self.items.len() <= index {
+            self.items.resize(index + 1, PopularityCounts::default());
         }
-        &mut self.0[index]
+        &mut self.items[index]
+    }
+
+    fn add_exposure(&mut self, user: &UserExposureCounts, factor: i64) {
+        for (number, exposure) in &user.items {
+            self.of_item(*number).add_exposure(exposure, factor);
+        }
+        self.catalog_only.add_exposure(&user.catalog, factor);
     }
 
     fn sum(&self) -> PopularityCounts {
-        let mut sum = PopularityCounts::default();
-        for counts in &self.0 {
+        let mut sum = self.catalog_only.clone();
+        for counts in &self.items {
             sum.add(counts);
         }
         sum
     }
 
-    /// Returns the counts that are not empty. Each variant has the buckets of its product and its own number of events.
+    /// Returns the counts that are not empty. Each variant has the counts of its product and its own number of events.
+    /// Only the first has the daily exposure, which reports add up over items.
     fn by_item<'a>(mut self, numbering: &'a ItemNumbering<'_>) -> ItemCounts<'a> {
-        self.0.resize(numbering.ids.len(), PopularityCounts::default());
-        let mut items = Vec::with_capacity(self.0.len());
-        for (id, counts) in numbering.ids.iter().zip(self.0) {
+        self.items.resize(numbering.ids.len(), PopularityCounts::default());
+        let mut items = Vec::with_capacity(self.items.len());
+        for (id, mut counts) in numbering.ids.iter().zip(self.items) {
             let Some(siblings) = numbering.products.siblings(id) else {
                 items.push((&**id, counts));
                 continue;
             };
             for variant in siblings {
                 let event_count = numbering.variant_events.get(variant.as_str()).copied().unwrap_or(0);
-                items.push((variant.as_str(), PopularityCounts { event_count, buckets: counts.buckets.clone() }));
+                items.push((variant.as_str(), PopularityCounts { event_count, ..counts.clone() }));
+                if let Some(exposure) = counts.exposure.take() {
+                    counts.add_exposure(&ExposureCounts { cells: exposure.cells, ..ExposureCounts::default() }, 1);
+                }
             }
         }
         items.retain(|(_, counts)| !counts.is_empty());

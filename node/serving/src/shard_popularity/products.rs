@@ -34,9 +34,11 @@ impl CountedProducts {
         for (item_id, product_id) in directory.variants() {
             variants_by_product.entry(product_id).or_default().push(item_id);
         }
-        for variants in
+        for mut variants in
             variants_by_product.into_values().filter(|variants| (2..=MAX_VARIANTS).contains(&variants.len()))
         {
+            // Every node must give the daily exposure to the same variant.
+            variants.sort_unstable();
             let variants: Arc<[ItemId]> = variants.into();
             for variant in variants.iter() {
                 next.siblings.insert(variant.as_arc().clone(), variants.clone());

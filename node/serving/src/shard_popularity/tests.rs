@@ -2,12 +2,14 @@
 
 use super::*;
 use docent_placement::SlotHasher;
-use docent_shard::popularity_counts::{decode_segments, sum_by_item};
-use docent_shard::record::encode;
+use docent_shard::popularity_counts::{decode_segments, encode_segment, sum_by_item};
 use docent_shard::{InMemoryView, Transaction, UserShard};
+use docent_types::codec::BASE_FORMAT;
 use docent_types::command::{EventSelector, UserCommand};
 use docent_types::event::Event;
+use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::schema::Schema;
+use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, SLOTS, TenantId};
 
 const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
@@ -42,14 +44,20 @@ struct TestShard {
     view: InMemoryView,
     log_index: u64,
     now_ms: i64,
+    has_exposure_format: bool,
     popularity: ShardPopularity,
 }
 
 impl TestShard {
     /// Returns a shard that has counted 30 users with 20 likes each.
     fn counted() -> TestShard {
-        let mut shard =
-            TestShard { view: InMemoryView::default(), log_index: 0, now_ms: START_MS, popularity: Default::default() };
+        let mut shard = TestShard {
+            view: InMemoryView::default(),
+            log_index: 0,
+            now_ms: START_MS,
+            has_exposure_format: true,
+            popularity: Default::default(),
+        };
         shard.append((0..600).map(|id| event(id, user(id % 30), item(id % 23), "like", START_MS - id as i64 * 60_000)));
         assert_eq!(shard.count(), CountMethod::FullScan);
         shard
@@ -66,6 +74,7 @@ impl TestShard {
         let batch = tx.into_batch();
         self.view.commit(batch);
         self.popularity.record_changes(self.log_index, &effects.users_changed);
+        self.popularity.record_changes(self.log_index, &effects.users_with_changed_lists);
     }
 
     fn append(&mut self, events: impl IntoIterator<Item = Event>) {
@@ -77,12 +86,41 @@ impl TestShard {
         self.append([event(1_000 + self.log_index, user_id, item(0), "like", self.now_ms)]);
     }
 
+    fn serve(&mut self, user_id: UserId) {
+        let list = StoredRecommendation {
+            recommendation_id: format!("r{}", self.log_index),
+            timestamp_ms: self.now_ms,
+            version: 0,
+            scenario: None,
+            items: vec![Impression { item_id: item(0), position: 1, probability: None }],
+            is_shown: true,
+            prediction: None,
+            context: Default::default(),
+        };
+        let recommendations = vec![(user_id, list)];
+        self.apply(UserCommand::StoreRecommendations {
+            tenant: TenantId::default(),
+            recommendations,
+            schema_revision: 1,
+        });
+    }
+
+    /// Counts the shard by the expected method, and returns the number of showings of item 0.
+    fn count_showings(&self, expected: CountMethod) -> i64 {
+        assert_eq!(self.count(), expected);
+        let bytes = sums(&self.popularity.latest.lock().counts);
+        let (_, counts) = decode_segments([&bytes[..]]).unwrap().into_iter().find(|(id, _)| *id == "i0").unwrap();
+        let exposure = counts.exposure.unwrap_or_default();
+        exposure.days.entries().iter().map(|(_, day)| day.shown).sum()
+    }
+
     fn input(&self) -> CountInput {
         CountInput {
             change_index: self.log_index,
             schema_revision: 1,
             products_generation: 0,
             layout: BucketLayout::at(self.now_ms),
+            has_exposure_format: self.has_exposure_format,
         }
     }
 
@@ -99,6 +137,7 @@ impl TestShard {
             schema: &Schema::default(),
             layout: self.input().layout,
             products: &CountedProducts::default(),
+            has_exposure_format: self.has_exposure_format,
         };
         let method = self.popularity.count(current, self.input(), &rules, ALL_SLOTS).unwrap();
         let (scanned, user_count) = rules.count_all(&self.view, ALL_SLOTS).unwrap();
@@ -123,7 +162,7 @@ fn chunks_since(counts: &EncodedCounts, known: &[PopularityCountsChunk]) -> Vec<
 fn sums(counts: &EncodedCounts) -> bytes::Bytes {
     let chunks = chunks_since(counts, &[]);
     let segments = chunks.iter().flat_map(|chunk| &chunk.segments).map(Vec::as_slice);
-    encode(&sum_by_item(decode_segments(segments).unwrap()))
+    encode_segment(&sum_by_item(decode_segments(segments).unwrap()))
 }
 
 #[test]
@@ -204,4 +243,43 @@ fn a_full_scan_waits_during_an_import_but_not_under_the_few_writes_after_it() {
     assert_eq!(shard.reason_without_budget(20_000), None);
     shard.like(user(0));
     assert_eq!(shard.reason_without_budget(35_000), Some(CountReason::Overdue));
+}
+
+#[test]
+fn exposure_follows_impressions_lists_consent_and_days() {
+    let mut shard = TestShard::counted();
+    let tenant = TenantId::default;
+    shard.append((0..2).map(|number| event(900, user(number), item(0), "impression", START_MS)));
+    assert_eq!(shard.count_showings(CountMethod::Update), 2);
+
+    shard.apply(UserCommand::SetConsent { tenant: tenant(), user_id: user(99), consent: Consent::default() });
+    shard.count();
+    let input = shard.input();
+    shard.serve(user(99));
+    assert_eq!(shard.popularity.reason_to_count(input, Duration::from_secs(2), false), Some(CountReason::ListsChanged));
+    assert_eq!(shard.count_showings(CountMethod::Update), 3, "a user with a list and no events");
+    shard.apply(UserCommand::ExpireRecommendations { tenant: tenant(), user_ids: vec![user(99)], before_ms: i64::MAX });
+    assert_eq!(shard.count_showings(CountMethod::Update), 2);
+
+    let consent = Consent { train: false, ..Consent::default() };
+    shard.apply(UserCommand::SetConsent { tenant: tenant(), user_id: user(0), consent });
+    assert_eq!(shard.count_showings(CountMethod::Update), 1);
+
+    shard.now_ms += 24 * HOUR_MS;
+    assert_eq!(shard.count_showings(CountMethod::FullScan), 1);
+    shard.now_ms += 30 * 24 * HOUR_MS;
+    assert_eq!(shard.count_showings(CountMethod::FullScan), 0);
+    shard.now_ms += 24 * HOUR_MS;
+    assert_eq!(shard.count_showings(CountMethod::Update), 0);
+}
+
+#[test]
+fn counts_keep_the_first_format_until_the_upgrade_is_finalized() {
+    let mut shard = TestShard { has_exposure_format: false, ..TestShard::counted() };
+    shard.like(user(99));
+    shard.serve(user(0));
+    shard.count();
+    assert_eq!(sums(&shard.popularity.latest.lock().counts)[0], BASE_FORMAT);
+    shard.has_exposure_format = true;
+    assert_eq!(shard.count_showings(CountMethod::FullScan), 1);
 }

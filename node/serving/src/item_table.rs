@@ -21,6 +21,7 @@ use docent_runtime::Deadline;
 use docent_shard::ApplyEffects;
 use docent_shard::item::{scan_deleted_items, scan_items};
 use docent_shard::view::StateView;
+use docent_types::burst::SuspectedBurst;
 use docent_types::item::ItemState;
 use docent_types::query::ScoredItem;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, SlotRange, TenantId};
@@ -588,6 +589,11 @@ impl ItemTable {
         self.popularity().orphan_items(n)
     }
 
+    /// Returns the `limit` largest bursts of newcomers in the last week. It visits every item of the shard.
+    pub fn suspected_bursts(&self, limit: usize) -> Vec<SuspectedBurst> {
+        self.popularity().suspected_bursts(limit)
+    }
+
     /// Returns the number of stored events for an item, as last reported by the user shards.
     pub fn event_count(&self, id: &ItemId) -> u64 {
         self.popularity().event_count(id)
@@ -640,6 +646,7 @@ impl ItemTable {
             popularity.add_counts(id, change);
         }
         popularity.add_catalog_counts(&changes.catalog);
+        let rescored = if changes.catalog.buckets.is_empty() { Vec::new() } else { popularity.refit_burst_rules() };
         drop(popularity);
         for (user_shard, chunk) in chunks {
             received_counts.store(user_shard, chunk);
@@ -649,7 +656,7 @@ impl ItemTable {
             let mut unpublished = self.unpublished_counts.lock();
             unpublished.has_changes = true;
             let changed = changes.items.into_iter().filter(|(_, change)| !change.buckets.is_empty());
-            unpublished.item_ids.extend(changed.map(|(id, _)| id));
+            unpublished.item_ids.extend(changed.map(|(id, _)| id).chain(rescored));
         }
         Ok(())
     }

@@ -7,6 +7,7 @@
 //! | [`item_table`] | an item shard's serving state: popularity, facets, and an index for each model version |
 //! | [`index`] | a shard's items under one model version |
 //! | [`popularity`] | a shard's items ranked by popularity |
+//! | `bursts` | discounts the likes and dislikes of implausibly many new ids |
 //! | `window_score` | the scores of popular and trending items within a window of time |
 //! | [`shard_popularity`] | a user shard's counts of likes, updated from the users who changed |
 //! | `received_counts` | the counts that an item shard has from each user shard |
@@ -21,6 +22,7 @@
 
 pub mod algorithm;
 pub mod availability;
+mod bursts;
 pub mod cache;
 pub mod change_tracker;
 mod facets;

@@ -9,12 +9,14 @@
 //! window moves on, which it does every five minutes.
 
 use crate::algorithm::LikeBucket;
+use crate::bursts;
 use crate::window_score::{at_least_threshold, score_in_window};
 use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
 use docent_types::ItemId;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
+use docent_types::burst::{BurstRule, SuspectedBurst};
 use docent_types::query::{ScoredItem, WindowScore};
 use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
@@ -53,6 +55,8 @@ pub struct PopularityIndex {
     /// The sum of the counts of all items, including those of other shards.
     catalog_counts: PopularityCounts,
     visible_count: u64,
+    /// See [`PopularityIndex::refit_burst_rules`].
+    burst_rules: Vec<BurstRule>,
     /// The current [`period_number`].
     now: i32,
     /// See [`PopularityIndex::set_anonymity_threshold`].
@@ -160,9 +164,18 @@ struct PopularityEntry {
     score: i64,
     counts: PopularityCounts,
     categories: Box<[u32]>,
+    /// The buckets of `counts` without their bursts, if they have any.
+    discounted: Option<Box<[BucketCounts]>>,
+    /// Saves reading the buckets of most items when the rules for bursts change.
+    may_have_burst: bool,
 }
 
 impl PopularityEntry {
+    /// Returns the buckets by which the item is ranked.
+    fn ranked_buckets(&self) -> &[BucketCounts] {
+        self.discounted.as_deref().unwrap_or(self.counts.buckets.as_slice())
+    }
+
     fn is_visible(&self) -> bool {
         self.status == ItemStatus::Visible
     }
@@ -187,7 +200,7 @@ impl PopularityEntry {
         if !self.is_visible() {
             return None;
         }
-        let score = score_in_window(window, &self.counts.buckets, now, anonymity_threshold)?;
+        let score = score_in_window(window, self.ranked_buckets(), now, anonymity_threshold)?;
         Some((score * SCORE_PER_LIKE as f32) as i64)
     }
 }
@@ -248,11 +261,11 @@ fn day_number(period: i32) -> i32 {
 }
 
 /// Returns the buckets that have likes, or none if there are fewer likes than `anonymity_threshold`.
-fn like_buckets(counts: &PopularityCounts, anonymity_threshold: u32) -> Vec<LikeBucket> {
-    if at_least_threshold(counts.buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) == 0 {
+fn like_buckets(buckets: &[BucketCounts], anonymity_threshold: u32) -> Vec<LikeBucket> {
+    if at_least_threshold(buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) == 0 {
         return Vec::new();
     }
-    let liked = counts.buckets.iter().filter(|bucket| bucket.likes > 0);
+    let liked = buckets.iter().filter(|bucket| bucket.likes > 0);
     liked
         .map(|bucket| LikeBucket { time_ms: i64::from(bucket.start) * PERIOD_MS, likes: bucket.likes as u64 })
         .collect()
@@ -287,11 +300,14 @@ impl PopularityIndex {
     pub fn add_counts(&mut self, id: &ItemId, change: &PopularityCounts) {
         let now = self.now;
         let anonymity_threshold = self.anonymity_threshold;
+        let burst_rules = self.burst_rules.clone();
         self.update_entry(id, |entry| {
             entry.counts.add(change);
             // Spare capacity would add half as much again to the memory of a large catalog's counts.
             entry.counts.buckets.shrink_to_fit();
-            entry.score = decayed_score(&entry.counts.buckets, now, anonymity_threshold);
+            entry.may_have_burst = bursts::may_have_burst(&entry.counts.buckets);
+            entry.discounted = bursts::discount(&entry.counts.buckets, &burst_rules);
+            entry.score = decayed_score(entry.ranked_buckets(), now, anonymity_threshold);
         });
     }
 
@@ -303,14 +319,51 @@ impl PopularityIndex {
     /// Returns an item's likes for a model, or none if they are fewer than the anonymity threshold.
     pub(crate) fn live_counts(&self, id: &ItemId) -> Vec<LikeBucket> {
         match self.items.get(&id.into()) {
-            Some(entry) => like_buckets(&entry.counts, self.anonymity_threshold),
+            Some(entry) => like_buckets(entry.ranked_buckets(), self.anonymity_threshold),
             None => Vec::new(),
         }
     }
 
     /// Returns the likes of all items of all shards for a model.
     pub(crate) fn catalog_live_counts(&self) -> Vec<LikeBucket> {
-        like_buckets(&self.catalog_counts, self.anonymity_threshold)
+        // A large burst would otherwise make all other items seem to be falling.
+        let buckets = self.catalog_counts.buckets.as_slice();
+        let discounted = bursts::discount(buckets, &self.burst_rules);
+        like_buckets(discounted.as_deref().unwrap_or(buckets), self.anonymity_threshold)
+    }
+
+    /// Derives the rules for bursts from the catalog's counts, and returns the items whose live counts that has changed.
+    /// Scores then do not depend on the order in which the counts arrived.
+    pub(crate) fn refit_burst_rules(&mut self) -> Vec<ItemId> {
+        let rules = bursts::fit_rules(&self.catalog_counts.buckets);
+        if rules == self.burst_rules {
+            return Vec::new();
+        }
+        let mut changed = Vec::new();
+        for (key, entry) in &self.items {
+            if entry.may_have_burst && bursts::discount(&entry.counts.buckets, &rules) != entry.discounted {
+                changed.push(key.id.clone());
+            }
+        }
+        self.burst_rules = rules;
+        for id in &changed {
+            self.add_counts(id, &PopularityCounts::default());
+        }
+        changed
+    }
+
+    /// Returns the `limit` largest bursts of the last week.
+    pub(crate) fn suspected_bursts(&self, limit: usize) -> Vec<SuspectedBurst> {
+        let mut found: Vec<SuspectedBurst> = Vec::new();
+        for (key, entry) in &self.items {
+            if let Some(discounted) = &entry.discounted {
+                let buckets = &entry.counts.buckets;
+                found.extend(bursts::describe(&key.id, buckets, discounted, self.now, self.anonymity_threshold));
+            }
+        }
+        found.sort_by(|a, b| b.newcomers.cmp(&a.newcomers).then_with(|| a.item_id.cmp(&b.item_id)));
+        found.truncate(limit);
+        found
     }
 
     /// Returns true if an item has likes or dislikes.
@@ -350,7 +403,7 @@ impl PopularityIndex {
     fn recompute_scores(&mut self) {
         for (key, entry) in &mut self.items {
             let was_unliked = entry.is_unliked();
-            entry.score = decayed_score(&entry.counts.buckets, self.now, self.anonymity_threshold);
+            entry.score = decayed_score(entry.ranked_buckets(), self.now, self.anonymity_threshold);
             if entry.is_unliked() != was_unliked {
                 self.unliked_changes.push((key.id.clone(), entry.is_unliked()));
             }
@@ -369,6 +422,8 @@ impl PopularityIndex {
             *entry = PopularityEntry {
                 counts: std::mem::take(&mut entry.counts),
                 score: entry.score,
+                discounted: entry.discounted.take(),
+                may_have_burst: entry.may_have_burst,
                 ..PopularityEntry::default()
             };
             !entry.counts.is_empty()
@@ -616,6 +671,7 @@ fn to_scored_item(id: &ItemId, score: i64) -> ScoredItem {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::burst::HistoryDepth;
 
     const TODAY: i32 = 20_000;
 
@@ -758,6 +814,38 @@ mod tests {
                 let by_sorting =
                     popularity.top_items(n, &PopularityFilter { candidate_ids: Some(&ids), ..last_days(2) });
                 assert_eq!(popularity.top_items(n, &last_days(2)), by_sorting, "at step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn bursts_for_and_against_items_are_discounted_and_reported_whichever_counts_arrive_first() {
+        for is_catalog_first in [false, true] {
+            let mut popularity = popularity(&[("good", &[(TODAY, 9, 0)]), ("junk", &[(TODAY, 1, 0)])]);
+            popularity.add_catalog_counts(&popularity_counts(&[(TODAY - 1, 500, 0), (TODAY, 10, 0)]));
+            if is_catalog_first {
+                popularity.refit_burst_rules();
+            }
+            for (name, likes, dislikes) in [("junk", 5_000, 0), ("good", 0, 5)] {
+                let mut burst = popularity_counts(&[(TODAY, likes, dislikes)]);
+                burst.buckets[0].depth = HistoryDepth::OneItem;
+                popularity.add_counts(&id(name), &burst);
+                popularity.add_catalog_counts(&burst);
+            }
+            assert_eq!(popularity.refit_burst_rules().len(), if is_catalog_first { 0 } else { 2 });
+
+            let scores = [("good", 9.0), ("junk", 1.0)].map(|(name, score)| ScoredItem { item_id: id(name), score });
+            assert_eq!(popularity.top_items(9, &PopularityFilter::default()), scores);
+            let trending = PopularityFilter { window: Some(WindowScore::Trending { hours: 24 }), ..last_days(1) };
+            assert_eq!(top(&popularity, 1, trending), ["good"]);
+            assert_eq!(popularity.live_counts(&id("junk")).iter().map(|bucket| bucket.likes).sum::<u64>(), 1);
+            assert_eq!(popularity.catalog_live_counts().iter().map(|bucket| bucket.likes).sum::<u64>(), 510);
+
+            for (threshold, expected) in [(1, vec![(5_000, 1, false), (5, 0, true)]), (6, vec![(5_000, 0, false)])] {
+                popularity.set_anonymity_threshold(threshold);
+                let found = popularity.suspected_bursts(9);
+                let found = found.iter().map(|burst| (burst.newcomers, burst.established, burst.is_dislike));
+                assert_eq!(found.collect::<Vec<_>>(), expected);
             }
         }
     }

@@ -43,6 +43,7 @@
 //! | [`memory`] | the estimate of a job's memory, and its check against a node's budget (pure) |
 //! | [`user_side`] | a worker's user-item matrix and its holdout split (pure) |
 //! | [`item_interner`] | interning of item ids while users are loaded (pure) |
+//! | `bursts` | leaves out implausibly many new ids on one item (pure) |
 //! | [`time_split`] | the choice of the time after which events are held out (pure) |
 //! | [`timeline`] | users' positives in chronological order (pure) |
 //! | [`shuffle`] | the shuffle's encoding and the owner's item-user matrix (pure) |
@@ -51,6 +52,7 @@
 
 pub mod algorithm;
 pub mod blob;
+mod bursts;
 pub mod driver;
 pub mod error;
 pub mod input;

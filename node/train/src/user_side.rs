@@ -50,6 +50,8 @@ struct TruncationCounts {
 pub(crate) struct LoadedBatch {
     pub(crate) items: ItemInterner,
     pub(crate) loaded: Vec<VirtualWorkerUsers>,
+    /// The virtual workers from which the users of a burst were removed.
+    pub(crate) with_bursts: Vec<u16>,
 }
 
 /// A virtual worker and its sorted users.
@@ -651,7 +653,14 @@ mod tests {
     fn side(times: &[i64], hold_out: HoldoutStrategy, seed: u64) -> UserSide {
         let mut items = ItemInterner::default();
         let loaded = vec![validate_and_sort_users(0, vec![user(&mut items, times)]).unwrap()];
-        build_user_side(2, vec![LoadedBatch { items, loaded }], split_options(Some(hold_out), seed), 0).unwrap().0
+        build_user_side(
+            2,
+            vec![LoadedBatch { items, loaded, with_bursts: Vec::new() }],
+            split_options(Some(hold_out), seed),
+            0,
+        )
+        .unwrap()
+        .0
     }
 
     fn held_out(times: &[i64], hold_out: HoldoutStrategy, seed: u64) -> Vec<Arc<str>> {
@@ -698,7 +707,10 @@ mod tests {
     fn merging_the_holdout_back_equals_loading_without_a_holdout() {
         let mut items = ItemInterner::default();
         let loaded = vec![validate_and_sort_users(0, vec![user(&mut items, &[4, 2, 8, 1])]).unwrap()];
-        let whole = build_user_side(1, vec![LoadedBatch { items, loaded }], split_options(None, 1), 0).unwrap().0;
+        let whole =
+            build_user_side(1, vec![LoadedBatch { items, loaded, with_bursts: Vec::new() }], split_options(None, 1), 0)
+                .unwrap()
+                .0;
         let put_back = side(&[4, 2, 8, 1], HoldoutStrategy::Newest(0.5), 1).without_holdout();
         assert_eq!((&put_back.adjacency, &put_back.by_item), (&whole.adjacency, &whole.by_item));
         assert_eq!((&put_back.held_out, &put_back.user_hashes), (&whole.held_out, &whole.user_hashes));
@@ -719,7 +731,8 @@ mod tests {
         let loaded = vec![validate_and_sort_users(0, vec![user]).unwrap()];
         let cut = TimeCut { cut_ms: 5, separate_from_ms: 5, replay_from_ms: 0, has_new_users: true };
         let options = SplitOptions { time_cut: Some(cut), ..split_options(Some(HoldoutStrategy::Time(0.1)), 1) };
-        let side = build_user_side(1, vec![LoadedBatch { items, loaded }], options, 0).unwrap().0;
+        let side =
+            build_user_side(1, vec![LoadedBatch { items, loaded, with_bursts: Vec::new() }], options, 0).unwrap().0;
 
         assert_eq!(side.adjacency.row(0), (&[0, 1][..], &[1.0, 1.0][..]));
         assert_eq!(side.held_out.row(0).0, [2]);
@@ -764,7 +777,10 @@ mod tests {
                 live_snapshot_positions: &positions,
                 ..split_options(Some(HoldoutStrategy::Newest(0.5)), 1)
             };
-            let side = build_user_side(1, vec![LoadedBatch { items, loaded }], split_options, 0).unwrap().0;
+            let side =
+                build_user_side(1, vec![LoadedBatch { items, loaded, with_bursts: Vec::new() }], split_options, 0)
+                    .unwrap()
+                    .0;
             (side.held_out.row(0).0.to_vec(), side.held_out_since_live.row(0).0.to_vec())
         };
         assert_eq!(held_out_items(4), (vec![2, 3], vec![2, 3]));
@@ -790,7 +806,7 @@ mod tests {
             let mut items = ItemInterner::default();
             items.intern("i0", || 0).unwrap();
             let loaded = vec![validate_and_sort_users(0, vec![UserHistory { positives, ..user.clone() }]).unwrap()];
-            build_user_side(1, vec![LoadedBatch { items, loaded }], split_options(None, 1), 0)
+            build_user_side(1, vec![LoadedBatch { items, loaded, with_bursts: Vec::new() }], split_options(None, 1), 0)
         };
         assert!(build_with(vec![user.positives[0]]).is_ok());
         assert!(build_with(vec![user.positives[0]; 2]).is_err(), "a duplicate item should be rejected");

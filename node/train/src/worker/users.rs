@@ -1,7 +1,7 @@
 //! Loads a worker's users from its shards, or reuses those of an earlier run of the same attempt.
 use super::{WorkerContext, history_cache, memory_check::LoadingCheck};
 use crate::{
-    ItemInterner, TrainError, algorithm,
+    ItemInterner, TrainError, algorithm, bursts,
     message::OpenSessionRequest,
     plan::WorkerAssignment,
     time_split::{TimeCut, TimeSample},
@@ -9,6 +9,7 @@ use crate::{
 };
 use crossbeam::queue::ArrayQueue;
 use docent_model::parallel;
+use docent_types::click_model::EXPOSURE_FORMAT;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -95,16 +96,21 @@ pub(super) fn read_users(
     let batches = parallel::map(threads, (0..threads).collect(), |_| {
         let mut items = ItemInterner::with_cached_items(cache.items.clone());
         let mut loaded = Vec::new();
+        let mut with_bursts = Vec::new();
         while let Some((virtual_worker, cached_users)) = queue.pop() {
             if stop.load(Ordering::Relaxed) {
                 return Err(TrainError::Cancelled);
             }
-            let users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
+            let mut users = history_cache::refresh_users(&*input, virtual_worker, cached_users, &mut items)?;
             loading_check.record(&users)?;
+            // Workers of release 0.1.0 remove nobody, and a model must not depend on which node reads a user.
+            if request.cluster_format >= EXPOSURE_FORMAT && bursts::remove_burst_users(&mut users) > 0 {
+                with_bursts.push(virtual_worker);
+            }
             context.phase_progress.finish_unit(assigned.len());
             loaded.push(user_side::validate_and_sort_users(virtual_worker, users)?);
         }
-        Ok(LoadedBatch { items, loaded })
+        Ok(LoadedBatch { items, loaded, with_bursts })
     });
     batches.into_iter().collect()
 }
@@ -126,6 +132,7 @@ fn split_users(
 ) -> Result<UserSide, TrainError> {
     let input = context.dependencies.inputs.users(request.key.job, request.key.job_epoch)?;
     let options = SplitOptions { time_cut, ..split_options(context, request)? };
+    let with_bursts: Vec<u16> = batches.iter().flat_map(|batch| &batch.with_bursts).copied().collect();
     let (side, histories) =
         user_side::build_user_side(context.options.threads, batches, options, context.options.history_cache_bytes_max)?;
 
@@ -133,6 +140,8 @@ fn split_users(
     for VirtualWorkerUsers(virtual_worker, users) in histories {
         cached_users.insert(virtual_worker, (input.snapshot_position(virtual_worker)?, users));
     }
+    // The next job must judge the removed users again, so it cannot start from histories that lack them.
+    cached_users.retain(|virtual_worker, _| !with_bursts.contains(virtual_worker));
     let now = context.dependencies.clock.monotonic();
     context.history_cache.put(now, input.schema_revision(), side.referenced_items.clone(), cached_users);
     Ok(side)

@@ -134,6 +134,17 @@ fn a_new_item_leads_to_its_kind_and_a_heavy_purchase_outweighs_a_later_view() {
 
 #[test]
 fn a_story_that_most_readers_have_just_read_reaches_the_others_without_training() {
+    check_breaking_story(0, 150);
+}
+
+#[test]
+fn a_story_breaks_on_a_site_where_nine_readers_in_ten_are_new_ids() {
+    check_breaking_story(1_800, 15);
+}
+
+/// Checks that a story with 150 readers, of whom `regular_readers` have a history, reaches the lists of other regulars.
+/// The site has had 200 regulars and `one_time_readers`.
+fn check_breaking_story(one_time_readers: usize, regular_readers: usize) {
     const TOPICS: [&str; 4] = ["football", "election", "weather", "cinema"];
     let cluster = start_single_node();
     let client = cluster.client(0);
@@ -160,18 +171,55 @@ fn a_story_that_most_readers_have_just_read_reaches_the_others_without_training(
             reads.push(event(reader, &format!("{}-{day}", TOPICS[topic % TOPICS.len()]), "read", time_ms));
         }
     }
+    for visitor in 0..one_time_readers {
+        let day = visitor % 20;
+        let article = format!("{}-{day}", TOPICS[visitor / 20 % TOPICS.len()]);
+        let time_ms = published_ms(day) + i64::from(1 + seeded_random("visit", (visitor, day)) % 1_300) * MINUTE_MS;
+        reads.push(event(&format!("visitor{visitor}"), &article, "read", time_ms));
+    }
     send_events(&client, &reads);
     train(&cluster, &[]);
 
     let storm =
         json!({ "item_id": "storm", "title": "weather report", "categories": ["weather"], "published": now_ms() });
     put_items(&client, &[storm]);
-    let (early_readers, others) = readers.split_at(150);
+    let mut early_readers = readers[..regular_readers].to_vec();
+    early_readers.extend((regular_readers..150).map(|visitor| format!("new{visitor}")));
+    let others = &readers[150..];
     let lists_before = poll_until(|| count_lists_with(&client, others, "storm"), |count| *count > 0);
     assert!(lists_before < 40, "a story that nobody has read is in {lists_before} of 50 lists");
     let reads: Vec<Value> = early_readers.iter().map(|reader| event(reader, "storm", "read", now_ms())).collect();
     send_events(&client, &reads);
     poll_until(|| count_lists_with(&client, others, "storm"), |count| *count >= 40);
+}
+
+#[test]
+fn fake_accounts_steer_neither_trends_nor_lists_nor_the_next_version() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let users: Vec<String> = (0..1_000).map(|user| format!("u{user}")).collect();
+    let mut views = vec![event("u999", "junk", "view", now_ms() - 20 * DAY_MS)];
+    for (number, user) in users.iter().enumerate() {
+        for article in shuffled(20, number).into_iter().take(6) {
+            let age_ms = i64::from(120 + seeded_random("age", (number, article)) % 40_000) * MINUTE_MS;
+            views.push(event(user, &format!("shelf{}-{article}", number % 10), "view", now_ms() - age_ms));
+        }
+    }
+    send_events(&client, &views);
+    train(&cluster, &[]);
+
+    let burst_ms = now_ms();
+    for bots in [0..5, 5..50, 50..2_000_u64] {
+        let views: Vec<Value> = bots.clone().map(|bot| event(&format!("bot{bot}"), "junk", "view", burst_ms)).collect();
+        send_events(&client, &views);
+        poll_until(|| must(client.get("/v1/items/junk"))["events"].as_u64(), |count| *count == Some(bots.end + 1));
+        for path in ["/v1/popular", "/v1/trending?window=1h"] {
+            poll_until(|| item_ids(&must(client.get(path))), |list| list.iter().all(|id| id != "junk"));
+        }
+        assert!(count_lists_with(&client, &users[..100], "junk") <= 5, "after {} ids", bots.end);
+    }
+    train(&cluster, &[]);
+    assert!(count_lists_with(&client, &users[..100], "junk") <= 5, "after training");
 }
 
 #[test]

@@ -34,6 +34,7 @@
 //! | [`split`] | shard splits |
 //! | [`purge`] | purges of deleted personal data, and the receipts of erasures |
 //! | [`backup`] | the pages of backups, and the list of erasures and opt-outs |
+//! | [`burst`] | established ids, and bursts of feedback from new ones |
 //! | [`health`] | problems that need an operator's attention |
 //! | [`traffic`] | recent request counts and latencies |
 //! | [`visit`] | the division of a user's events into visits |

@@ -31,7 +31,7 @@ pub enum HistoryDepth {
 }
 
 impl HistoryDepth {
-    /// Classifies an id that has events on `items` items, and likes or dislikes `feedback_items` of them. `span_ms` is the
+    /// Classifies an id with events on `items` items, and feedback on `feedback_items` of them. `span_ms` is the
     /// time from its first event to its last.
     pub fn new(items: usize, feedback_items: usize, span_ms: i64) -> HistoryDepth {
         let has_come_back = feedback_items > 0 && items > 1 && span_ms >= ESTABLISHING_SPAN_MS;

@@ -332,7 +332,7 @@ impl PopularityIndex {
         like_buckets(discounted.as_deref().unwrap_or(buckets), self.anonymity_threshold)
     }
 
-    /// Derives the rules for bursts from the catalog's counts, and returns the items whose live counts that has changed.
+    /// Derives the rules for bursts from the catalog's counts, and returns the items whose live counts change.
     /// Scores then do not depend on the order in which the counts arrived.
     pub(crate) fn refit_burst_rules(&mut self) -> Vec<ItemId> {
         let rules = bursts::fit_rules(&self.catalog_counts.buckets);

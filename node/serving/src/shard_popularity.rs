@@ -1,7 +1,7 @@
 //! Counts how many of a user shard's users like and were shown each item, and decides when to count again.
 //!
 //! Events and stored recommendations are the only source of truth. A leader first scans all of them, at about half a
-//! microsecond for an event. It then keeps the state of the store that it counted, the *baseline*, and notes which users
+//! microsecond per event. It then keeps the state of the store that it counted, the *baseline*, and notes which users
 //! change. The next count reads only those users, in the baseline and in the current state, and adds the difference.
 //! The result is exactly that of a full scan, so repeats, erasures and merges need no treatment of their own.
 

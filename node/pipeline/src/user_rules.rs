@@ -55,7 +55,7 @@ pub(crate) fn rules_for_user(
     let rules = block_in_place_if(attribute_bytes > MAX_INLINE_ATTRIBUTE_BYTES, || {
         context.rules.for_user(UserValues {
             attributes,
-            can_personalize: user.resolved.as_ref().is_some_and(|user| user.allows_personalization),
+            can_personalize: user.resolved.as_ref().is_some_and(|user| user.consent.recommend),
             item_types: &declared.items,
             pseudonymize: &|user_id| context.backend.pseudonymize_owner(user_id),
         })

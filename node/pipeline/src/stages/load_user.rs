@@ -14,7 +14,6 @@ use docent_types::experiment::EnrollmentStatus;
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::QuerySubject;
 use docent_types::user::Consent;
-use docent_types::user::Consent;
 use docent_types::{ItemId, LogPosition, Result, ShardId, SlotRange, UserId};
 use std::collections::BTreeMap;
 
@@ -51,8 +50,7 @@ pub(crate) struct ResolvedUser {
     pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
     /// The attributes that the business rules name and that the user has.
     pub(crate) attributes: BTreeMap<String, String>,
-    /// True if the user consents to personalized lists.
-    pub(crate) allows_personalization: bool,
+
     /// The user's standing in the request's experiment.
     pub(crate) enrollment: EnrollmentStatus,
 }
@@ -133,7 +131,6 @@ pub(crate) async fn load_user(
         consent: state.consent,
         fatigued_items: state.fatigued,
         attributes: state.attributes,
-        allows_personalization: state.consent.recommend,
         enrollment: state.enrollment,
     };
     let should_exclude_seen = state.consent.recommend && context.rules.options.include_seen != Some(true);

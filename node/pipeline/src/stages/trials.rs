@@ -130,7 +130,7 @@ fn remove_trials(candidates: &mut Vec<RecommendedItem>, ids: &[ItemId]) {
 /// Returns the share of positions that trials may take.
 fn trial_share(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery) -> f64 {
     let has_consent = match &query.user.resolved {
-        Some(user) => user.allows_personalization,
+        Some(user) => user.consent.recommend,
         None => context.request.user_id().is_none(),
     };
     // Nobody sees an export or a preview now, so a trial in it would teach nothing.

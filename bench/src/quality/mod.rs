@@ -2,10 +2,11 @@
 //! evaluation protocol.
 //!
 //! Each metric is reported with its 95 % confidence interval and a baseline from the same run. A missed requirement
-//! fails the run, but only after all sections have finished. The sections of [`acceptance`] run by default, and the
-//! others when `--only` names them.
+//! fails the run, but only after all sections have finished. The sections of [`acceptance`] and [`closed_loop`] run by
+//! default, and the others when `--only` names them.
 
 mod acceptance;
+mod closed_loop;
 mod context;
 mod datasets;
 mod dislikes;
@@ -46,6 +47,7 @@ enum QualitySection {
     SequenceAlone,
     NewItems,
     OnlyIds,
+    ClosedLoop,
     Next,
     Context,
     NewUsers,
@@ -68,6 +70,7 @@ const fn step(section: QualitySection, dataset: &'static str, measure: SectionFn
 
 /// The steps that run by default. The short ones come last, so that no core is idle for long at the end.
 const DEFAULT_STEPS: &[DatasetMeasurement] = &[
+    step(QualitySection::ClosedLoop, GENERATED, closed_loop::measure),
     step(QualitySection::SequenceAlone, BEAUTY, sequence::beauty_with_sequence_model),
     step(QualitySection::NextClick, DIGINETICA, next_click::diginetica),
     step(QualitySection::NextOrder, TA_FENG, next_order::ta_feng),
@@ -86,6 +89,7 @@ const DEFAULT_STEPS: &[DatasetMeasurement] = &[
 
 /// The steps that replace [`DEFAULT_STEPS`] if there are no public datasets.
 const GENERATED_STEPS: &[DatasetMeasurement] = &[
+    step(QualitySection::ClosedLoop, GENERATED, closed_loop::measure),
     step(QualitySection::LaterVisit, GENERATED, generated::later_visit),
     step(QualitySection::Clicks, GENERATED, generated::clicks),
     step(QualitySection::NextDays, GENERATED, generated::next_days),
@@ -107,7 +111,7 @@ const EXTRA_STEPS: &[DatasetMeasurement] = &[
 /// Trains models on a local cluster and measures the quality of their recommendations.
 #[derive(Debug, clap::Args)]
 pub(crate) struct QualityArgs {
-    /// Sections to run [default: those from later-visit to only-ids]
+    /// Sections to run [default: those from later-visit to closed-loop]
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["dislikes", "record"])]
     only: Vec<QualitySection>,
     /// Evaluate on a validation split of the training data, for choosing settings
@@ -126,7 +130,7 @@ pub(crate) struct QualityArgs {
     #[arg(long)]
     verbose: bool,
     /// Score a fixed sample of this many users or requests; fewer are faster but widen the intervals. Does not apply to
-    /// context, new-users and ids
+    /// closed-loop, context, new-users and ids
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
     users: Option<u32>,
     /// For new-users: how many of the five user folds to evaluate
@@ -145,7 +149,7 @@ pub(crate) struct QualityArgs {
     /// Embedding dimensions for iALS, sampled softmax, blends and hybrids
     #[arg(long, value_delimiter = ',', default_value = "256")]
     dims: Vec<u32>,
-    /// Seeds with which to train each randomized algorithm
+    /// Seeds with which to train each randomized algorithm, and of the worlds of closed-loop
     #[arg(long, value_delimiter = ',', default_value = "1")]
     seeds: Vec<u64>,
     /// Also search for gowalla's settings instead of using the recorded ones; other datasets are always searched
@@ -161,6 +165,8 @@ pub(crate) struct QualityArgs {
     /// refactoring
     #[arg(long, value_name = "FILE", conflicts_with = "dislikes")]
     record: Option<PathBuf>,
+    #[command(flatten)]
+    closed_loop: closed_loop::ClosedLoopArgs,
 }
 
 impl QualityArgs {
@@ -170,6 +176,18 @@ impl QualityArgs {
             binary: self.binary.clone(),
             cli_binary: self.binary.clone(),
             ..TestClusterOptions::default()
+        }
+    }
+
+    /// Returns the options of a cluster for a section that runs beside others.
+    fn unreplicated_cluster_options(&self, nodes: usize) -> TestClusterOptions {
+        TestClusterOptions {
+            nodes,
+            coordinators: 1,
+            replication: 1,
+            // By default training gets only an idle processor, which the section that runs beside this one would deny.
+            node_settings: "[train]\nniceness = 0".to_owned(),
+            ..self.cluster_options()
         }
     }
 

@@ -188,6 +188,12 @@ impl QualityReport {
         self.print_line(&format!("{}, {cases} users or requests", self.title));
     }
 
+    /// Like [`QualityReport::print_title`], for a step that names its data itself.
+    pub(crate) fn print_heading(&mut self, title: &str) {
+        self.title = title.to_owned();
+        self.print_line(title);
+    }
+
     /// Prints a metric for the model and for the baseline, their paired difference, and the verdict.
     pub(crate) fn compare(
         &mut self,

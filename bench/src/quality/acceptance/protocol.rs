@@ -4,7 +4,7 @@ use crate::quality::QualityArgs;
 use crate::quality::scoring::{ItemsByUser, QualityReport, ScoresByUser};
 use anyhow::Result;
 use docent_chaos::corpus::{CorpusCluster, CorpusEvent, CorpusMetadata, seeded_random};
-use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
+use docent_chaos::test_cluster::TestCluster;
 use docent_model::metrics::RankingMetrics;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -131,14 +131,7 @@ impl<'a> ProtocolCluster<'a> {
         nodes: usize,
         end_ms: i64,
     ) -> Result<ProtocolCluster<'a>> {
-        let options = TestClusterOptions {
-            nodes,
-            coordinators: 1,
-            replication: 1,
-            // By default training gets only an idle processor, which the section that runs beside this one would deny.
-            node_settings: "[train]\nniceness = 0".to_owned(),
-            ..args.cluster_options()
-        };
+        let options = args.unreplicated_cluster_options(nodes);
         let events = protocol.events_ending_at(end_ms);
         let cluster = CorpusCluster::load(TestCluster::start(&options)?, &events, &protocol.metadata)?;
         cluster.put_entities("item", &protocol.metadata.items, &protocol.listed_items)?;

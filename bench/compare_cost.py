@@ -3,7 +3,10 @@
 The two take short turns, so that a noisy machine affects both alike. The catalog is small, which makes the result most
 sensitive to the path around the model. `make bench-scale` measures large catalogs.
 
-    python3 -B bench/compare_cost.py path/to/old/docent path/to/new/docent
+With --feed, the catalog has thousands of items and recent events, and queries are compared twice: with likes alone, and
+once the node also knows what was shown and clicked. Storing those events is not counted, but storing lists is.
+
+    python3 -B bench/compare_cost.py [--feed] path/to/old/docent path/to/new/docent
 """
 
 import argparse
@@ -12,12 +15,16 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from small_shop import END_MS, HYBRID_FLAGS, USER_COUNT, SmallCluster
+import small_feed
+from small_shop import END_MS, HYBRID_FLAGS, USER_COUNT, SmallCluster, wait_until
 
 ROUNDS = 20
 EVENTS_PER_ROUND = 20_000
+FEED_QUERIES_PER_ROUND = 100
+MAX_IDLE_CORES = 0.05
 
 
 def node_cpu_seconds(cluster: SmallCluster) -> float:
@@ -30,6 +37,13 @@ def send_queries(cluster: SmallCluster, _round_number: int) -> int:
     for user in range(USER_COUNT):
         cluster.call("GET", f"/v1/users/u{user}/recommendations?n=20&deadline_ms=30000")
     return USER_COUNT
+
+
+def send_feed_queries(cluster: SmallCluster, round_number: int) -> int:
+    first = round_number * FEED_QUERIES_PER_ROUND
+    for number in range(first, first + FEED_QUERIES_PER_ROUND):
+        small_feed.recommend(cluster, number % small_feed.ACTIVE_USER_COUNT)
+    return FEED_QUERIES_PER_ROUND
 
 
 def import_events(cluster: SmallCluster, round_number: int) -> int:
@@ -53,24 +67,59 @@ def compare(name: str, work: Callable[[SmallCluster, int], int], old: SmallClust
     print(f"{name}: {medians}; ratio {median:.2f} (quartiles {lower:.2f} to {upper:.2f})")
 
 
-def start_trained_cluster(binary: Path, stack: contextlib.ExitStack) -> SmallCluster:
+def start_cluster(binary: Path, stack: contextlib.ExitStack) -> SmallCluster:
     cluster = SmallCluster(binary, Path(stack.enter_context(tempfile.TemporaryDirectory())))
+    # By default training gets only an idle processor, which a busy machine never has.
+    cluster.settings["node"]["train.niceness"] = 0
     stack.enter_context(cluster.running())
-    cluster.load_shop()
-    cluster.train(f"--algorithm hybrid {HYBRID_FLAGS}")
     return cluster
+
+
+def compare_on_shop(old: SmallCluster, new: SmallCluster) -> None:
+    for cluster in old, new:
+        cluster.load_shop()
+        cluster.train(f"--algorithm hybrid {HYBRID_FLAGS}")
+    compare("query", send_queries, old, new)
+    compare("imported event", import_events, old, new)
+
+
+def are_idle(clusters: list[SmallCluster]) -> bool:
+    sample_seconds = 3
+    before = sum(map(node_cpu_seconds, clusters))
+    time.sleep(sample_seconds)
+    return sum(map(node_cpu_seconds, clusters)) - before < MAX_IDLE_CORES * sample_seconds * len(clusters)
+
+
+def compare_on_feed(old: SmallCluster, new: SmallCluster) -> None:
+    now_ms = int(time.time() * 1_000)
+    for name, load in ("without exposure", small_feed.load_and_train), ("with exposure", small_feed.show_lists):
+        with ThreadPoolExecutor() as pool:
+            for future in [pool.submit(load, cluster, now_ms) for cluster in (old, new)]:
+                future.result()
+        wait_until("the events are counted", lambda: are_idle([old, new]))
+
+        # Lists are stored and counted after their responses, so some of that work falls outside a cluster's turns.
+        before = {cluster: node_cpu_seconds(cluster) for cluster in (old, new)}
+        compare(f"query {name}", send_feed_queries, old, new)
+        wait_until("the lists are counted", lambda: are_idle([old, new]))
+        ratio = (node_cpu_seconds(new) - before[new]) / (node_cpu_seconds(old) - before[old])
+        print(f"  including the time between and after the turns: ratio {ratio:.2f}")
+        print(f"  uses click rates: old {small_feed.uses_click_rates(old)}, new {small_feed.uses_click_rates(new)}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("old_binary", type=Path)
     parser.add_argument("new_binary", type=Path)
+    parser.add_argument("--feed", action="store_true", help="compare queries without and with exposure")
     arguments = parser.parse_args()
     with contextlib.ExitStack() as stack:
-        old = start_trained_cluster(arguments.old_binary, stack)
-        new = start_trained_cluster(arguments.new_binary, stack)
-        compare("query", send_queries, old, new)
-        compare("imported event", import_events, old, new)
+        old = start_cluster(arguments.old_binary, stack)
+        new = start_cluster(arguments.new_binary, stack)
+        if arguments.feed:
+            compare_on_feed(old, new)
+        else:
+            compare_on_shop(old, new)
 
 
 if __name__ == "__main__":

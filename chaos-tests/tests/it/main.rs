@@ -31,6 +31,7 @@ mod durability;
 mod experiment_faults;
 mod experiment_results;
 mod experiments;
+mod exposure;
 mod fatigue;
 mod feedback;
 mod first_model;

@@ -108,6 +108,7 @@ mod tests {
             is_stale,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
+            clicks: None,
         }
     }
 

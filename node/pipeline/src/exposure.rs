@@ -61,9 +61,7 @@ pub(crate) struct ExposureReport {
     weights: Option<ClickVector>,
     /// By the fingerprint of the item.
     features: BTreeMap<u64, ClickVector>,
-    /// The number of candidates for trials that the next search asks for.
-    pub(crate) wanted_trial_count: u32,
-    /// The candidates that it has returned, best first.
+    /// The candidates for trials, best first.
     pub(crate) trials: Vec<TrialCandidate>,
 }
 
@@ -71,7 +69,6 @@ impl ExposureReport {
     /// Records the merged results of a [`ClickSearch`].
     pub(crate) fn record(&mut self, results: Option<ClickResults>) {
         self.is_requested = true;
-        self.wanted_trial_count = 0;
         let Some(results) = results else { return };
         self.wants_served_lists = true;
         self.weights = self.weights.or(results.weights);

@@ -170,7 +170,7 @@ async fn explain_eligible_item(
         return Ok(finding);
     }
 
-    let ranking = retrieve_candidates(context, query, ItemFilter::default(), &[], MAX_RESPONSE_ITEMS, report)
+    let ranking = retrieve_candidates(context, query, ItemFilter::default(), &[], MAX_RESPONSE_ITEMS, 0, report)
         .in_span("retrieve")
         .await?;
     let (rank, scored) = match find_with_rank(context, &ranking, &item.item_id) {
@@ -178,7 +178,10 @@ async fn explain_eligible_item(
         None => {
             // The item ranks below the longest list that a scan returns, so it is scored by itself.
             let only_this_item = ItemFilter::from_item_ids([&item.item_id]);
-            (None, retrieve_candidates(context, query, only_this_item, &[], 1, report).in_span("retrieve").await?.pop())
+            (
+                None,
+                retrieve_candidates(context, query, only_this_item, &[], 1, 0, report).in_span("retrieve").await?.pop(),
+            )
         }
     };
     let finding = match &scored {

@@ -127,9 +127,9 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
         let scans_all_items = is_first_round && round_filter.is_empty();
         let mut used_ids: Vec<ItemId> = fetch.skipped_ids.iter().chain(item_ids(page.items())).cloned().collect();
         let mut trials = std::mem::take(&mut fetch.trials);
-        report.exposure.wanted_trial_count = trials.candidate_count();
+        let trial_count = trials.candidate_count();
         let mut candidates =
-            retrieve::retrieve_candidates(context, query, round_filter.clone(), &used_ids, limit, report)
+            retrieve::retrieve_candidates(context, query, round_filter.clone(), &used_ids, limit, trial_count, report)
                 .in_span("retrieve")
                 .await?;
         let retrieved_count = candidates.len();

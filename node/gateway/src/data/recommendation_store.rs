@@ -44,13 +44,14 @@ impl<'a> RecommendationStore<'a> {
     /// Writes queued recommendations for the life of the node. Batches are written concurrently, so a shard without a
     /// leader delays no other. Also drops the held lists that no event has referred to.
     pub fn run_recommendation_writer(self) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let batches = stream::repeat(())
-                .then(|()| self.gateway.recommendation_outbox().take_batches())
-                .flat_map(stream::iter);
-            let writes = batches.for_each_concurrent(None, |(destination, recommendations)| {
+        let batches = stream::repeat(())
+            .then(move |()| self.gateway.recommendation_outbox().take_batches())
+            .flat_map(stream::iter);
+        let writes: BoxFuture<'a, ()> =
+            Box::pin(batches.for_each_concurrent(None, move |(destination, recommendations)| {
                 self.write_recommendation_batch(destination, recommendations)
-            });
+            }));
+        Box::pin(async move {
             futures::join!(writes, self.expire_held_lists());
             Ok(())
         })

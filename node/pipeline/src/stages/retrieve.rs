@@ -13,7 +13,7 @@ use crate::page::item_ids;
 use crate::report::QueryReport;
 use crate::stages::build_query::PreparedQuery;
 use docent_proto::internal::clicks::{ClickResults, ClickSearch};
-use docent_proto::internal::products::{ProductGrouping, merge_product_hits};
+use docent_proto::internal::products::ProductGrouping;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardRequest, ShardResponse};
 use docent_rules::filter::{ItemFilter, ScanFilter};
@@ -44,6 +44,7 @@ fn limit_without_reranking(open_positions: usize, round: u32, is_hydrated: bool)
 }
 
 /// Returns the best `limit` eligible items that pass `filter` and are not among `skipped_ids`, best first.
+/// Up to `trial_count` candidates for trials from each shard go into the report.
 ///
 /// Fatigued items come after all others. They are demoted and not removed, so they never make a list shorter.
 pub(crate) async fn retrieve_candidates(
@@ -52,19 +53,21 @@ pub(crate) async fn retrieve_candidates(
     filter: ItemFilter,
     skipped_ids: &[ItemId],
     limit: u32,
+    trial_count: u32,
     report: &mut QueryReport,
 ) -> Result<Vec<RecommendedItem>> {
     let fatigued_ids = fatigued_items(context, query);
     if fatigued_ids.is_empty() {
-        return scan_channels(context, query, filter, skipped_ids, limit, report).await;
+        return scan_channels(context, query, filter, skipped_ids, limit, trial_count, report).await;
     }
 
     let skipped_or_fatigued = [skipped_ids, &fatigued_ids].concat();
-    let mut candidates = scan_channels(context, query, filter.clone(), &skipped_or_fatigued, limit, report).await?;
+    let mut candidates =
+        scan_channels(context, query, filter.clone(), &skipped_or_fatigued, limit, trial_count, report).await?;
     let missing_count = limit.saturating_sub(candidates.len() as u32);
     if missing_count > 0 {
         let only_fatigued = filter & ItemFilter::from_item_ids(&fatigued_ids);
-        candidates.extend(scan_channels(context, query, only_fatigued, skipped_ids, missing_count, report).await?);
+        candidates.extend(scan_channels(context, query, only_fatigued, skipped_ids, missing_count, 0, report).await?);
     }
     Ok(candidates)
 }
@@ -76,6 +79,7 @@ async fn scan_channels(
     filter: ItemFilter,
     skipped_ids: &[ItemId],
     limit: u32,
+    trial_count: u32,
     report: &mut QueryReport,
 ) -> Result<Vec<RecommendedItem>> {
     let scan_filter = query.scan_filter(context, filter);
@@ -89,9 +93,11 @@ async fn scan_channels(
         // A boost can move a score across 0, so the scan itself must then leave out the items without likes.
         let only_liked = (channel.requires_positive_score && !scan_filter.boosts.is_empty())
             .then(|| scan_filter.with_additional_filter(ItemFilter::positive_popularity()));
-        let click_source = query.click_search.as_ref().filter(|_| index == 0).map(|search| {
-            RetrievalSource::Clicks(ClickSearch { trial_count: report.exposure.wanted_trial_count, ..search.clone() })
-        });
+        let click_source = query
+            .click_search
+            .as_ref()
+            .filter(|_| index == 0)
+            .map(|search| RetrievalSource::Clicks(ClickSearch { trial_count, ..search.clone() }));
         let scan = ScanRequest {
             retrieval_source: click_source.as_ref().unwrap_or(&channel.retrieval_source),
             limit: missing_count,
@@ -243,10 +249,12 @@ async fn run_scan(
     for reply in &results.replies {
         coverage.record_response(reply.shard, reply.node, &reply.value);
     }
-    let clicks = merge::take_click_results(&mut results.replies);
+    let mut clicks = merge::take_click_results(&mut results.replies);
     let shard_hits = results.replies.into_iter().map(|reply| reply.value);
     let hits = if products.is_some() {
-        merge_product_hits(shard_hits, scan.limit as usize)
+        let mut no_trials = Vec::new();
+        let trials = clicks.as_mut().map_or(&mut no_trials, |clicks| &mut clicks.trials);
+        merge::top_products(scan.limit as usize, shard_hits.collect(), trials)
     } else {
         merge::top_n(scan.limit as usize, shard_hits.map(|result| result.hits).collect())
     };

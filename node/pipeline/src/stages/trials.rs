@@ -88,7 +88,7 @@ impl TrialPlan {
             let Some(winner) = candidates.iter().find(|candidate| candidate.item_id == *id) else { continue };
             let mut section = page.section(vec![*position]);
             section.fill_from_ranked(vec![RecommendedItem { source: ItemSource::Trial, ..winner.clone() }]);
-            if section.remaining_positions() == 0 {
+            if section.remaining_positions() == 0 && !displaces_better_item(page, &section, *position, candidates) {
                 placed_ids.push(id.clone());
                 page.add_section(section);
             }
@@ -112,7 +112,8 @@ impl TrialPlan {
         // Given the user and the time, a trial is as certain as a pin.
         let probability = context.is_randomized().then_some(1.0);
         let chosen = candidates.iter().filter(|item| self.chosen.iter().any(|(_, id)| *id == item.item_id));
-        let mut winners = chosen.map(|item| RecommendedItem { probability, ..item.clone() }).collect();
+        let mut winners =
+            chosen.map(|item| RecommendedItem { source: ItemSource::Trial, probability, ..item.clone() }).collect();
         let mut hydration = hydrate(context, query, &mut winners, context.partial_deadline(40), report).await?;
         hydration.retain_memory_for(context, &winners);
         let mut ids = self.place(page, &mut winners);
@@ -120,6 +121,22 @@ impl TrialPlan {
         remove_trials(candidates, &ids);
         Ok(ids)
     }
+}
+
+/// Returns true if the trial in `section` would use up a cap that a candidate above its `position` needs.
+fn displaces_better_item(
+    page: &PageBuilder,
+    section: &PageBuilder,
+    position: usize,
+    candidates: &[RecommendedItem],
+) -> bool {
+    let better_count = page.free_positions().partition_point(|free| *free < position);
+    let mut better = candidates
+        .iter()
+        .take(better_count)
+        .filter(|candidate| candidate.source != ItemSource::Trial)
+        .flat_map(|candidate| &candidate.item);
+    better.any(|item| section.exhausted_cap(item).is_some() && page.exhausted_cap(item).is_none())
 }
 
 /// Removes the candidates with these ids, and those that were added only for a trial.
@@ -130,10 +147,10 @@ fn remove_trials(candidates: &mut Vec<RecommendedItem>, ids: &[ItemId]) {
 /// Returns the share of positions that trials may take.
 fn trial_share(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery) -> f64 {
     let has_consent = match &query.user.resolved {
-        Some(user) => user.consent.recommend,
+        Some(user) => user.consent.collect && user.consent.recommend && user.consent.train,
         None => context.request.user_id().is_none(),
     };
-    // Nobody sees an export or a preview now, so a trial in it would teach nothing.
+    // A trial teaches nothing if its clicks may not be counted, or in an export or a preview.
     if !has_consent || !context.is_recommendation() || context.is_preview {
         return 0.0;
     }

@@ -23,8 +23,8 @@ const DEFAULT_IGNORED_WEIGHT: f32 = -0.5;
 const DEFAULTS_STRENGTH: f32 = 10.0;
 /// The position that stands for an unknown one.
 const TYPICAL_POSITION: f32 = 4.0;
-/// The number of clicks before yesterday from which they tell the site's usual share of newcomers.
-const MIN_EARLIER_CLICKS: f32 = 20.0;
+/// A part of the site's clicks, such as the earlier ones, shows what is usual once it has this many.
+const MIN_TYPICAL_CLICKS: f32 = 20.0;
 /// Newcomers count for an item with at most this many clicks, plus twice their usual share.
 const NEWCOMER_ALLOWANCE: f32 = 0.25;
 /// The evidence from before yesterday counts as at most this many clicks, so a much-shown item follows its recent rate.
@@ -64,20 +64,20 @@ pub(crate) struct ClickModel {
     examination: Examination,
     /// The click rate of each group at the first position, sorted by group.
     group_rates: Vec<(ExposureGroup, f32)>,
-    clicks: ClicksByStanding,
+    clicks: ClicksByHistory,
     /// Those of `clicks` from before yesterday, which a burst cannot have inflated yet.
-    earlier_clicks: ClicksByStanding,
+    earlier_clicks: ClicksByHistory,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct ClicksByStanding {
+struct ClicksByHistory {
     established: f32,
     newcomers: f32,
 }
 
-impl ClicksByStanding {
-    fn sum(catalog: &ExposureCounts, includes: impl Fn(&ExposureCell) -> bool) -> ClicksByStanding {
-        let mut clicks = ClicksByStanding::default();
+impl ClicksByHistory {
+    fn sum(catalog: &ExposureCounts, includes: impl Fn(&ExposureCell) -> bool) -> ClicksByHistory {
+        let mut clicks = ClicksByHistory::default();
         for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| includes(cell)) {
             let sum = if cell.group.is_newcomer { &mut clicks.newcomers } else { &mut clicks.established };
             *sum += from_count(sums.clicks);
@@ -128,7 +128,7 @@ impl Examination {
 impl ClickModel {
     /// Fits the model, or returns `None` if too little exposure is known.
     pub(crate) fn fit(catalog: &ExposureCounts) -> Option<ClickModel> {
-        let clicks = ClicksByStanding::sum(catalog, |_| true);
+        let clicks = ClicksByHistory::sum(catalog, |_| true);
         let showings = from_count(catalog.cells.entries().iter().map(|(_, sums)| sums.shown).sum());
         if showings < MIN_SHOWINGS || clicks.total() < MIN_CLICKS {
             return None;
@@ -143,7 +143,7 @@ impl ClickModel {
             group_rates: examination.group_rates(catalog).into_iter().collect(),
             examination,
             clicks,
-            earlier_clicks: ClicksByStanding::sum(catalog, |cell| !cell.is_recent),
+            earlier_clicks: ClicksByHistory::sum(catalog, |cell| !cell.is_recent),
         })
     }
 
@@ -178,7 +178,7 @@ impl ClickModel {
     /// Returns the usual number of newcomers' clicks for each click of an established user.
     fn newcomer_ratio(&self, newcomer_clicks: f32) -> f32 {
         let ratio = newcomer_clicks.max(0.0) / (self.clicks.established + 1.0);
-        if self.earlier_clicks.total() < MIN_EARLIER_CLICKS {
+        if self.earlier_clicks.total() < MIN_TYPICAL_CLICKS {
             return ratio;
         }
         ratio.min(self.earlier_clicks.newcomers / (self.earlier_clicks.established + 1.0))
@@ -203,7 +203,8 @@ fn position_bias_log_posterior(catalog: &ExposureCounts, bias: f32) -> f64 {
     let examination = Examination::new(bias);
     let group_rates = examination.group_rates(catalog);
     let mut sum = f64::from(-DEFAULTS_STRENGTH * (bias - DEFAULT_POSITION_BIAS).powi(2));
-    for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| !cell.group.is_newcomer) {
+    let needs_newcomers = ClicksByHistory::sum(catalog, |_| true).established < MIN_TYPICAL_CLICKS;
+    for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| needs_newcomers || !cell.group.is_newcomer) {
         let rate = examination.of(cell) * group_rates[&cell.group];
         sum += f64::from(from_count(sums.clicks) * rate.ln() - from_count(sums.shown) * rate);
     }

@@ -23,7 +23,7 @@ const NEWCOMER_WEIGHT: f32 = 0.25;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ItemGroup {
     All,
-    /// The items that were published within the last days.
+    /// The items that were published within the last days, or that have neither a date nor any feedback.
     New,
     Category(CategoryHash),
 }
@@ -50,16 +50,20 @@ pub(crate) fn proposal_keys(
     counts: Option<&ExposureCounts>,
     groups: impl Iterator<Item = ItemGroup>,
 ) -> Vec<ProposalKey> {
-    let mut looks = 0.0;
+    let mut established_looks = 0.0;
+    let mut newcomer_looks: f32 = 0.0;
     let mut clicks = 0.0;
     for (cell, sums) in counts.map_or(&[][..], |counts| counts.cells.entries()) {
         let weight = if cell.group.is_newcomer { NEWCOMER_WEIGHT } else { 1.0 };
         let position = POSITION_BUCKETS.get(usize::from(cell.position_bucket)).copied().unwrap_or(0);
-        looks += weight * from_count(sums.shown) * assumed_examination(position);
+        let looks = if cell.group.is_newcomer { &mut newcomer_looks } else { &mut established_looks };
+        *looks += weight * from_count(sums.shown) * assumed_examination(position);
         clicks += weight * from_count(sums.clicks);
     }
-    let level = EXPOSURE_LEVELS.iter().position(|end| looks < *end);
-    let rate = (clicks / (looks + SMOOTHING_LOOKS) * f32::from(u16::MAX)) as u16;
+    // Newcomers alone cannot take an item out of the last level, or fake impressions would end its trials.
+    let trusted_looks = established_looks + newcomer_looks.min(EXPOSURE_LEVELS[1]);
+    let level = EXPOSURE_LEVELS.iter().position(|end| trusted_looks < *end);
+    let rate = (clicks / (established_looks + newcomer_looks + SMOOTHING_LOOKS) * f32::from(u16::MAX)) as u16;
 
     let fingerprint = fingerprint(id.as_str());
     let mut keys = Vec::new();

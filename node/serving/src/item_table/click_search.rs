@@ -120,6 +120,7 @@ impl ItemTable {
     /// Returns the current weights, and distinct eligible items that the click rates propose.
     fn propose(&self, request: &ClickRequest<'_>) -> Result<(ClickVector, Vec<Proposal>)> {
         self.check_popularity_counts()?;
+        let filtered_sample = self.sample_narrow_tiers(request);
         let popularity = self.popularity();
         let clicks = popularity.click_index().ok_or_else(super::loading_counts_error)?;
         let slot_count = usize::from(self.slots.end - self.slots.first);
@@ -127,6 +128,7 @@ impl ItemTable {
             request,
             popularity: &popularity,
             index: &clicks.proposals,
+            filtered_sample: &filtered_sample,
             weights: &clicks.model.weights,
             quota: (PROPOSALS_PER_KIND * slot_count).div_ceil(SLOTS.into()).max(MIN_PROPOSALS_PER_SHARD),
         };
@@ -140,6 +142,19 @@ impl ItemTable {
         }
         proposer.add_best(proposer.well_clicked(), false, &mut proposals);
         Ok((clicks.model.weights, proposals))
+    }
+
+    /// Returns the fingerprints and ids of some random items of the tiers that are too small to be met in the lists of
+    /// the [`ProposalIndex`].
+    fn sample_narrow_tiers(&self, request: &ClickRequest<'_>) -> Vec<(u64, ItemId)> {
+        if request.search.trial_count == 0 {
+            return Vec::new();
+        }
+        let ids = request.tiers().filter_map(|(subset, _)| self.ids_if_sparse(subset?, 1)).flatten();
+        let mut sample: Vec<(u64, ItemId)> = ids.map(|id| (fingerprint(id.as_str()), id)).collect();
+        sample.sort_unstable_by_key(|(fingerprint, _)| request.random(*fingerprint));
+        sample.truncate(PROPOSALS_PER_KIND);
+        sample
     }
 
     /// Returns the candidates of one boost tier, including the `proposed` ones, each with the model's log odds or with 0.
@@ -225,6 +240,8 @@ struct Proposer<'a> {
     request: &'a ClickRequest<'a>,
     popularity: &'a PopularityIndex,
     index: &'a ProposalIndex,
+    /// See [`ItemTable::sample_narrow_tiers`].
+    filtered_sample: &'a [(u64, ItemId)],
     weights: &'a ClickVector,
     /// The number of proposals of each kind.
     quota: usize,
@@ -275,14 +292,22 @@ impl<'a> Proposer<'a> {
         shortlist
     }
 
+    /// Rates the sample from a narrow filter.
+    fn filtered(&self) -> impl Iterator<Item = (&'a ItemId, RatedItem)> {
+        self.read(self.filtered_sample.iter().map(|(fingerprint, id)| (*fingerprint, id)), self.quota)
+    }
+
+    fn with_sampled_score(&self, (id, rated): (&'a ItemId, RatedItem)) -> Option<(&'a ItemId, f32)> {
+        Some((id, self.preliminary_score(&rated) + self.request.trial_bonus(&rated)?))
+    }
+
     fn little_shown(&self) -> Shortlist<'a> {
-        let mut shortlist = Vec::new();
+        let mut shortlist: Shortlist<'a> = self.filtered().filter_map(|item| self.with_sampled_score(item)).collect();
         for group in self.groups().chain([ItemGroup::New]) {
             for level in 0..EXPOSURE_LEVELS.len() as u8 {
-                let wanted = self.quota.div_ceil(if level == 0 { 2 } else { 6 });
-                let sampled = self.sample(group, level, wanted).filter_map(|(id, rated)| {
-                    Some((id, self.preliminary_score(&rated) + self.request.trial_bonus(&rated)?))
-                });
+                // The items that were hardly shown at all are the most, and have the most to gain.
+                let wanted = if level == 0 { self.quota.div_ceil(2) } else { 1 };
+                let sampled = self.sample(group, level, wanted).filter_map(|item| self.with_sampled_score(item));
                 shortlist.extend(sampled.take(wanted));
             }
         }
@@ -295,7 +320,8 @@ impl<'a> Proposer<'a> {
         let mut shortlist = Vec::new();
         for group in prefers_new.then_some(ItemGroup::New).into_iter().chain([ItemGroup::All]) {
             for level in 0..EXPOSURE_LEVELS.len() as u8 {
-                let untried = self.sample(group, level, 1).find(|(_, rated)| rated.rate.is_untried());
+                let mut sampled = self.sample(group, level, 1).chain(self.filtered());
+                let untried = sampled.find(|(_, rated)| rated.rate.is_untried());
                 shortlist.extend(untried.map(|(id, rated)| (id, self.preliminary_score(&rated))));
             }
             if !shortlist.is_empty() {

@@ -42,7 +42,10 @@ impl PopularityEntry {
         if !self.is_visible() {
             return Vec::new();
         }
-        let is_new = self.published_day.is_some_and(|day| day >= day_number(now) - NEW_ITEM_DAYS);
+        let is_new = match self.published_day {
+            Some(day) => day >= day_number(now) - NEW_ITEM_DAYS,
+            None => self.counts.buckets.is_empty(),
+        };
         let categories = self.category_hashes(hashes).filter(|hash| *hash != NO_CATEGORY).map(ItemGroup::Category);
         let groups = categories.chain([ItemGroup::All]).chain(is_new.then_some(ItemGroup::New));
         proposal_keys(id, self.counts.exposure.as_deref(), groups)

@@ -99,6 +99,7 @@ impl TestShard {
         };
         let recommendations = vec![(user_id, list)];
         self.apply(UserCommand::StoreRecommendations {
+            needs_train_consent: false,
             tenant: TenantId::default(),
             recommendations,
             schema_revision: 1,

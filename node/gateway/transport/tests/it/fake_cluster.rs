@@ -188,6 +188,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         enrollment: Default::default(),
         ignored_context_keys: Vec::new(),
         fatigued: BTreeMap::new(),
+        exposure: None,
     };
     (user_id(id), state)
 }
@@ -377,6 +378,7 @@ impl FakeClusterState {
             is_stale: self.stale.contains(&exclusions.shard),
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
+            clicks: None,
         }
     }
 

@@ -2,10 +2,12 @@
 
 use crate::backend::ShardReply;
 use docent_proto::internal::clicks::{ClickResults, TrialCandidate};
+use docent_proto::internal::products::merge_product_hits;
 use docent_proto::internal::shard::ShardHits;
+use docent_types::ItemId;
 use docent_types::query::{ScoredItem, compare_by_rank};
 use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 /// The best item of one list that has not been merged yet.
 struct ListHead {
@@ -62,8 +64,6 @@ pub(super) fn top_n(n: usize, mut lists: Vec<Vec<ScoredItem>>) -> Vec<ScoredItem
 }
 
 /// Takes the click model's results out of the replies and merges them, or returns `None` if no reply has any.
-///
-/// In a search for products, a product has at most one trial, and none if another of its variants is among the hits.
 pub(super) fn take_click_results(replies: &mut [ShardReply<ShardHits>]) -> Option<ClickResults> {
     let mut all_results = replies.iter_mut().filter_map(|reply| reply.value.clicks.take());
     let mut merged = all_results.next()?;
@@ -74,15 +74,30 @@ pub(super) fn take_click_results(replies: &mut [ShardReply<ShardHits>]) -> Optio
     }
     merged.trials.sort_by(TrialCandidate::best_first);
 
-    let variants = replies.iter().flat_map(|reply| reply.value.hits.iter().zip(&reply.value.variant_ranks));
-    let mut tried_products = BTreeSet::new();
-    merged.trials.retain(|trial| {
-        let Some(product) = trial.product else { return true };
-        let has_other_hit =
-            variants.clone().any(|(hit, rank)| rank.product == product && hit.item_id != trial.item.item_id);
-        !has_other_hit && tried_products.insert(product)
-    });
     Some(merged)
+}
+
+/// Returns the best variants of the best `n` products. Leaves one trial for each product, and makes it the variant that
+/// is among those hits, so that no list gets two variants of one product.
+pub(super) fn top_products(n: usize, results: Vec<ShardHits>, trials: &mut Vec<TrialCandidate>) -> Vec<ScoredItem> {
+    let mut tried_products = BTreeSet::new();
+    trials.retain(|trial| tried_products.insert(trial.product));
+    let mut products: BTreeMap<ItemId, u64> = BTreeMap::new();
+    for (hit, rank) in results.iter().flat_map(|result| result.hits.iter().zip(&result.variant_ranks)) {
+        if tried_products.contains(&Some(rank.product)) {
+            products.insert(hit.item_id.clone(), rank.product);
+        }
+    }
+
+    let hits = merge_product_hits(results, n);
+    for hit in &hits {
+        if let Some(product) = products.get(&hit.item_id)
+            && let Some(trial) = trials.iter_mut().find(|trial| trial.product == Some(*product))
+        {
+            trial.item = hit.clone();
+        }
+    }
+    hits
 }
 
 #[cfg(test)]

@@ -90,6 +90,11 @@ impl BurstRule {
         rules
     }
 
+    /// Returns the site's usual likes of suspects for each other like.
+    pub fn usual_odds(&self) -> f32 {
+        self.usual_odds as f32 / ODDS_UNIT as f32
+    }
+
     /// Returns true if ids of this depth are suspects.
     pub fn applies_to(&self, depth: HistoryDepth) -> bool {
         depth >= self.depth

@@ -23,8 +23,8 @@ const DEFAULT_IGNORED_WEIGHT: f32 = -0.5;
 const DEFAULTS_STRENGTH: f32 = 10.0;
 /// The position that stands for an unknown one.
 const TYPICAL_POSITION: f32 = 4.0;
-/// A part of the site's clicks, such as the earlier ones, shows what is usual once it has this many.
-const MIN_TYPICAL_CLICKS: f32 = 20.0;
+/// With this many clicks of established users, the position bias is observed without the newcomers.
+const MIN_ESTABLISHED_CLICKS: f32 = 20.0;
 /// Newcomers count for an item with at most this many clicks, plus twice their usual share.
 const NEWCOMER_ALLOWANCE: f32 = 0.25;
 /// The evidence from before yesterday counts as at most this many clicks, so a much-shown item follows its recent rate.
@@ -65,8 +65,8 @@ pub(crate) struct ClickModel {
     /// The click rate of each group at the first position, sorted by group.
     group_rates: Vec<(ExposureGroup, f32)>,
     clicks: ClicksByHistory,
-    /// Those of `clicks` from before yesterday, which a burst cannot have inflated yet.
-    earlier_clicks: ClicksByHistory,
+    /// The likes of newcomers for each other like on a typical day, if that is known.
+    usual_newcomer_ratio: Option<f32>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,9 +76,9 @@ struct ClicksByHistory {
 }
 
 impl ClicksByHistory {
-    fn sum(catalog: &ExposureCounts, includes: impl Fn(&ExposureCell) -> bool) -> ClicksByHistory {
+    fn sum(catalog: &ExposureCounts) -> ClicksByHistory {
         let mut clicks = ClicksByHistory::default();
-        for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| includes(cell)) {
+        for (cell, sums) in catalog.cells.entries() {
             let sum = if cell.group.is_newcomer { &mut clicks.newcomers } else { &mut clicks.established };
             *sum += from_count(sums.clicks);
         }
@@ -127,8 +127,8 @@ impl Examination {
 
 impl ClickModel {
     /// Fits the model, or returns `None` if too little exposure is known.
-    pub(crate) fn fit(catalog: &ExposureCounts) -> Option<ClickModel> {
-        let clicks = ClicksByHistory::sum(catalog, |_| true);
+    pub(crate) fn fit(catalog: &ExposureCounts, usual_newcomer_ratio: Option<f32>) -> Option<ClickModel> {
+        let clicks = ClicksByHistory::sum(catalog);
         let showings = from_count(catalog.cells.entries().iter().map(|(_, sums)| sums.shown).sum());
         if showings < MIN_SHOWINGS || clicks.total() < MIN_CLICKS {
             return None;
@@ -143,7 +143,7 @@ impl ClickModel {
             group_rates: examination.group_rates(catalog).into_iter().collect(),
             examination,
             clicks,
-            earlier_clicks: ClicksByHistory::sum(catalog, |cell| !cell.is_recent),
+            usual_newcomer_ratio,
         })
     }
 
@@ -178,10 +178,7 @@ impl ClickModel {
     /// Returns the usual number of newcomers' clicks for each click of an established user.
     fn newcomer_ratio(&self, newcomer_clicks: f32) -> f32 {
         let ratio = newcomer_clicks.max(0.0) / (self.clicks.established + 1.0);
-        if self.earlier_clicks.total() < MIN_TYPICAL_CLICKS {
-            return ratio;
-        }
-        ratio.min(self.earlier_clicks.newcomers / (self.earlier_clicks.established + 1.0))
+        self.usual_newcomer_ratio.map_or(ratio, |usual| usual.min(ratio))
     }
 }
 
@@ -203,7 +200,7 @@ fn position_bias_log_posterior(catalog: &ExposureCounts, bias: f32) -> f64 {
     let examination = Examination::new(bias);
     let group_rates = examination.group_rates(catalog);
     let mut sum = f64::from(-DEFAULTS_STRENGTH * (bias - DEFAULT_POSITION_BIAS).powi(2));
-    let needs_newcomers = ClicksByHistory::sum(catalog, |_| true).established < MIN_TYPICAL_CLICKS;
+    let needs_newcomers = ClicksByHistory::sum(catalog).established < MIN_ESTABLISHED_CLICKS;
     for (cell, sums) in catalog.cells.entries().iter().filter(|(cell, _)| needs_newcomers || !cell.group.is_newcomer) {
         let rate = examination.of(cell) * group_rates[&cell.group];
         sum += f64::from(from_count(sums.clicks) * rate.ln() - from_count(sums.shown) * rate);

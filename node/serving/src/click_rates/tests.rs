@@ -17,6 +17,7 @@ struct Site {
     items: BTreeMap<u32, ExposureCounts>,
     catalog: ExposureCounts,
     draws: u64,
+    usual_newcomer_ratio: Option<f32>,
 }
 
 impl Site {
@@ -77,7 +78,7 @@ impl Site {
     }
 
     fn model(&self) -> ClickModel {
-        ClickModel::fit(&self.catalog).unwrap()
+        ClickModel::fit(&self.catalog, self.usual_newcomer_ratio).unwrap()
     }
 
     fn rate(&self, item: u32) -> f32 {
@@ -90,7 +91,7 @@ fn a_few_impressions_or_impressions_without_clicks_change_no_list() {
     for (users, probability) in [(50, 0.5), (500, 0.0)] {
         let mut site = Site::default();
         site.add_users(users, true, 1, 1, probability);
-        assert!(ClickModel::fit(&site.catalog).is_none());
+        assert!(ClickModel::fit(&site.catalog, None).is_none());
     }
 }
 
@@ -127,7 +128,7 @@ fn the_weights_find_how_much_the_model_knows_and_how_fast_users_tire() {
 #[test]
 fn new_ids_hardly_move_a_rate_unless_the_whole_site_is_anonymous() {
     for is_established in [true, false] {
-        let mut site = Site::default();
+        let mut site = Site { usual_newcomer_ratio: is_established.then_some(0.02), ..Site::default() };
         for item in 0..10 {
             site.add_users(200, is_established, item, 1, 0.1);
         }

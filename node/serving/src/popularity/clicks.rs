@@ -6,6 +6,7 @@ use crate::click_rates::{
     item_payload, proposal_keys,
 };
 use docent_types::ItemId;
+use docent_types::burst::{BurstRule, HistoryDepth};
 use docent_types::click_model::{ClickFeature, ClickVector};
 
 /// An item counts as new for this many days after the day of its publication.
@@ -70,7 +71,8 @@ impl PopularityIndex {
 
     /// Fits the click model to the catalog's counts. Returns `None` while exposure is unknown.
     pub(crate) fn fit_click_model(&self) -> Option<ClickModel> {
-        ClickModel::fit(self.catalog_counts.exposure.as_ref()?)
+        let newcomer_rule = self.burst_rules.iter().find(|rule| rule.depth == HistoryDepth::OneVisit);
+        ClickModel::fit(self.catalog_counts.exposure.as_ref()?, newcomer_rule.map(BurstRule::usual_odds))
     }
 
     /// Replaces the click model. The first one costs a pass over all items.

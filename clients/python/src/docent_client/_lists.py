@@ -32,6 +32,7 @@ class ListOptions(TypedDict, total=False):
     diversity: float | None
     exploration: float | None
     serendipity: float | None
+    trials: float | None
     exclude_own: str | None
     include_seen: bool | None
     backfill: bool | None

@@ -176,7 +176,7 @@ export interface paths {
     };
     /**
      * List warnings about the stored data
-     * @description Each call reads up to 1,000 items, and up to 100 events of each of up to 1,000 users.
+     * @description Each call reads up to 1,000 items, and up to 100 events of each of up to 1,000 users. The figures of what lists have shown cover all items.
      */
     get: operations["get_data_quality"];
     put?: never;
@@ -1948,8 +1948,13 @@ export interface components {
       /** @description The `session` of an earlier response. This response is then at least as fresh. */
       session?: string | null;
       session_id?: null | components["schemas"]["BatchId"];
-      /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+      /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
+      /**
+       * Format: double
+       * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
+       */
+      trials?: number | null;
       user_id?: null | components["schemas"]["BatchId"];
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
@@ -2425,6 +2430,10 @@ export interface components {
     };
     /** @description What a sample of the stored data shows. */
     DataQualityReport: {
+      /** @description What would improve recommendations although the data has no fault. The only kind so far is `no_exposure`. */
+      advice: components["schemas"]["DataQualityWarning"][];
+      /** @description Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report. */
+      exposure_days: components["schemas"]["ExposureDay"][];
       /**
        * Format: int64
        * @description Time at which the sample was read, in milliseconds since 1970.
@@ -2433,21 +2442,6 @@ export interface components {
       sample: components["schemas"]["DataSampleSize"];
       /** @description The problems that were found. */
       warnings: components["schemas"]["DataQualityWarning"][];
-      advice: components["schemas"]["DataQualityWarning"][];
-      exposure_days: components["schemas"]["ExposureDay"][];
-    };
-    ExposureDay: {
-      start_ms: number;
-      showings: number;
-      clicks: number;
-      click_rate: number;
-      shown_items: number;
-      catalog_items: number;
-      catalog_coverage: number;
-      concentration: number;
-      core_items: number;
-      new_item_share: number;
-      is_narrow: boolean;
     };
     /** @description A property of the data that makes recommendations worse. */
     DataQualityWarning: {
@@ -2456,8 +2450,9 @@ export interface components {
       /**
        * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `timestamp_in_seconds`,
        *     `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`, `single_event_users`, `dominant_user`,
-       *     `dominant_item`, `items_without_metadata` and `items_without_title`, or `collector_` followed by the reason why
-       *     the collector did not use something. More may be added.
+       *     `dominant_item`, `items_without_metadata`, `items_without_title`, `narrow_lists`, `suspected_burst` and
+       *     `exposure_incomplete`, or `collector_` followed by the reason why the collector did not use something. More may
+       *     be added.
        */
       kind: string;
       /** @description What was found. */
@@ -2940,6 +2935,61 @@ export interface components {
       /** @description The alias. */
       user_id: string;
     };
+    /** @description What lists showed on one day in UTC. */
+    ExposureDay: {
+      /**
+       * Format: double
+       * @description Share of the catalog that was shown, from 0 to 1.
+       */
+      catalog_coverage: number;
+      /**
+       * Format: int64
+       * @description Number of items that were shown, or were published by then and are available now. A product counts once.
+       */
+      catalog_items: number;
+      /**
+       * Format: double
+       * @description Clicks per showing, from 0 to 1.
+       */
+      click_rate: number;
+      /**
+       * Format: int64
+       * @description Number of showings that led to a click or another like.
+       */
+      clicks: number;
+      /**
+       * Format: double
+       * @description Share of the showings that the ten most shown items had, from 0 to 1.
+       */
+      concentration: number;
+      /**
+       * Format: int64
+       * @description Smallest number of items that together had 95 % of the showings.
+       */
+      core_items: number;
+      /** @description Whether the core items were too few for this catalog and this traffic. */
+      is_narrow: boolean;
+      /**
+       * Format: double
+       * @description Share of the showings that items in their first seven days had, from 0 to 1.
+       */
+      new_item_share: number;
+      /**
+       * Format: int64
+       * @description Number of impressions, and of places in stored lists without impressions.
+       */
+      showings: number;
+      /**
+       * Format: int64
+       * @description Number of distinct items that were shown.
+       */
+      shown_items: number;
+      /**
+       * Format: int64
+       * @description Start of the day, in milliseconds since 1970.
+       */
+      start_ms: number;
+    };
     /** @description One input of the ranker for a request and an item. */
     Feature: {
       /**
@@ -3128,6 +3178,10 @@ export interface components {
     Impression: {
       /** @description The first 10 events that name this recommendation and item. */
       events: components["schemas"]["AttributedEvent"][];
+      /** @description What the click model assumed about this user and item, if it ranked the list. */
+      features?: {
+        [key: string]: number;
+      };
       /** @description Id of the item. */
       item_id: string;
       /**
@@ -3275,7 +3329,7 @@ export interface components {
      * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own purchases, a pin, or exploration.
      * @enum {string}
      */
-    ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored";
+    ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored" | "trial";
     /** @description A training job with its settings and state. */
     Job: {
       /**
@@ -4056,8 +4110,13 @@ export interface components {
       /** @description The `session` of an earlier response. This response is then at least as fresh. */
       session?: string | null;
       session_id?: null | components["schemas"]["Id"];
-      /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+      /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
+      /**
+       * Format: double
+       * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
+       */
+      trials?: number | null;
       user_id?: null | components["schemas"]["Id"];
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
@@ -4374,8 +4433,13 @@ export interface components {
        * @description Prefers items that differ from the history and are less popular. Default: 0. Must be a number from 0 to 1.
        */
       serendipity?: number | null;
-      /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+      /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
+      /**
+       * Format: double
+       * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
+       */
+      trials?: number | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
     };
@@ -4678,6 +4742,10 @@ export interface components {
     };
     /** @description A list of items that was recommended to a user. */
     StoredRecommendation: {
+      /** @description The short entries of the request's context, with `place` rounded to 0.01 degrees. */
+      context?: {
+        [key: string]: string;
+      };
       /** @description The first 100 items. */
       items: components["schemas"]["Impression"][];
       /** @description The `recommendation_id` of the response. */
@@ -4688,7 +4756,7 @@ export interface components {
       shown: boolean;
       /**
        * Format: int64
-       * @description Time of the query, in milliseconds since 1970.
+       * @description Time of the query, or the past `at` that a backend stated, in milliseconds since 1970.
        */
       timestamp_ms: number;
       /**
@@ -4818,7 +4886,7 @@ export interface components {
       dropout?: number | null;
       /** @description ials, softmax, sequence: Number of passes over the training data [a whole number from 1 to 1000; default: 10]. With sequence: Number of passes over the training data [a whole number from 1 to 1000; default: 20] */
       epochs?: number | null;
-      /** @description hybrid: Estimate the position bias instead, if at least 100 stored recommendations with a click are usable [true or false; default: true] */
+      /** @description hybrid: Estimate the position bias instead, if at least 100 shown lists with a click are usable [true or false; default: true] */
       estimate_position_bias?: boolean | null;
       /** @description softmax: Number of folds that a history is split into; each is predicted from the others [a whole number from 2 to 64; default: 2] */
       folds?: number | null;
@@ -5258,7 +5326,6 @@ export type CreateKeyResponse = components['schemas']['CreateKeyResponse'];
 export type DataCounts = components['schemas']['DataCounts'];
 export type DataQualityReport = components['schemas']['DataQualityReport'];
 export type DataQualityWarning = components['schemas']['DataQualityWarning'];
-export type ExposureDay = components['schemas']['ExposureDay'];
 export type DataSampleSize = components['schemas']['DataSampleSize'];
 export type DeclaredFeature = components['schemas']['DeclaredFeature'];
 export type Degradation = components['schemas']['Degradation'];
@@ -5293,6 +5360,7 @@ export type Explanation = components['schemas']['Explanation'];
 export type ExportedEnrollment = components['schemas']['ExportedEnrollment'];
 export type ExportedErasure = components['schemas']['ExportedErasure'];
 export type ExportedMerge = components['schemas']['ExportedMerge'];
+export type ExposureDay = components['schemas']['ExposureDay'];
 export type Feature = components['schemas']['Feature'];
 export type FinalizeUpgradeResponse = components['schemas']['FinalizeUpgradeResponse'];
 export type HealthProblem = components['schemas']['HealthProblem'];
@@ -6001,7 +6069,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -6015,6 +6083,8 @@ export interface operations {
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
         include_seen?: boolean;
+        /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
+        trials?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -6715,7 +6785,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -6729,6 +6799,8 @@ export interface operations {
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
         include_seen?: boolean;
+        /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
+        trials?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -6819,7 +6891,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -6833,6 +6905,8 @@ export interface operations {
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
         include_seen?: boolean;
+        /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
+        trials?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -7332,7 +7406,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -7602,7 +7676,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -8621,7 +8695,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -9054,7 +9128,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -9068,6 +9142,8 @@ export interface operations {
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
         include_seen?: boolean;
+        /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
+        trials?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
@@ -9387,7 +9463,7 @@ export interface operations {
         serendipity?: number;
         /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
         backfill?: boolean;
-        /** @description Whether the list counts towards fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
+        /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
         shown?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
@@ -9401,6 +9477,8 @@ export interface operations {
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
         include_seen?: boolean;
+        /** @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. */
+        trials?: number;
         /** @description Latitude and longitude. Any other key of the context is `context.KEY` */
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */

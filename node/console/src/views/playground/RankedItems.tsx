@@ -17,6 +17,7 @@ const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
   history: "Bought before",
   pinned: "Pinned by a rule",
   explored: "Drawn for exploration",
+  trial: "Shown to learn its click rate",
 };
 
 interface RankedItemsProps {

@@ -33,7 +33,7 @@
 //! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
 //! | `exposure` | which lists the click model ranks, and what it said about their items |
 //! | `page` | the results, as the stages pass them to each other |
-//! | `user_rules` | the business rules with the values of the user's attributes |
+//! | `rule_references` | the business rules with the values of the user's attributes |
 //! | `basket`, `exclusions` | the meaning of a basket's events, and the items that a scan must skip |
 
 pub mod backend;
@@ -47,10 +47,10 @@ mod page;
 mod pipeline;
 mod report;
 pub mod rerankers;
+mod rule_references;
 pub mod session;
 pub mod similarity;
 mod stages;
-mod user_rules;
 
 pub use backend::PipelineBackend;
 pub use context::{QueryContext, ResponseDetail};

@@ -24,7 +24,7 @@ pub enum ItemField {
     Popularity,
     Attribute(String),
     /// An attribute of the request's user, written `user.NAME`. No item has a value for it. A clause on it becomes true
-    /// or false for all items once the [user is known](crate::user_attributes).
+    /// or false for all items once the [user is known](crate::references).
     UserAttribute(String),
 }
 

@@ -28,13 +28,13 @@ pub enum Predicate {
     Distance([f64; 2], ComparisonOperator, f64),
     StartsWith(String),
     /// A comparison with the user attribute of this name. It is false until the user's value
-    /// [replaces it](crate::user_attributes).
-    User(String, UserComparison),
+    /// [replaces it](crate::references).
+    User(String, ReferenceComparison),
 }
 
 /// How a value is compared with an attribute of the user.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum UserComparison {
+pub enum ReferenceComparison {
     /// The value equals the user's text, or one of the tags in it.
     TextIn,
     /// The value equals one of the user's numbers or times.

@@ -1,7 +1,7 @@
 //! Parses the filter language that the guide to business rules describes.
 
 use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES};
-use crate::filter::{ComparisonOperator, ItemFilter, Predicate, UserComparison};
+use crate::filter::{ComparisonOperator, ItemFilter, Predicate, ReferenceComparison};
 use crate::value_kinds::AttributeComparison;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
@@ -115,15 +115,15 @@ impl ParserState<'_> {
     }
 
     /// Builds a clause that compares a field with an attribute of the user, whose value is read as the field's type.
-    fn build_user_clause(&self, name: FieldName<'_>, attribute: String, comparison: UserComparison) -> ItemFilter {
+    fn build_user_clause(&self, name: FieldName<'_>, attribute: String, comparison: ReferenceComparison) -> ItemFilter {
         let field_type = ItemField::from_name(name.0).value_type(self.context.attribute_types);
         let (value_type, comparison) = match (comparison, field_type) {
-            (UserComparison::TextIn, Some(numeric @ (Number | Time))) => (numeric, UserComparison::NumberIn),
-            (UserComparison::TextIn, Some(Flag)) => (Flag, comparison),
-            (UserComparison::TextIn, _) => (Text, comparison),
-            (UserComparison::Compare(_), Some(Time)) => (Time, comparison),
-            (UserComparison::Compare(_) | UserComparison::NumberIn, _) => (Number, comparison),
-            (UserComparison::Distance(..), _) => (Place, comparison),
+            (ReferenceComparison::TextIn, Some(numeric @ (Number | Time))) => (numeric, ReferenceComparison::NumberIn),
+            (ReferenceComparison::TextIn, Some(Flag)) => (Flag, comparison),
+            (ReferenceComparison::TextIn, _) => (Text, comparison),
+            (ReferenceComparison::Compare(_), Some(Time)) => (Time, comparison),
+            (ReferenceComparison::Compare(_) | ReferenceComparison::NumberIn, _) => (Number, comparison),
+            (ReferenceComparison::Distance(..), _) => (Place, comparison),
         };
         self.build_clause(name, (value_type, Predicate::User(attribute, comparison)))
     }
@@ -202,16 +202,16 @@ peg::parser! {
                 state.build_clause(name, (Place, Predicate::Distance(from, operator, km)))
             }
             / word("distance") "(" _ name:name() "," _ from:user_attribute() ")" _ operator:operator() km:kilometres() {
-                state.build_user_clause(name, from, UserComparison::Distance(operator, km))
+                state.build_user_clause(name, from, ReferenceComparison::Distance(operator, km))
             }
             / name:name() ("==" _ / word("in")) attribute:user_attribute() {
-                state.build_user_clause(name, attribute, UserComparison::TextIn)
+                state.build_user_clause(name, attribute, ReferenceComparison::TextIn)
             }
             / name:name() ("!=" _ / word("not") word("in")) attribute:user_attribute() {
-                !state.build_user_clause(name, attribute, UserComparison::TextIn)
+                !state.build_user_clause(name, attribute, ReferenceComparison::TextIn)
             }
             / name:name() operator:operator() attribute:user_attribute() {
-                state.build_user_clause(name, attribute, UserComparison::Compare(operator))
+                state.build_user_clause(name, attribute, ReferenceComparison::Compare(operator))
             }
             / name:name() predicate:predicate() { state.build_clause(name, predicate) }
             / name:name() "!=" _ predicate:value() { !state.build_clause(name, predicate) }

@@ -10,7 +10,7 @@
 //! | [`grammar`] | the parser of the filter language |
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
-//! | [`user_attributes`] | rules that name the attributes of the request's user |
+//! | [`references`] | rules that name the attributes of the request's user |
 //! | [`boost`] | the effect of a boost on each kind of score |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`reserve`] | the positions of a page that are reserved for a filter |
@@ -22,7 +22,7 @@ pub mod field;
 pub mod filter;
 pub mod grammar;
 pub mod page;
+pub mod references;
 pub mod reserve;
 pub mod rules;
-pub mod user_attributes;
 pub mod value_kinds;

@@ -11,8 +11,8 @@ use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
 use crate::exposure;
 use crate::report::QueryReport;
+use crate::rule_references::rules_for_user;
 use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
-use crate::user_rules::rules_for_user;
 use docent_proto::internal::clicks::ClickSearch;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{

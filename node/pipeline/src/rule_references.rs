@@ -4,8 +4,8 @@ use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::report::QueryReport;
 use crate::stages::load_user::UserContext;
+use docent_rules::references::ReferenceValues;
 use docent_rules::rules::CompiledRules;
-use docent_rules::user_attributes::UserValues;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ pub(crate) fn rules_for_user(
 
     let attribute_bytes: usize = attributes.values().map(String::len).sum();
     let rules = block_in_place_if(attribute_bytes > MAX_INLINE_ATTRIBUTE_BYTES, || {
-        context.rules.for_user(UserValues {
+        context.rules.for_user(ReferenceValues {
             attributes,
             can_personalize: user.resolved.as_ref().is_some_and(|user| user.consent.recommend),
             item_types: &declared.items,

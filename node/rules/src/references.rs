@@ -5,7 +5,7 @@
 //! false, as it is for an attribute that an item lacks.
 
 use crate::field::{ItemField, MAX_LITERAL_BYTES, NumericValue, split_tags};
-use crate::filter::{FilterClause, ItemFilter, Predicate, UserComparison};
+use crate::filter::{FilterClause, ItemFilter, Predicate, ReferenceComparison};
 use crate::rules::CompiledRules;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
@@ -19,7 +19,7 @@ pub const MAX_USER_CLAUSES: usize = 16;
 /// What [`CompiledRules::for_user`] needs to know about the user of a request, in order to replace each `user.NAME` in
 /// the filters, boosts and reserves by that user's value.
 #[derive(Clone, Copy)]
-pub struct UserValues<'a> {
+pub struct ReferenceValues<'a> {
     /// The user's attributes by name. An attribute that is missing equals nothing.
     pub attributes: &'a BTreeMap<String, String>,
     /// False if the user has opted out of personalization. Filters then still use the attributes, because they only
@@ -51,8 +51,8 @@ impl CompiledRules {
     /// Returns these rules with the user's values in place of the attributes.
     ///
     /// # Errors
-    /// Those of [`UserValues::pseudonymize`], except `Invalid`: a value that is no user id matches no item.
-    pub fn for_user(&self, user: UserValues<'_>) -> Result<CompiledRules> {
+    /// Those of [`ReferenceValues::pseudonymize`], except `Invalid`: a value that is no user id matches no item.
+    pub fn for_user(&self, user: ReferenceValues<'_>) -> Result<CompiledRules> {
         let mut rules = self.clone();
         let conjuncts = rules.conjuncts.iter_mut().map(|conjunct| &mut conjunct.filter);
         for filter in conjuncts.chain([&mut rules.scan_filter.filter]) {
@@ -60,7 +60,7 @@ impl CompiledRules {
         }
 
         let no_attributes = BTreeMap::new();
-        let user = if user.can_personalize { user } else { UserValues { attributes: &no_attributes, ..user } };
+        let user = if user.can_personalize { user } else { ReferenceValues { attributes: &no_attributes, ..user } };
         let boosts = rules.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
         for filter in boosts.chain(rules.reserves.iter_mut().map(|(filter, _)| filter)) {
             *filter = filter.replace_clauses(|clause| user.resolve_clause(clause))?;
@@ -92,7 +92,7 @@ fn named_attributes(clause: &FilterClause) -> impl Iterator<Item = &str> {
     left.into_iter().chain(right)
 }
 
-impl UserValues<'_> {
+impl ReferenceValues<'_> {
     /// Returns an equivalent of `clause` that names no user attribute.
     fn resolve_clause(&self, clause: &FilterClause) -> Result<ItemFilter> {
         let predicate = match &clause.predicate {
@@ -108,19 +108,23 @@ impl UserValues<'_> {
     }
 
     /// Returns the predicate that compares the values of `field` with the user's attribute `name`.
-    fn resolve_predicate(&self, field: &ItemField, name: &str, comparison: UserComparison) -> Result<Predicate> {
+    fn resolve_predicate(&self, field: &ItemField, name: &str, comparison: ReferenceComparison) -> Result<Predicate> {
         let whole_value = self.attributes.get(name).map_or(NumericValue::None, |text| NumericValue::parse(text));
         Ok(match (comparison, whole_value) {
-            (UserComparison::TextIn, _) if field.value_type(self.item_types) == Some(AttributeType::User) => {
+            (ReferenceComparison::TextIn, _) if field.value_type(self.item_types) == Some(AttributeType::User) => {
                 Predicate::TextIn(self.pseudonyms(name)?)
             }
-            (UserComparison::TextIn, _) => Predicate::TextIn(self.values(name).map(str::to_owned).collect()),
-            (UserComparison::NumberIn, _) => Predicate::NumberIn(self.sorted_numbers(name)),
-            (UserComparison::Compare(operator), NumericValue::Number(bound)) => Predicate::Compare(operator, bound),
-            (UserComparison::Distance(operator, km), NumericValue::Location(from)) => {
+            (ReferenceComparison::TextIn, _) => Predicate::TextIn(self.values(name).map(str::to_owned).collect()),
+            (ReferenceComparison::NumberIn, _) => Predicate::NumberIn(self.sorted_numbers(name)),
+            (ReferenceComparison::Compare(operator), NumericValue::Number(bound)) => {
+                Predicate::Compare(operator, bound)
+            }
+            (ReferenceComparison::Distance(operator, km), NumericValue::Location(from)) => {
                 Predicate::Distance(from, operator, km)
             }
-            (UserComparison::Compare(_) | UserComparison::Distance(..), _) => Predicate::TextIn(BTreeSet::new()),
+            (ReferenceComparison::Compare(_) | ReferenceComparison::Distance(..), _) => {
+                Predicate::TextIn(BTreeSet::new())
+            }
         })
     }
 
@@ -185,7 +189,7 @@ mod tests {
             ("home", "52.5,13.4"),
         ]);
         let pseudonymize = |id: &str| -> Result<String> { Ok(format!("#{id}")) };
-        let user = UserValues {
+        let user = ReferenceValues {
             attributes: &attributes,
             can_personalize,
             item_types: &item_types,

@@ -2,10 +2,15 @@
 
 use docent_rules::filter::ItemFilter;
 use docent_rules::grammar::{ParseContext, combine_conjuncts, parse};
+use docent_rules::references::ReferenceValues;
+use docent_rules::rules::CompiledRules;
+use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::Item;
+use docent_types::rules::BusinessRules;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{ItemId, codec};
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 const ATTRIBUTES: [(&str, AttributeType, &str); 6] = [
@@ -44,4 +49,26 @@ pub(crate) fn run(input: &[u8]) {
         let alone = parse(&conjunct.text, context).expect("a conjunct is a filter");
         assert_eq!(combine_conjuncts(&alone.conjuncts).allows(&ITEM, 1.0), conjunct.filter.allows(&ITEM, 1.0));
     }
+    check_references_are_resolved(text, context);
+}
+
+/// Checks that no reference to the user, the history or the viewed item is left in the filter that shards receive.
+fn check_references_are_resolved(text: &str, context: ParseContext<'_>) {
+    let scenario = BusinessRules { filter: Some(text.into()), ..BusinessRules::default() };
+    let Ok(rules) = CompiledRules::new(&BusinessRules::default(), &scenario, context) else { return };
+    let histories = BTreeMap::from([(HistorySelector::default(), HistoryItems::bounded([ITEM.item_id.clone()]))]);
+    let values = ReferenceValues {
+        attributes: &ITEM.attributes,
+        can_personalize: true,
+        viewed_item: Some(&*ITEM),
+        histories: &histories,
+        item_types: context.attribute_types,
+        pseudonymize: &|user_id| Ok(user_id.to_owned()),
+    };
+    let resolved = rules.resolve(values).expect("only a pseudonym can fail");
+    assert!(resolved.references().is_empty());
+    assert_eq!(
+        resolved.scan_filter.filter.allows(&ITEM, 1.0),
+        combine_conjuncts(&resolved.conjuncts).allows(&ITEM, 1.0)
+    );
 }

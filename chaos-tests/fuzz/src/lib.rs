@@ -26,7 +26,7 @@ pub const TARGETS: [FuzzTarget; 6] = [
     // This target also checks the much tighter memory bound that the gateway reserves for each request.
     FuzzTarget { name: "request", run: request::run, base_bytes: 64 << 10, bytes_per_input_byte: 1_024 },
     FuzzTarget { name: "collector", run: collector::run, base_bytes: 256 << 10, bytes_per_input_byte: 1_024 },
-    FuzzTarget { name: "filter", run: filter::run, base_bytes: 64 << 10, bytes_per_input_byte: 512 },
+    FuzzTarget { name: "filter", run: filter::run, base_bytes: 128 << 10, bytes_per_input_byte: 512 },
     FuzzTarget { name: "token", run: token::run, base_bytes: 2 << 20, bytes_per_input_byte: 16 },
     FuzzTarget { name: "import", run: import::run, base_bytes: 2 << 20, bytes_per_input_byte: 256 },
     FuzzTarget { name: "schema", run: schema::run, base_bytes: 256 << 10, bytes_per_input_byte: 1_024 },

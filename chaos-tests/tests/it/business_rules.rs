@@ -526,6 +526,8 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ("mistake", &["column 21: expected"], &[]),
     ("place", &["1 ┆ chai", "only 1 of 10"], &[]),
     ("user", &["┆ mug", "┆ cosy", "only 2 of 10"], &["┆ espresso", "┆ kettle"]),
+    ("viewed", &["┆ assam"], &["┆ oolong", "┆ kettle"]),
+    ("history", &["┆ grinder", "only 2 of 10"], &["┆ mug"]),
     ("boost", &["1 ┆ kettle"], &[]),
     ("pin", &["1 ┆ mug", "┆ pinned"], &[]),
     ("reserve", &["2 ┆ espresso", "is short by 1"], &[]),

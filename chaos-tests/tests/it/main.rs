@@ -34,6 +34,7 @@ mod experiments;
 mod exposure;
 mod fatigue;
 mod feedback;
+mod filter_references;
 mod first_model;
 mod freshness;
 mod graph;

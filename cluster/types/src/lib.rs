@@ -27,6 +27,7 @@
 //! | [`shard`] | keyspaces, slots, shards and log positions |
 //! | [`command`] | the commands of the shards' logs, and their outcomes |
 //! | [`merge`] | the steps of merges and erasures that span shards |
+//! | [`history_items`] | the items of a user's history that a filter names |
 //! | [`import`] | the registry of imports, and the updates that they make |
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
 //! | [`api_key`] | API keys and their roles |
@@ -63,6 +64,7 @@ pub mod error;
 pub mod event;
 pub mod experiment;
 pub mod health;
+pub mod history_items;
 pub mod id;
 pub mod import;
 pub mod item;

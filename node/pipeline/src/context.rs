@@ -47,7 +47,7 @@ pub struct QueryContext<'a, B> {
     /// The user's arm, if the request takes part in an experiment.
     pub(crate) assignment: Option<ArmAssignment<'a>>,
     /// The request's rules merged with the scenario's. The filter also limits a list to the request's `candidates`.
-    /// To evaluate a filter, use `PreparedQuery::rules`, which has the values of the user's attributes.
+    /// To evaluate a filter, use `PreparedQuery::rules`, which has the values that the rules refer to.
     pub(crate) rules: CompiledRules,
     pub(crate) page_size: u32,
     /// The items and cap counts of earlier pages.
@@ -108,6 +108,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
         let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
         let mut rules = compile_rules(request, &scenarios, &metadata.collection.schema, now_ms)?;
+        rules.check_cluster_format(metadata)?;
         rules.replace_user_ids(&metadata.collection.schema.attributes.items, |named| {
             backend.pseudonymize_owner(named)
         })?;

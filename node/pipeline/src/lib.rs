@@ -33,7 +33,7 @@
 //! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
 //! | `exposure` | which lists the click model ranks, and what it said about their items |
 //! | `page` | the results, as the stages pass them to each other |
-//! | `rule_references` | the business rules with the values of the user's attributes |
+//! | `rule_references` | the business rules with the values of the user's attributes, the history and the viewed item |
 //! | `basket`, `exclusions` | the meaning of a basket's events, and the items that a scan must skip |
 
 pub mod backend;

@@ -12,6 +12,9 @@ use std::collections::BTreeSet;
 /// The longest quoted text in a filter, in bytes. It is long enough for any id.
 pub const MAX_LITERAL_BYTES: usize = MAX_ID_BYTES;
 
+/// The start of the name of a field of the viewed item.
+pub const VIEWED_ITEM_PREFIX: &str = "item.";
+
 /// A property of an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ItemField {
@@ -26,6 +29,10 @@ pub enum ItemField {
     /// An attribute of the request's user, written `user.NAME`. No item has a value for it. A clause on it becomes true
     /// or false for all items once the [user is known](crate::references).
     UserAttribute(String),
+    /// A field of the viewed item, written `item.NAME`. Like a user attribute, it is the same for all items.
+    ViewedItem(String),
+    /// A quoted text in the place of a field, as in `"intro" in history`.
+    Literal(String),
 }
 
 impl ItemField {
@@ -56,11 +63,12 @@ impl ItemField {
     /// Returns the type of the field's values, or `None` for an attribute that the schema does not declare.
     pub fn value_type(&self, declared: &AttributeTypes) -> Option<AttributeType> {
         match self {
-            ItemField::Id | ItemField::Category => Some(AttributeType::Text),
+            ItemField::Id | ItemField::Category | ItemField::Literal(_) => Some(AttributeType::Text),
             ItemField::Published | ItemField::AvailableFrom | ItemField::ExpiresAt => Some(AttributeType::Time),
             ItemField::Popularity => Some(AttributeType::Number),
             ItemField::Attribute(name) => declared.get(name).copied(),
             ItemField::UserAttribute(_) => None,
+            ItemField::ViewedItem(name) => ItemField::from_name(name).value_type(declared),
         }
     }
 
@@ -73,7 +81,9 @@ impl ItemField {
             ItemField::Published => time_values(item.published_ms),
             ItemField::AvailableFrom => time_values(item.available_from_ms),
             ItemField::ExpiresAt => time_values(item.expires_ms),
-            ItemField::Popularity | ItemField::UserAttribute(_) => Vec::new(),
+            ItemField::Popularity | ItemField::UserAttribute(_) | ItemField::ViewedItem(_) | ItemField::Literal(_) => {
+                Vec::new()
+            }
             ItemField::Attribute(name) => {
                 item.attributes.get(name).map(|text| truncate_value(text).into()).into_iter().collect()
             }

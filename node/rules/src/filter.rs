@@ -2,9 +2,11 @@
 //!
 //! A clause tests one value at a time, so a shard can evaluate any operator over its distinct values without knowing
 //! the operator. A new operator needs only a [`Predicate`] here and a rule in the [grammar](crate::grammar).
+//! [`Predicate::OnlyTextIn`] is the exception, because it concerns all values of an item.
 
 use crate::field::{FieldOperand, ItemField, NumericValue, split_tags};
 use docent_types::ItemId;
+use docent_types::history_items::HistorySelector;
 use docent_types::item::Item;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
@@ -30,25 +32,43 @@ pub enum Predicate {
     /// A comparison with the user attribute of this name. It is false until the user's value
     /// [replaces it](crate::references).
     User(String, ReferenceComparison),
+    /// The item has at least one value, and none outside this set.
+    OnlyTextIn(BTreeSet<String>),
+    /// Like `User`, for a field of the viewed item.
+    ViewedItem(ViewedItemValue, ReferenceComparison),
+    /// Like `User`, for the ids of the items in the user's history.
+    History(HistorySelector, ReferenceComparison),
 }
 
-/// How a value is compared with an attribute of the user.
+/// A value of the viewed item, written `item.NAME * factor + offset`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ViewedItemValue {
+    /// The field's name as it was written, for [`ItemField::from_name`].
+    pub name: String,
+    pub factor: f64,
+    /// A plain number, or milliseconds for a time.
+    pub offset: f64,
+}
+
+/// How a value is compared with one that a rule [refers to](crate::references).
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ReferenceComparison {
-    /// The value equals the user's text, or one of the tags in it.
+    /// The value equals the other text, or one of the tags in it.
     TextIn,
-    /// The value equals one of the user's numbers or times.
+    /// The value equals one of the other numbers or times.
     NumberIn,
     Compare(ComparisonOperator),
-    /// Compares the distance from the user's location with a number of kilometres.
+    /// Compares the distance from the other location with a number of kilometres.
     Distance(ComparisonOperator, f64),
+    /// Becomes [`Predicate::OnlyTextIn`].
+    OnlyTextIn,
 }
 
 impl Predicate {
     pub(crate) fn matches(&self, text: &str, numeric_value: NumericValue) -> bool {
         match (self, numeric_value) {
             (Predicate::Exists, _) => true,
-            (Predicate::TextIn(texts), _) => texts.contains(text),
+            (Predicate::TextIn(texts) | Predicate::OnlyTextIn(texts), _) => texts.contains(text),
             (Predicate::StartsWith(prefix), _) => text.starts_with(prefix),
             (Predicate::NumberIn(numbers), NumericValue::Number(number)) => {
                 numbers.get(numbers.partition_point(|other| *other < number)) == Some(&number)
@@ -57,9 +77,8 @@ impl Predicate {
             (Predicate::Distance(from, operator, km), NumericValue::Location(to)) => {
                 operator.evaluate(distance_km(*from, to), *km)
             }
-            (Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..) | Predicate::User(..), _) => {
-                false
-            }
+            (Predicate::NumberIn(_) | Predicate::Compare(..) | Predicate::Distance(..), _) => false,
+            (Predicate::User(..) | Predicate::ViewedItem(..) | Predicate::History(..), _) => false,
         }
     }
 }
@@ -100,6 +119,15 @@ pub struct FilterClause {
 }
 
 impl FilterClause {
+    /// Tests an item, given all of its [values](ItemField::text_values) for the field.
+    pub fn matches_values<'a>(&self, mut texts: impl Iterator<Item = &'a str>) -> bool {
+        match &self.predicate {
+            Predicate::OnlyTextIn(allowed) if self.operand.is_tags => has_only(texts.flat_map(split_tags), allowed),
+            Predicate::OnlyTextIn(allowed) => has_only(texts, allowed),
+            _ => texts.any(|text| self.matches(text, NumericValue::parse(text))),
+        }
+    }
+
     /// Tests one of the field's [values](ItemField::text_values). `numeric_value` must be [`NumericValue::parse`] of
     /// `text`, which shards compute once and keep.
     pub fn matches(&self, text: &str, numeric_value: NumericValue) -> bool {
@@ -109,6 +137,11 @@ impl FilterClause {
             self.predicate.matches(text, numeric_value)
         }
     }
+}
+
+fn has_only<'a>(texts: impl Iterator<Item = &'a str>, allowed: &BTreeSet<String>) -> bool {
+    let mut texts = texts.peekable();
+    texts.peek().is_some() && texts.all(|text| allowed.contains(text))
 }
 
 /// A step of a filter in postfix order.
@@ -189,7 +222,8 @@ impl ItemFilter {
         replace: &impl Fn(&str) -> docent_types::Result<String>,
     ) -> docent_types::Result<()> {
         for step in &mut self.0 {
-            if let PostfixStep::Clause(FilterClause { operand, predicate: Predicate::TextIn(texts) }) = step
+            if let PostfixStep::Clause(FilterClause { operand, predicate }) = step
+                && let Predicate::TextIn(texts) | Predicate::OnlyTextIn(texts) = predicate
                 && operand.field.value_type(declared) == Some(AttributeType::User)
             {
                 *texts = texts.iter().map(|text| replace(text)).collect::<docent_types::Result<_>>()?;
@@ -241,7 +275,7 @@ impl ItemFilter {
     pub fn allows(&self, item: &Item, popularity: f32) -> bool {
         let verdict = self.evaluate(|clause| match &clause.operand.field {
             ItemField::Popularity => clause.matches("", NumericValue::Number(popularity.into())),
-            field => field.text_values(item).iter().any(|text| clause.matches(text, NumericValue::parse(text))),
+            field => clause.matches_values(field.text_values(item).iter().map(|text| &**text)),
         });
         verdict.unwrap_or(true)
     }

@@ -1,8 +1,9 @@
 //! Parses the filter language that the guide to business rules describes.
 
-use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES};
-use crate::filter::{ComparisonOperator, ItemFilter, Predicate, ReferenceComparison};
+use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, VIEWED_ITEM_PREFIX};
+use crate::filter::{ComparisonOperator, ItemFilter, Predicate, ReferenceComparison, ViewedItemValue};
 use crate::value_kinds::AttributeComparison;
+use docent_types::history_items::HistorySelector;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType::{self, Flag, Number, Place, Tags, Text, Time, User, Vector};
 use docent_types::schema::attribute::{parse_number, parse_time_ms};
@@ -78,6 +79,23 @@ type FieldName<'a> = (&'a str, usize);
 /// The type of a literal, and the predicate that compares values with it.
 type TypedPredicate = (AttributeType, Predicate);
 
+/// The right side of a comparison, if its value differs from request to request.
+enum ParsedReference {
+    UserAttribute(String),
+    ViewedItem(ViewedItemValue),
+    History(HistorySelector),
+}
+
+impl ParsedReference {
+    fn into_predicate(self, comparison: ReferenceComparison) -> Predicate {
+        match self {
+            ParsedReference::UserAttribute(name) => Predicate::User(name, comparison),
+            ParsedReference::ViewedItem(value) => Predicate::ViewedItem(value, comparison),
+            ParsedReference::History(selector) => Predicate::History(selector, comparison),
+        }
+    }
+}
+
 /// The data that the grammar's actions collect besides their results. They get only a shared reference, so the fields
 /// are cells.
 struct ParserState<'a> {
@@ -88,19 +106,29 @@ struct ParserState<'a> {
 }
 
 impl ParserState<'_> {
+    /// Resolves the left side of a clause. A declared attribute keeps its meaning even if it is called `item.NAME`.
+    fn operand(&self, name: &str) -> FieldOperand {
+        let declared_types = self.context.attribute_types;
+        match viewed_field_name(name) {
+            Some(field_name) if !declared_types.contains_key(name) => {
+                FieldOperand { field: ItemField::ViewedItem(field_name.to_owned()), is_tags: false }
+            }
+            _ => FieldOperand::from_name(name, declared_types),
+        }
+    }
+
     /// Builds a clause, and records whether its literal contradicts the schema or must be checked against stored
     /// values.
     fn build_clause(&self, (name, offset): FieldName<'_>, (literal_type, predicate): TypedPredicate) -> ItemFilter {
         let declared_types = self.context.attribute_types;
-        let operand = FieldOperand::from_name(name, declared_types);
+        let operand = self.operand(name);
         let field_type = operand.field.value_type(declared_types);
         // Pseudonyms can be compared only as a whole.
         let is_prefix_of_user = field_type == Some(User) && matches!(predicate, Predicate::StartsWith(_));
         if let Some(field_type) = field_type
             && (is_prefix_of_user || !is_comparable(field_type, literal_type))
         {
-            let message = format!("{name} has the type {field_type}; use it as in {}", usage_example(name, field_type));
-            self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
+            self.record_type_mismatch((name, offset), field_type);
         }
 
         let literal_type = if field_type == Some(User) && literal_type == Text { User } else { literal_type };
@@ -114,18 +142,50 @@ impl ParserState<'_> {
         ItemFilter::new(operand, predicate)
     }
 
-    /// Builds a clause that compares a field with an attribute of the user, whose value is read as the field's type.
-    fn build_user_clause(&self, name: FieldName<'_>, attribute: String, comparison: ReferenceComparison) -> ItemFilter {
-        let field_type = ItemField::from_name(name.0).value_type(self.context.attribute_types);
+    /// Builds a clause that compares a field with a value of the user or the viewed item, which is read as the field's
+    /// type.
+    fn build_reference_clause(
+        &self,
+        name: FieldName<'_>,
+        reference: ParsedReference,
+        comparison: ReferenceComparison,
+    ) -> ItemFilter {
+        let field_type = self.operand(name.0).field.value_type(self.context.attribute_types);
         let (value_type, comparison) = match (comparison, field_type) {
             (ReferenceComparison::TextIn, Some(numeric @ (Number | Time))) => (numeric, ReferenceComparison::NumberIn),
             (ReferenceComparison::TextIn, Some(Flag)) => (Flag, comparison),
-            (ReferenceComparison::TextIn, _) => (Text, comparison),
+            (ReferenceComparison::TextIn | ReferenceComparison::OnlyTextIn, _) => (Text, comparison),
             (ReferenceComparison::Compare(_), Some(Time)) => (Time, comparison),
             (ReferenceComparison::Compare(_) | ReferenceComparison::NumberIn, _) => (Number, comparison),
             (ReferenceComparison::Distance(..), _) => (Place, comparison),
         };
-        self.build_clause(name, (value_type, Predicate::User(attribute, comparison)))
+        self.build_clause(name, (value_type, reference.into_predicate(comparison)))
+    }
+
+    /// Resolves a field whose entries are looked up in a set, as texts. An attribute is read as a list even if it is
+    /// not declared as one. It may be declared as a number, because ids often are numbers.
+    fn list_operand(&self, name: FieldName<'_>) -> FieldOperand {
+        let field = self.operand(name.0).field;
+        let field_type = field.value_type(self.context.attribute_types);
+        if let Some(field_type) = field_type
+            && (field == ItemField::Popularity || !matches!(field_type, Text | Tags | User | Number))
+        {
+            self.record_type_mismatch(name, field_type);
+        }
+        FieldOperand { is_tags: field_type.is_none() || matches!(field, ItemField::Attribute(_)), field }
+    }
+
+    /// Builds `all(FIELD) in SET`, which also holds for an item without entries. That part is a clause of its own,
+    /// so that shards evaluate it once for all users.
+    fn build_subset_clause(&self, name: FieldName<'_>, superset: Predicate) -> ItemFilter {
+        let operand = self.list_operand(name);
+        let has_entry = ItemFilter::new(operand.clone(), Predicate::StartsWith(String::new()));
+        !has_entry | ItemFilter::new(operand, superset)
+    }
+
+    fn record_type_mismatch(&self, (name, offset): FieldName<'_>, field_type: AttributeType) {
+        let message = format!("{name} has the type {field_type}; use it as in {}", usage_example(name, field_type));
+        self.type_mismatch.get_or_init(|| self.error_at(offset, &message));
     }
 
     /// Builds a conjunct whose text is the byte range `start..end` of the filter.
@@ -149,6 +209,13 @@ impl ParserState<'_> {
         let line = if self.text.contains('\n') { format!("line {}, ", lines.count()) } else { String::new() };
         Error::invalid("filter", format!("{line}column {column}: {message}"))
     }
+}
+
+/// Returns the `NAME` of `item.NAME`, if that is a part of an item's metadata.
+fn viewed_field_name(name: &str) -> Option<&str> {
+    let field_name = name.strip_prefix(VIEWED_ITEM_PREFIX)?;
+    let is_metadata = !matches!(ItemField::from_name(field_name), ItemField::Popularity | ItemField::UserAttribute(_));
+    (is_metadata && !field_name.is_empty()).then_some(field_name)
 }
 
 fn is_comparable(field_type: AttributeType, literal_type: AttributeType) -> bool {
@@ -196,22 +263,32 @@ peg::parser! {
 
         rule clause() -> ItemFilter
             = word("has") "(" _ name:name() ")" _ {
-                ItemFilter::new(FieldOperand::from_name(name.0, state.context.attribute_types), Predicate::Exists)
+                ItemFilter::new(state.operand(name.0), Predicate::Exists)
             }
             / word("distance") "(" _ name:name() "," _ from:place() ")" _ operator:operator() km:kilometres() {
                 state.build_clause(name, (Place, Predicate::Distance(from, operator, km)))
             }
-            / word("distance") "(" _ name:name() "," _ from:user_attribute() ")" _ operator:operator() km:kilometres() {
-                state.build_user_clause(name, from, ReferenceComparison::Distance(operator, km))
+            / word("distance") "(" _ name:name() "," _ from:reference() ")" _ operator:operator() km:kilometres() {
+                state.build_reference_clause(name, from, ReferenceComparison::Distance(operator, km))
             }
-            / name:name() ("==" _ / word("in")) attribute:user_attribute() {
-                state.build_user_clause(name, attribute, ReferenceComparison::TextIn)
+            / word("all") "(" _ name:name() ")" _ word("in") set:superset() { state.build_subset_clause(name, set) }
+            / name:name() negated:$(word("not"))? word("in") set:history() {
+                let clause = ItemFilter::new(state.list_operand(name), set.into_predicate(ReferenceComparison::TextIn));
+                if negated.is_some() { !clause } else { clause }
             }
-            / name:name() ("!=" _ / word("not") word("in")) attribute:user_attribute() {
-                !state.build_user_clause(name, attribute, ReferenceComparison::TextIn)
+            / text:text() negated:$(word("not"))? word("in") set:(reference() / history()) {
+                let operand = FieldOperand { field: ItemField::Literal(text), is_tags: false };
+                let clause = ItemFilter::new(operand, set.into_predicate(ReferenceComparison::TextIn));
+                if negated.is_some() { !clause } else { clause }
             }
-            / name:name() operator:operator() attribute:user_attribute() {
-                state.build_user_clause(name, attribute, ReferenceComparison::Compare(operator))
+            / name:name() ("==" _ / word("in")) other:reference() {
+                state.build_reference_clause(name, other, ReferenceComparison::TextIn)
+            }
+            / name:name() ("!=" _ / word("not") word("in")) other:reference() {
+                !state.build_reference_clause(name, other, ReferenceComparison::TextIn)
+            }
+            / name:name() operator:operator() bound:numeric_reference() {
+                state.build_reference_clause(name, bound, ReferenceComparison::Compare(operator))
             }
             / name:name() predicate:predicate() { state.build_clause(name, predicate) }
             / name:name() "!=" _ predicate:value() { !state.build_clause(name, predicate) }
@@ -285,9 +362,39 @@ peg::parser! {
         rule name() -> FieldName<'input>
             = quiet!{
                 !(word("and") / word("or") / word("not") / word("in") / word("true") / word("false") / ['0'..='9' | '.'])
-                offset:position!() name:$("user."? "`" [^'`']+ "`" / [c if is_name_char(c)]+) _ { (name, offset) }
+                offset:position!() name:$(("user." / "item.")? "`" [^'`']+ "`" / [c if is_name_char(c)]+) _ { (name, offset) }
             }
             / expected!("a field")
+
+        rule reference() -> ParsedReference
+            = name:user_attribute() { ParsedReference::UserAttribute(name) }
+            / name:viewed_field() { ParsedReference::ViewedItem(ViewedItemValue { name, factor: 1.0, offset: 0.0 }) }
+
+        rule numeric_reference() -> ParsedReference
+            = name:user_attribute() { ParsedReference::UserAttribute(name) }
+            / name:viewed_field() factor:("*" _ factor:number() { factor })? offset:addend() {
+                ParsedReference::ViewedItem(ViewedItemValue { name, factor: factor.unwrap_or(1.0), offset })
+            }
+            / factor:number() quiet!{ "*" } _ name:viewed_field() offset:addend() {
+                ParsedReference::ViewedItem(ViewedItemValue { name, factor, offset })
+            }
+
+        rule addend() -> f64 = signed:(
+            "+" _ amount:(duration() / number()) { amount } / "-" _ amount:(duration() / number()) { -amount }
+        )? { signed.unwrap_or(0.0) }
+
+        rule viewed_field() -> String
+            = quiet!{ name:name() {? viewed_field_name(name.0).map(str::to_owned).ok_or("") } }
+            / expected!("item.NAME")
+
+        rule history() -> ParsedReference
+            = word("history") names:("(" _ names:(text() ++ ("," _)) ")" _ { names })? {
+                ParsedReference::History(HistorySelector { event_types: names.into_iter().flatten().collect() })
+            }
+
+        rule superset() -> Predicate
+            = set:(reference() / history()) { set.into_predicate(ReferenceComparison::OnlyTextIn) }
+            / "[" _ texts:(text() ** ("," _)) "]" _ { Predicate::OnlyTextIn(texts.into_iter().collect()) }
 
         rule user_attribute() -> String
             = quiet!{ name:name() {?

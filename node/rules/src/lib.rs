@@ -10,7 +10,7 @@
 //! | [`grammar`] | the parser of the filter language |
 //! | [`value_kinds`] | warnings about comparisons with values of another type |
 //! | [`rules`] | a request's rules, merged with its scenario's and compiled |
-//! | [`references`] | rules that name the attributes of the request's user |
+//! | [`references`] | rules that name the user's attributes, the user's history or the viewed item |
 //! | [`boost`] | the effect of a boost on each kind of score |
 //! | [`page`] | the filling of a page under pins and caps |
 //! | [`reserve`] | the positions of a page that are reserved for a filter |

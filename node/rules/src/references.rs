@@ -1,12 +1,18 @@
-//! Rules that name the attributes of the request's user, as in `channel not in user.muted` (decision 0072).
+//! Rules that refer to the user's attributes (`channel not in user.muted`, decision 0072), to the viewed item
+//! (`price < item.price`) or to the user's history (`all(prerequisites) in history`).
 //!
-//! Rules are compiled before the user is read. [`CompiledRules::for_user`] then replaces each such clause by an
-//! ordinary one, so shards evaluate and cache it like any other. A comparison with an attribute that the user lacks is
-//! false, as it is for an attribute that an item lacks.
+//! Rules are compiled before any of these is read. [`CompiledRules::resolve`] then replaces each such clause by an
+//! ordinary one, so shards evaluate and cache it like any other. A comparison with a missing value is false, as it is
+//! for an attribute that an item lacks.
 
-use crate::field::{ItemField, MAX_LITERAL_BYTES, NumericValue, split_tags};
+use crate::field::{FieldOperand, ItemField, MAX_LITERAL_BYTES, NumericValue, VIEWED_ITEM_PREFIX, split_tags};
 use crate::filter::{FilterClause, ItemFilter, Predicate, ReferenceComparison};
 use crate::rules::CompiledRules;
+use crate::value_kinds::ValueKind;
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
+use docent_types::history_items::{HistoryItems, HistorySelector};
+use docent_types::item::Item;
+use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::{Error, ErrorKind, Result};
@@ -15,9 +21,22 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The maximum number of clauses that name a user attribute, in all rules of a request. Each may become a list of
 /// thousands of values, which is sent to every item shard.
 pub const MAX_USER_CLAUSES: usize = 16;
+/// The same limit for comparisons with the viewed item.
+const MAX_VIEWED_ITEM_CLAUSES: usize = 16;
+/// The same limit for the history, whose lists may be several times as long.
+const MAX_HISTORY_CLAUSES: usize = 6;
 
-/// What [`CompiledRules::for_user`] needs to know about the user of a request, in order to replace each `user.NAME` in
-/// the filters, boosts and reserves by that user's value.
+/// A value that a rule names and that differs from request to request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuleReference<'a> {
+    /// `user.NAME`.
+    UserAttribute(&'a str),
+    /// `item.NAME`.
+    ViewedItem(&'a str),
+    History(&'a HistorySelector),
+}
+
+/// The values that [`CompiledRules::resolve`] inserts into the filters, boosts and reserves of a request.
 #[derive(Clone, Copy)]
 pub struct ReferenceValues<'a> {
     /// The user's attributes by name. An attribute that is missing equals nothing.
@@ -25,6 +44,9 @@ pub struct ReferenceValues<'a> {
     /// False if the user has opted out of personalization. Filters then still use the attributes, because they only
     /// remove items, as blocks do. Boosts and reserves see none.
     pub can_personalize: bool,
+    pub viewed_item: Option<&'a Item>,
+    /// A selector without an entry has no items.
+    pub histories: &'a BTreeMap<HistorySelector, HistoryItems>,
     /// The item attributes that the schema declares.
     pub item_types: &'a AttributeTypes,
     /// Returns the pseudonym of a user id, for a comparison with an item attribute of the type `user`.
@@ -32,47 +54,118 @@ pub struct ReferenceValues<'a> {
 }
 
 impl CompiledRules {
+    /// Returns everything that any rule refers to.
+    pub fn references(&self) -> BTreeSet<RuleReference<'_>> {
+        self.all_clauses().flat_map(clause_references).collect()
+    }
+
     /// Returns the names of the user attributes that any rule reads.
     pub fn user_attribute_names(&self) -> BTreeSet<&str> {
-        self.all_clauses().flat_map(named_attributes).collect()
+        let names = self.references().into_iter().filter_map(|reference| match reference {
+            RuleReference::UserAttribute(name) => Some(name),
+            RuleReference::ViewedItem(_) | RuleReference::History(_) => None,
+        });
+        names.collect()
     }
 
-    /// Returns true if the filter, as opposed to a boost or a reserve, reads a user attribute.
-    pub fn filter_reads_user(&self) -> bool {
-        self.scan_filter.filter.clauses().flat_map(named_attributes).next().is_some()
+    /// Returns true if the filter, as opposed to a boost or a reserve, reads the value.
+    pub fn filter_reads(&self, reference: RuleReference<'_>) -> bool {
+        self.scan_filter.filter.clauses().flat_map(clause_references).any(|named| named == reference)
     }
 
-    /// Returns true if a rule has the clause `has(user.NAME)`, which shows that it expects users without the attribute.
-    pub fn tests_presence_of(&self, name: &str) -> bool {
+    /// Returns true if a rule tests the value with `has`, which shows that it expects requests without it.
+    pub fn tests_presence_of(&self, reference: RuleReference<'_>) -> bool {
         self.all_clauses()
-            .any(|clause| clause.predicate == Predicate::Exists && named_attributes(clause).any(|named| named == name))
+            .any(|clause| clause.predicate == Predicate::Exists && left_reference(clause) == Some(reference))
     }
 
-    /// Returns these rules with the user's values in place of the attributes.
+    /// Returns true if `name` has the form `item.NAME`, and a rule reads that field of the viewed item.
+    pub fn names_viewed_field(&self, name: &str) -> bool {
+        let field_name = name.strip_prefix(VIEWED_ITEM_PREFIX);
+        field_name.is_some_and(|field_name| self.references().contains(&RuleReference::ViewedItem(field_name)))
+    }
+
+    /// Checks that every member of the cluster can parse and evaluate these rules.
+    ///
+    /// # Errors
+    /// `Conflict` for the field `filter`, if they have syntax that 0.1.0 lacks and the upgrade is not finalized.
+    pub fn check_cluster_format(&self, metadata: &ClusterMetadata) -> Result<()> {
+        if !self.all_clauses().any(needs_format_34) {
+            return Ok(());
+        }
+        let feature = "a filter with item.NAME, history, all(...) or a text before `in`";
+        metadata.require_format(NUMBERED_FIELDS_FORMAT, feature).map_err(|error| error.with_field_prefix("filter"))
+    }
+
+    /// Returns these rules with values in place of the references. Their `warnings` are only those that this causes.
     ///
     /// # Errors
     /// Those of [`ReferenceValues::pseudonymize`], except `Invalid`: a value that is no user id matches no item.
-    pub fn for_user(&self, user: ReferenceValues<'_>) -> Result<CompiledRules> {
-        let mut rules = self.clone();
+    pub fn resolve(&self, values: ReferenceValues<'_>) -> Result<CompiledRules> {
+        let mut rules = CompiledRules { warnings: Vec::new(), ..self.clone() };
+        for clause in self.all_clauses() {
+            rules.check_viewed_value_kind(clause, values);
+        }
+
         let conjuncts = rules.conjuncts.iter_mut().map(|conjunct| &mut conjunct.filter);
         for filter in conjuncts.chain([&mut rules.scan_filter.filter]) {
-            *filter = filter.replace_clauses(|clause| user.resolve_clause(clause))?;
+            *filter = filter.replace_clauses(|clause| values.resolve_clause(clause))?;
         }
 
         let no_attributes = BTreeMap::new();
-        let user = if user.can_personalize { user } else { ReferenceValues { attributes: &no_attributes, ..user } };
+        let values =
+            if values.can_personalize { values } else { ReferenceValues { attributes: &no_attributes, ..values } };
         let boosts = rules.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
         for filter in boosts.chain(rules.reserves.iter_mut().map(|(filter, _)| filter)) {
-            *filter = filter.replace_clauses(|clause| user.resolve_clause(clause))?;
+            *filter = filter.replace_clauses(|clause| values.resolve_clause(clause))?;
         }
         Ok(rules)
     }
 
-    pub(crate) fn check_user_clause_count(&self) -> Result<()> {
-        let count = self.all_clauses().filter(|clause| named_attributes(clause).next().is_some()).count();
-        if count > MAX_USER_CLAUSES {
-            let message =
-                format!("the rules have {count} comparisons with user attributes; at most {MAX_USER_CLAUSES}");
+    /// Warns if the viewed item has a value that `clause` cannot compare with.
+    fn check_viewed_value_kind(&mut self, clause: &FilterClause, values: ReferenceValues<'_>) {
+        let Predicate::ViewedItem(viewed, comparison) = &clause.predicate else { return };
+        let text = values.whole_text(RuleReference::ViewedItem(&viewed.name));
+        let expected = match (*comparison, ValueKind::classify(&text, NumericValue::parse(&text))) {
+            (_, ValueKind::Empty) => return,
+            (ReferenceComparison::Compare(_), ValueKind::Date) => {
+                self.expect_times_in(&clause.operand.field);
+                return;
+            }
+            (ReferenceComparison::Compare(_), ValueKind::SmallNumber | ValueKind::LargeNumber) => return,
+            (ReferenceComparison::Compare(_), _) => "a number or a time",
+            (ReferenceComparison::Distance(..), kind) if kind != ValueKind::Location => "a latitude and longitude",
+            _ => return,
+        };
+        self.warnings.push(format!("item.{} equals nothing: the viewed item's value is not {expected}", viewed.name));
+    }
+
+    /// Corrects the parser, which must assume that an undeclared attribute in `start > item.start` holds numbers.
+    fn expect_times_in(&mut self, field: &ItemField) {
+        let ItemField::Attribute(name) = field else { return };
+        for comparison in &mut self.comparisons {
+            if comparison.attribute == *name && comparison.literal_type == AttributeType::Number {
+                comparison.literal_type = AttributeType::Time;
+            }
+        }
+    }
+
+    pub(crate) fn check_reference_counts(&self) -> Result<()> {
+        self.check_clause_count("user attributes", MAX_USER_CLAUSES, |clause| {
+            clause_references(clause).any(|reference| matches!(reference, RuleReference::UserAttribute(_)))
+        })?;
+        self.check_clause_count("the viewed item", MAX_VIEWED_ITEM_CLAUSES, |clause| {
+            matches!(clause.predicate, Predicate::ViewedItem(..))
+        })?;
+        self.check_clause_count("the history", MAX_HISTORY_CLAUSES, |clause| {
+            matches!(clause.predicate, Predicate::History(..))
+        })
+    }
+
+    fn check_clause_count(&self, subject: &str, limit: usize, is_counted: fn(&FilterClause) -> bool) -> Result<()> {
+        let count = self.all_clauses().filter(|clause| is_counted(clause)).count();
+        if count > limit {
+            let message = format!("the rules have {count} comparisons with {subject}; at most {limit}");
             return Err(Error::invalid("filter", message));
         }
         Ok(())
@@ -85,40 +178,71 @@ impl CompiledRules {
     }
 }
 
-/// Returns the user attributes on both sides of a clause.
-fn named_attributes(clause: &FilterClause) -> impl Iterator<Item = &str> {
-    let left = if let ItemField::UserAttribute(name) = &clause.operand.field { Some(name.as_str()) } else { None };
-    let right = if let Predicate::User(name, _) = &clause.predicate { Some(name.as_str()) } else { None };
-    left.into_iter().chain(right)
+/// Returns true if 0.1.0 cannot parse the clause. On the left side, it reads a plain `item.NAME` as an attribute.
+fn needs_format_34(clause: &FilterClause) -> bool {
+    match (&clause.operand.field, &clause.predicate) {
+        (_, Predicate::ViewedItem(..) | Predicate::History(..)) => true,
+        (_, Predicate::OnlyTextIn(_) | Predicate::User(_, ReferenceComparison::OnlyTextIn)) => true,
+        (ItemField::Literal(_), _) => true,
+        (ItemField::ViewedItem(name), _) => name.starts_with('`'),
+        _ => false,
+    }
+}
+
+fn left_reference(clause: &FilterClause) -> Option<RuleReference<'_>> {
+    match &clause.operand.field {
+        ItemField::UserAttribute(name) => Some(RuleReference::UserAttribute(name)),
+        ItemField::ViewedItem(name) => Some(RuleReference::ViewedItem(name)),
+        _ => None,
+    }
+}
+
+fn right_reference(clause: &FilterClause) -> Option<(RuleReference<'_>, ReferenceComparison)> {
+    match &clause.predicate {
+        Predicate::User(name, comparison) => Some((RuleReference::UserAttribute(name), *comparison)),
+        Predicate::ViewedItem(value, comparison) => Some((RuleReference::ViewedItem(&value.name), *comparison)),
+        Predicate::History(selector, comparison) => Some((RuleReference::History(selector), *comparison)),
+        _ => None,
+    }
+}
+
+fn clause_references(clause: &FilterClause) -> impl Iterator<Item = RuleReference<'_>> {
+    left_reference(clause).into_iter().chain(right_reference(clause).map(|(reference, _)| reference))
 }
 
 impl ReferenceValues<'_> {
-    /// Returns an equivalent of `clause` that names no user attribute.
+    /// Returns an equivalent of `clause` that has no reference.
     fn resolve_clause(&self, clause: &FilterClause) -> Result<ItemFilter> {
-        let predicate = match &clause.predicate {
-            Predicate::User(name, comparison) => self.resolve_predicate(&clause.operand.field, name, *comparison)?,
-            other => other.clone(),
+        let operand = clause.operand.clone();
+        let predicate = self.resolve_predicate(clause)?;
+        let texts = match (&clause.operand.field, left_reference(clause)) {
+            (_, Some(reference)) => self.texts(reference),
+            (ItemField::Literal(text), None) => BTreeSet::from([text.clone()]),
+            (_, None) => return Ok(ItemFilter::new(operand, predicate)),
         };
-        let ItemField::UserAttribute(name) = &clause.operand.field else {
-            return Ok(ItemFilter::new(clause.operand.clone(), predicate));
-        };
-        let is_true = self.values(name).any(|value| predicate.matches(value, NumericValue::parse(value)));
+        // Filters of 0.1.0 may mean an attribute that is called `item.NAME`. In any other catalog, no item passes.
+        if let ItemField::ViewedItem(name) = &clause.operand.field
+            && texts.is_empty()
+        {
+            let field = ItemField::Attribute(format!("{VIEWED_ITEM_PREFIX}{name}"));
+            return Ok(ItemFilter::new(FieldOperand { field, is_tags: operand.is_tags }, predicate));
+        }
+        let is_true = FilterClause { operand, predicate }.matches_values(texts.iter().map(String::as_str));
         let no_item = ItemFilter::from_item_ids([]);
         Ok(if is_true { !no_item } else { no_item })
     }
 
-    /// Returns the predicate that compares the values of `field` with the user's attribute `name`.
-    fn resolve_predicate(&self, field: &ItemField, name: &str, comparison: ReferenceComparison) -> Result<Predicate> {
-        let whole_value = self.attributes.get(name).map_or(NumericValue::None, |text| NumericValue::parse(text));
-        Ok(match (comparison, whole_value) {
-            (ReferenceComparison::TextIn, _) if field.value_type(self.item_types) == Some(AttributeType::User) => {
-                Predicate::TextIn(self.pseudonyms(name)?)
-            }
-            (ReferenceComparison::TextIn, _) => Predicate::TextIn(self.values(name).map(str::to_owned).collect()),
-            (ReferenceComparison::NumberIn, _) => Predicate::NumberIn(self.sorted_numbers(name)),
-            (ReferenceComparison::Compare(operator), NumericValue::Number(bound)) => {
-                Predicate::Compare(operator, bound)
-            }
+    fn resolve_predicate(&self, clause: &FilterClause) -> Result<Predicate> {
+        let Some((reference, comparison)) = right_reference(clause) else { return Ok(clause.predicate.clone()) };
+        let field = &clause.operand.field;
+        Ok(match (comparison, NumericValue::parse(&self.whole_text(reference))) {
+            (ReferenceComparison::TextIn, _) => Predicate::TextIn(self.texts_as_stored_in(field, reference)?),
+            (ReferenceComparison::OnlyTextIn, _) => Predicate::OnlyTextIn(self.texts_as_stored_in(field, reference)?),
+            (ReferenceComparison::NumberIn, _) => Predicate::NumberIn(self.sorted_numbers(reference)),
+            (ReferenceComparison::Compare(operator), NumericValue::Number(number)) => match &clause.predicate {
+                Predicate::ViewedItem(value, _) => Predicate::Compare(operator, number * value.factor + value.offset),
+                _ => Predicate::Compare(operator, number),
+            },
             (ReferenceComparison::Distance(operator, km), NumericValue::Location(from)) => {
                 Predicate::Distance(from, operator, km)
             }
@@ -128,16 +252,46 @@ impl ReferenceValues<'_> {
         })
     }
 
-    /// Returns the tags of an attribute, and its whole text unless that is too long to equal an item's value.
-    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        let text = self.attributes.get(name).map_or("", String::as_str);
-        let whole_text = (1..=MAX_LITERAL_BYTES).contains(&text.len()).then_some(text);
-        split_tags(text).chain(whole_text)
+    /// Returns a value without splitting it into tags, or the empty text if it is missing.
+    fn whole_text(&self, reference: RuleReference<'_>) -> String {
+        match (reference, self.viewed_item) {
+            (RuleReference::UserAttribute(name), _) => self.attributes.get(name).cloned().unwrap_or_default(),
+            (RuleReference::ViewedItem(name), Some(item)) => {
+                ItemField::from_name(name).text_values(item).pop().unwrap_or_default().into_owned()
+            }
+            (RuleReference::ViewedItem(_), None) | (RuleReference::History(_), _) => String::new(),
+        }
     }
 
-    fn pseudonyms(&self, name: &str) -> Result<BTreeSet<String>> {
+    /// Returns the texts that equal a value.
+    fn texts(&self, reference: RuleReference<'_>) -> BTreeSet<String> {
+        match reference {
+            RuleReference::History(selector) => {
+                let items = self.histories.get(selector);
+                items.into_iter().flat_map(|items| &items.ids).map(ToString::to_string).collect()
+            }
+            RuleReference::ViewedItem(name) if ItemField::from_name(name).value_type(self.item_types).is_some() => {
+                let operand = FieldOperand::from_name(name, self.item_types);
+                self.viewed_item.map(|item| operand.values(item)).unwrap_or_default()
+            }
+            // Without a type, these are the tags, and the whole text unless that is too long to equal an item's value.
+            RuleReference::ViewedItem(_) | RuleReference::UserAttribute(_) => {
+                let text = self.whole_text(reference);
+                let whole_text = (1..=MAX_LITERAL_BYTES).contains(&text.len()).then_some(text.as_str());
+                split_tags(&text).chain(whole_text).map(str::to_owned).collect()
+            }
+        }
+    }
+
+    /// Returns the texts to compare with those of `field`. Items store user ids as pseudonyms, and users do not.
+    fn texts_as_stored_in(&self, field: &ItemField, reference: RuleReference<'_>) -> Result<BTreeSet<String>> {
+        let texts = self.texts(reference);
+        let holds_pseudonyms = field.value_type(self.item_types) == Some(AttributeType::User);
+        if !holds_pseudonyms || !matches!(reference, RuleReference::UserAttribute(_)) {
+            return Ok(texts);
+        }
         let mut pseudonyms = BTreeSet::new();
-        for user_id in self.values(name) {
+        for user_id in &texts {
             match (self.pseudonymize)(user_id) {
                 Ok(pseudonym) => {
                     pseudonyms.insert(pseudonym);
@@ -149,10 +303,10 @@ impl ReferenceValues<'_> {
         Ok(pseudonyms)
     }
 
-    /// Returns the numbers and times of an attribute. A list of numbers is stored with commas, and one of tags with `|`.
-    fn sorted_numbers(&self, name: &str) -> Vec<f64> {
+    /// Returns the numbers and times of a value. A list of numbers is stored with commas, and one of tags with `|`.
+    fn sorted_numbers(&self, reference: RuleReference<'_>) -> Vec<f64> {
         let mut numbers = Vec::new();
-        for text in self.values(name).flat_map(|value| value.split(',')) {
+        for text in self.texts(reference).iter().flat_map(|value| value.split(',')) {
             if let NumericValue::Number(number) = NumericValue::parse(text) {
                 numbers.push(number);
             }
@@ -167,7 +321,6 @@ mod tests {
     use super::*;
     use crate::grammar::ParseContext;
     use docent_types::ItemId;
-    use docent_types::item::Item;
     use docent_types::rules::{Boost, BusinessRules};
 
     fn to_map(entries: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -189,14 +342,30 @@ mod tests {
             ("home", "52.5,13.4"),
         ]);
         let pseudonymize = |id: &str| -> Result<String> { Ok(format!("#{id}")) };
-        let user = ReferenceValues {
+        let viewed = Item {
+            categories: vec!["music".to_owned(), "live".to_owned()],
+            attributes: to_map(&[
+                ("price", "10"),
+                ("channel", "loud"),
+                ("owner", "#bob"),
+                ("studio", "52.5,13.4"),
+                ("shot on", "2026-01-10"),
+                ("sequels", "i1|i2"),
+            ]),
+            ..Item::stub(ItemId::new("i0").unwrap())
+        };
+        let liked = HistoryItems::bounded(["a", "b"].map(|id| ItemId::new(id).unwrap()));
+        let histories = BTreeMap::from([(HistorySelector::default(), liked)]);
+        let values = ReferenceValues {
+            viewed_item: Some(&viewed),
+            histories: &histories,
             attributes: &attributes,
             can_personalize,
             item_types: &item_types,
             pseudonymize: &pseudonymize,
         };
-        let rules = CompiledRules::new(&request, &BusinessRules::default(), context).unwrap().for_user(user).unwrap();
-        assert!(rules.user_attribute_names().is_empty(), "{text}");
+        let rules = CompiledRules::new(&request, &BusinessRules::default(), context).unwrap().resolve(values).unwrap();
+        assert!(rules.references().is_empty(), "{text}");
 
         let attributes = to_map(&[
             ("language", "de"),
@@ -205,8 +374,13 @@ mod tests {
             ("owner", "#bob"),
             ("studio", "52.4,13.1"),
             ("user.language", "fr"),
+            ("item.colour", "red"),
+            ("shot on", "2026-01-05"),
+            ("needs", "a|b"),
+            ("follows", "a|c"),
+            ("blank", ""),
         ]);
-        let video = Item { attributes, ..Item::stub(ItemId::new("i1").unwrap()) };
+        let video = Item { attributes, categories: vec!["music".to_owned()], ..Item::stub(ItemId::new("i1").unwrap()) };
         [&rules.scan_filter.filter, &rules.scan_filter.boosts[0].0].map(|filter| filter.allows(&video, 0.0))
     }
 
@@ -227,6 +401,57 @@ mod tests {
             assert_eq!(verdicts(allows, true), [true, true], "{allows}");
             assert_eq!(verdicts(rejects, true), [false, false], "{rejects}");
         }
+    }
+
+    #[test]
+    fn each_comparison_with_the_viewed_item_or_the_history_allows_matching_items_and_rejects_others() {
+        for (allows, rejects) in [
+            ("price < item.price", "price == item.price"),
+            ("price > item.price * 0.9", "price > 0.9 * item.price + 1"),
+            ("`shot on` > item.`shot on` - 1w", "`shot on` > item.`shot on` - 2d"),
+            ("channel == item.channel and owner == item.owner", "owner != item.owner"),
+            ("category in item.categories", "category != item.category"),
+            ("id in item.sequels", "id == item.id"),
+            ("distance(studio, item.studio) < 30km", "distance(studio, item.studio) < 10km"),
+            ("item.category == 'live' and item.owner in user.muted", "item.price > user.`age group`"),
+            ("not has(item.language)", "language == item.language"),
+            ("item.colour == 'red'", "item.colour == 'blue'"),
+            ("id not in history and follows in history", "id in history"),
+            ("all(needs) in history", "all(follows) in history"),
+            ("all(missing) in history and all(blank) in history", "all(needs) in history('complete')"),
+            ("'a' in history", "'c' in history"),
+            ("all(channel) in user.muted", "all(needs) in user.muted"),
+            ("all(user.muted) in ['bob', 'loud']", "all(user.muted) in ['bob']"),
+        ] {
+            assert_eq!(verdicts(allows, true), [true, true], "{allows}");
+            assert_eq!(verdicts(rejects, true), [false, false], "{rejects}");
+        }
+    }
+
+    fn compile_boost(text: &str) -> Result<CompiledRules> {
+        let boost = Some(vec![Boost { filter: text.into(), factor: 2.0 }]);
+        let request = BusinessRules { boost, ..BusinessRules::default() };
+        let context = ParseContext { attribute_types: &AttributeTypes::new(), now_ms: 0 };
+        CompiledRules::new(&request, &BusinessRules::default(), context)
+    }
+
+    #[test]
+    fn only_syntax_that_the_first_release_lacks_waits_for_the_finalization() {
+        let mut metadata = ClusterMetadata::default();
+        metadata.upgrade.finalized_format = None;
+        for text in ["a < item.a", "id in history", "all(a) in ['b']", "all(a) in user.a", "'a' in user.a", "item.`a`"]
+        {
+            let error = compile_boost(text).unwrap().check_cluster_format(&metadata).unwrap_err();
+            assert_eq!(error.kind, ErrorKind::Conflict, "{text}");
+        }
+        let released = compile_boost("all and history == 'a' and id in user.history and item.a > 1").unwrap();
+        released.check_cluster_format(&metadata).unwrap();
+    }
+
+    #[test]
+    fn the_number_of_comparisons_with_the_history_is_limited() {
+        assert!(compile_boost(&["id in history"; MAX_HISTORY_CLAUSES].join(" or ")).is_ok());
+        assert!(compile_boost(&["id in history"; MAX_HISTORY_CLAUSES + 1].join(" or ")).is_err());
     }
 
     #[test]

@@ -98,7 +98,7 @@ impl CompiledRules {
             }
             rules.owner_attribute = Some(operand);
         }
-        rules.check_user_clause_count()?;
+        rules.check_reference_counts()?;
         rules.options = options;
         Ok(rules)
     }

@@ -73,12 +73,13 @@ fn tag_list_value<'a>(values: &'a [FacetValue], attribute: &ItemField) -> &'a st
 }
 
 impl FacetColumn {
-    /// Returns lists of the items for which a clause holds. An item may be in several of them.
+    /// Returns lists of the items for which a clause holds. An item may be in several of them. For
+    /// [`Predicate::OnlyTextIn`], they are the items with any of its texts, whose other values remain to be checked.
     fn matching_postings<'a>(&'a self, clause: &'a FilterClause) -> Vec<&'a [u32]> {
         let is_tags = clause.operand.is_tags;
         let mut matches: Vec<&[u32]> = Vec::new();
         match &clause.predicate {
-            Predicate::TextIn(texts) => {
+            Predicate::TextIn(texts) | Predicate::OnlyTextIn(texts) => {
                 for text in texts {
                     if let Some(&term_index) = self.term_indexes.get(text.as_str()) {
                         let term = &self.terms[term_index];
@@ -267,13 +268,21 @@ impl FacetIndex {
         }
         let Some(column) = self.columns.get(field) else { return Bitmap::none(item_count) };
         let item_numbers = column.matching_postings(clause).into_iter().flatten().copied();
-        Bitmap::from_positions(item_count, item_numbers)
+        let found = Bitmap::from_positions(item_count, item_numbers);
+        if !matches!(clause.predicate, Predicate::OnlyTextIn(_)) {
+            return found;
+        }
+        let confirmed = found.positions().filter(|number| {
+            let values = self.items[*number as usize].values.iter().filter(|value| *value.field == *field);
+            clause.matches_values(values.map(|value| &*value.text))
+        });
+        Bitmap::from_positions(item_count, confirmed)
     }
 
     /// Evaluates a clause on the item id, which has no column. Listed ids are looked up; any other predicate is tested
     /// against every id.
     fn evaluate_id_clause(&self, clause: &FilterClause, item_count: usize) -> Bitmap {
-        if let Predicate::TextIn(ids) = &clause.predicate {
+        if let Predicate::TextIn(ids) | Predicate::OnlyTextIn(ids) = &clause.predicate {
             return Bitmap::from_positions(item_count, ids.iter().filter_map(|id| self.item_number(id)));
         }
         let item_numbers =
@@ -328,6 +337,7 @@ mod tests {
                     Predicate::Exists,
                     Predicate::TextIn([literal.clone()].into()),
                     Predicate::StartsWith(literal.clone()),
+                    Predicate::OnlyTextIn([literal.clone(), "a".to_owned()].into()),
                 ];
                 for predicate in predicates {
                     let filter = ItemFilter::new(colours(is_tags), predicate.clone());

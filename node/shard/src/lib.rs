@@ -15,6 +15,7 @@
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
 //! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
+//! | `history_items` | reads of the items of a user's history that filters name |
 //! | `purchases` | reads of the items that a user has bought |
 //! | [`listing`] | reads of pages of items and users |
 //! | [`audience`] | the users who are eligible for an item's audience |
@@ -60,6 +61,7 @@ pub mod fatigue;
 mod feedback;
 mod forwarded_writes;
 pub mod history;
+mod history_items;
 mod idempotency;
 pub mod ingest_count;
 pub mod item;

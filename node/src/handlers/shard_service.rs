@@ -3,6 +3,7 @@
 
 mod click_search;
 mod exposure_summary;
+mod history_items;
 mod product_search;
 mod request_span;
 
@@ -291,6 +292,9 @@ impl ShardService {
                     self.wait_for_activation(*shard, deadline).await;
                 }
                 block_in_place_if(is_long_read(&read), || self.read_items(read))
+            }
+            ShardRequest::ReadHistoryItems(request) => {
+                self.read_history_items(request, deadline).await.map(ShardResponse::HistoryItems)
             }
             ShardRequest::ListPurchases(request) => {
                 let (replica, users) = self.readable_user_replica(request.shard)?;

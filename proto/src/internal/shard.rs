@@ -16,6 +16,7 @@ use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::{CountRequest, EnrollmentStatus, ExperimentId};
+use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::ItemState;
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
@@ -193,6 +194,8 @@ pub enum ShardRequest {
     GetTime,
     /// Sums the showings of an item shard's items by day; leader only. Requires `EXPOSURE_FORMAT`.
     SummarizeExposure { shard: ShardId, with_bursts: bool },
+    /// Reads the items of a user's history that filters name; leader only, linearizable. Requires format 34.
+    ReadHistoryItems(HistoryItemsRequest),
 }
 
 impl ShardRequest {
@@ -236,6 +239,17 @@ pub struct FindItemsRequest {
     /// The smallest id to return, which starts with `prefix`. It need not exist.
     pub first_id: String,
     pub budget: PageBudget,
+}
+
+/// A request for the items of a user's history that filters name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryItemsRequest {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+    pub user_id: UserId,
+    pub selectors: Vec<HistorySelector>,
+    /// The attribute that groups items into products. If it is set, an item brings its product's other variants along.
+    pub product_attribute: Option<String>,
 }
 
 /// A request for the items that a user has bought.
@@ -467,6 +481,8 @@ pub enum ShardResponse {
     Time(i64),
     /// Reply to `SummarizeExposure`.
     ExposureSummary(ExposureSummary),
+    /// Reply to `ReadHistoryItems`, with one entry for each selector.
+    HistoryItems(Vec<HistoryItems>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

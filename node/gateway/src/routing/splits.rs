@@ -101,6 +101,10 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
             let owner = view.user_shard(&purchases.tenant, &purchases.user_id).ok()?;
             (&mut purchases.shard, owner)
         }
+        ShardRequest::ReadHistoryItems(read) => {
+            let owner = view.user_shard(&read.tenant, &read.user_id).ok()?;
+            (&mut read.shard, owner)
+        }
         ShardRequest::ListItems(list)
         | ShardRequest::ListUsers(list)
         | ShardRequest::SampleEvents(list)

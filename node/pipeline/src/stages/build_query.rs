@@ -11,7 +11,7 @@ use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
 use crate::exposure;
 use crate::report::QueryReport;
-use crate::rule_references::rules_for_user;
+use crate::rule_references::resolve_rules;
 use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
 use docent_proto::internal::clicks::ClickSearch;
 use docent_proto::internal::query::EncodedQuery;
@@ -37,7 +37,7 @@ const DEFAULT_TRENDING_HOURS: u32 = 24;
 #[derive(Clone)]
 pub(crate) struct PreparedQuery {
     pub(crate) user: UserContext,
-    /// The rules with the values of the user's attributes, if they name any.
+    /// The rules with the values of the user and the viewed item, if they name any.
     user_rules: Option<Box<CompiledRules>>,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
@@ -79,7 +79,7 @@ impl CandidateChannel {
 }
 
 impl PreparedQuery {
-    /// Returns the request's rules with the values of the user's attributes.
+    /// Returns the request's rules with the values that they refer to.
     pub(crate) fn rules<'a>(&'a self, context: &'a QueryContext<'_, impl PipelineBackend>) -> &'a CompiledRules {
         self.user_rules.as_deref().unwrap_or(&context.rules)
     }
@@ -120,7 +120,7 @@ pub(crate) async fn build_query(
     let request = context.request;
     let LoadedUser { context: user, history } = loaded_user;
     let version = user.model_version;
-    let user_rules = rules_for_user(context, &user, report)?.map(Box::new);
+    let user_rules = resolve_rules(context, &user, report).await?;
 
     let mut excluded = ExcludedItems::default();
     excluded.add(backend, request.exclude_ids.iter().cloned())?;

@@ -26,7 +26,9 @@ pub(crate) fn build_response(
     if page.next_cursor.is_some() && cursor.is_none() {
         report.warn("the list is too long for another page; narrow it with a filter");
     }
-    warn_about_ineffective_rules(&context.rules, &page.items, &mut report);
+    // A field that the viewed item lacks has had a warning of its own.
+    report.coverage.absent_attributes.retain(|name| !context.rules.names_viewed_field(name));
+    warn_about_ineffective_rules(query.rules(context), &page.items, &mut report);
 
     let backfilled_count = item_ids(&page.items).filter(|item_id| report.backfilled_items.contains(*item_id)).count();
     let user_log_position = query.user.resolved.as_ref().map(|user| user.log_position);

@@ -44,6 +44,9 @@ fn each_operator_allows_matching_items_and_rejects_others() {
         ("colours == 'light blue'", "colours == 'blue'"),
         ("seller == 'a|b'", "seller == 'a'"),
         ("colours starts_with 'light'", "category starts_with 'ilm'"),
+        ("all(colours) in ['red', 'light blue', 'green']", "all(colours) in ['red']"),
+        ("all(category) in ['film', 'drama']", "all(category) in ['film']"),
+        ("all(language) in [] and all(seller) in ['a', 'b']", "all(seller) in []"),
         ("in_stock", "in_stock == false"),
         ("has(notes)", "has(language)"),
         ("language != 'de'", "weight < 1 or weight >= 1"),
@@ -75,6 +78,8 @@ fn an_error_names_its_column_and_what_was_expected() {
         ("published > 2020", "column 1:", "now - 7d"),
         ("published > '2020'", "column 13:", "a quoted date"),
         ("distance(shop, 91, 0) < 1km", "column 16:", "latitude"),
+        ("popularity > item.popularity", "column 14:", "item.NAME"),
+        ("all(shop) in history", "column 5:", "has the type"),
         ("a and\n  b &", "line 2, column 5:", "found `&`"),
         (&"(".repeat(40), "column 34:", "nesting"),
         (&["a"; 33].join(" or "), "the filter has 33", "at most 32"),
@@ -92,8 +97,7 @@ fn conjuncts_keep_their_wording() {
 }
 
 /// A pattern for the language's tokens in any order, mixed with arbitrary characters.
-const SOUP: &str =
-    r#"((and|or|not|in|has|distance|now|price|id|é|true|7d|km|1e9|\.5|==|!=|<=|'a'|[-+<>(),`'"\\\[\]\n]|\PC) ?){0,24}"#;
+const SOUP: &str = r#"((and|or|not|in|has|distance|all|history|item\.id|\*|now|price|id|é|true|7d|km|1e9|\.5|==|!=|<=|'a'|[-+<>(),`'"\\\[\]\n]|\PC) ?){0,24}"#;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]

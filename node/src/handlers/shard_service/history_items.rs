@@ -1,0 +1,55 @@
+//! Serves the items of a user's history that filters name.
+
+use super::ShardService;
+use crate::queries::histories::MAX_INLINE_EVENTS;
+use docent_proto::internal::shard::HistoryItemsRequest;
+use docent_runtime::Deadline;
+use docent_serving::products::ProductDirectory;
+use docent_serving::scan_pool::ScanPriority;
+use docent_shard::StateView;
+use docent_types::history_items::HistoryItems;
+use docent_types::{ItemId, Result};
+use std::collections::BTreeSet;
+
+impl ShardService {
+    /// Reads the items behind the leader's read barrier. They are not cached, so a long history is read at low
+    /// priority, where it cannot delay other queries.
+    pub(super) async fn read_history_items(
+        &self,
+        request: HistoryItemsRequest,
+        deadline: Deadline,
+    ) -> Result<Vec<HistoryItems>> {
+        let HistoryItemsRequest { shard, tenant, user_id, selectors, product_attribute } = request;
+        let (replica, users) = self.readable_user_replica(shard)?;
+        let schema = self.user_queries.schema();
+        let read_lists = move |view: &dyn StateView, max_events: usize| {
+            users.machine.history_items(view, &tenant, &user_id, &selectors, &schema, max_events)
+        };
+
+        let (mut lists, _) = replica.read_at_leader(deadline, |view| read_lists(view, MAX_INLINE_EVENTS)).await?;
+        if lists.is_none() {
+            let view = replica.view()?;
+            let long_read = self.scan_pool.run(ScanPriority::Low, move || read_lists(&*view, usize::MAX));
+            lists = deadline.run_with_timeout("reading a long history", long_read).await??;
+        }
+        let lists = lists.unwrap_or_default();
+
+        let Some(attribute) = product_attribute else {
+            return Ok(lists.into_iter().map(HistoryItems::bounded).collect());
+        };
+        let directory = self.product_directories.wait_for(&attribute, deadline).await?;
+        let add_variants = move || lists.iter().map(|list| with_variants(list, &directory)).collect::<Vec<_>>();
+        self.scan_pool.run(ScanPriority::Normal, add_variants).await
+    }
+}
+
+/// Returns the items and, as far as there is space after them, the other variants of their products.
+fn with_variants(item_ids: &[ItemId], directory: &ProductDirectory) -> HistoryItems {
+    let mut seen_products = BTreeSet::new();
+    let variants = item_ids
+        .iter()
+        .map(|item_id| directory.product_id(item_id))
+        .filter(|product_id| seen_products.insert(product_id.clone()))
+        .flat_map(|product_id| directory.variant_ids(&product_id));
+    HistoryItems::bounded(item_ids.iter().cloned().chain(variants))
+}

@@ -12,23 +12,23 @@ use std::collections::BTreeSet;
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
 
-fn event(user: &str, item: &str, event_type: &str, time_ms: i64) -> Value {
+pub(crate) fn event(user: &str, item: &str, event_type: &str, time_ms: i64) -> Value {
     json!({ "user_id": user, "item_id": item, "type": event_type, "timestamp": time_ms })
 }
 
-fn send_events(client: &NodeClient, events: &[Value]) {
+pub(crate) fn send_events(client: &NodeClient, events: &[Value]) {
     for batch in events.chunks(2_000) {
         let outcomes = client.ingest(batch).unwrap();
         assert_eq!(outcomes.iter().find(|outcome| *outcome != "accepted"), None);
     }
 }
 
-fn put_items(client: &NodeClient, items: &[Value]) {
+pub(crate) fn put_items(client: &NodeClient, items: &[Value]) {
     must(client.put("/v1/items", &json!({ "items": items })));
 }
 
 /// Trains a version with default settings, waits until it answers queries, and returns its entry in `/v1/models`.
-fn train(cluster: &TestCluster, flags: &[&str]) -> Value {
+pub(crate) fn train(cluster: &TestCluster, flags: &[&str]) -> Value {
     let printed = cluster.run_cli(&[&["train", "--wait"], flags].concat()).unwrap();
     let client = cluster.client(0);
     let models = must(client.get("/v1/models"));
@@ -38,7 +38,7 @@ fn train(cluster: &TestCluster, flags: &[&str]) -> Value {
     newest.clone()
 }
 
-fn recommend(client: &NodeClient, request: Value) -> Vec<String> {
+pub(crate) fn recommend(client: &NodeClient, request: Value) -> Vec<String> {
     item_ids(&client.recommend_with(request).unwrap())
 }
 
@@ -48,12 +48,12 @@ fn count_lists_with(client: &NodeClient, users: &[String], item: &str) -> usize 
     lists.filter(|list| list.iter().any(|id| id == item)).count()
 }
 
-fn count_with_prefix(list: &[String], prefixes: &[&str]) -> usize {
+pub(crate) fn count_with_prefix(list: &[String], prefixes: &[&str]) -> usize {
     list.iter().filter(|id| prefixes.iter().any(|prefix| id.starts_with(prefix))).count()
 }
 
 /// Returns the numbers below `count` in an order that depends on the user.
-fn shuffled(count: usize, user: usize) -> Vec<usize> {
+pub(crate) fn shuffled(count: usize, user: usize) -> Vec<usize> {
     let mut numbers: Vec<usize> = (0..count).collect();
     numbers.sort_by_cached_key(|number| seeded_random("order", (user, number)));
     numbers

@@ -47,6 +47,7 @@ mod hybrid;
 mod import_updates;
 mod importing;
 mod invalid_input;
+mod item_age;
 mod limits;
 mod list_kinds;
 mod lost_majority;

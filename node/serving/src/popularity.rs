@@ -9,6 +9,7 @@
 //! window moves on, which it does every five minutes.
 
 mod clicks;
+mod decline;
 pub mod exposure_report;
 
 pub(crate) use clicks::RatedItem;
@@ -18,6 +19,7 @@ use crate::bursts;
 use crate::click_rates::{CategoryHash, category_hash};
 use crate::window_score::{at_least_threshold, score_in_window};
 use clicks::ClickIndex;
+use decline::{MIN_BASELINE_LIKES, TrafficRatios};
 use docent_index::ItemSubset;
 use docent_placement::hash::fingerprint;
 use docent_shard::popularity_counts::{BucketCounts, PERIOD_MS, PERIODS_PER_DAY, PopularityCounts, period_number};
@@ -69,6 +71,8 @@ pub struct PopularityIndex {
     visible_count: u64,
     /// See [`PopularityIndex::refit_burst_rules`].
     burst_rules: Vec<BurstRule>,
+    /// Follows `catalog_counts` and the day.
+    traffic: TrafficRatios,
     /// The current [`period_number`].
     now: i32,
     /// See [`PopularityIndex::set_anonymity_threshold`].
@@ -252,8 +256,9 @@ impl PopularityFilter<'_> {
 }
 
 /// Sums likes minus dislikes, decayed by their age in days. Future days, caused by clock skew, count as today. If there
-/// are fewer likes than `anonymity_threshold`, they are left out, and likewise the dislikes.
-fn decayed_score(buckets: &[BucketCounts], now: i32, anonymity_threshold: u32) -> i64 {
+/// are fewer likes than `anonymity_threshold`, they are left out, and likewise the dislikes. A positive sum is lowered
+/// if the item's likes have collapsed.
+fn decayed_score(buckets: &[BucketCounts], now: i32, anonymity_threshold: u32, traffic: &TrafficRatios) -> i64 {
     let counts_likes = at_least_threshold(buckets.iter().map(|bucket| bucket.likes), anonymity_threshold) > 0;
     let counts_dislikes = at_least_threshold(buckets.iter().map(|bucket| bucket.dislikes), anonymity_threshold) > 0;
     let mut sum: i64 = 0;
@@ -263,6 +268,9 @@ fn decayed_score(buckets: &[BucketCounts], now: i32, anonymity_threshold: u32) -
         let age_days = i64::from(day_number(now) - day_number(bucket.start)).max(0);
         let decayed_score_per_like = SCORE_PER_LIKE * HALF_WEIGHT_AGE_DAYS / (HALF_WEIGHT_AGE_DAYS + age_days);
         sum += i64::from(likes - dislikes) * decayed_score_per_like;
+    }
+    if sum > 0 {
+        sum = (sum as f64 * traffic.decline_factor(buckets, now)).ceil() as i64;
     }
     // Round to `f32`, the precision of scores in a response, so that this shard orders its items in the same way as the
     // gateway does when it merges shards.
@@ -318,19 +326,35 @@ impl PopularityIndex {
         let now = self.now;
         let anonymity_threshold = self.anonymity_threshold;
         let burst_rules = self.burst_rules.clone();
+        let traffic = self.traffic;
         self.update_entry(id, |entry| {
             entry.counts.add(change);
             // Spare capacity would add half as much again to the memory of a large catalog's counts.
             entry.counts.buckets.shrink_to_fit();
             entry.may_have_burst = bursts::may_have_burst(&entry.counts.buckets);
             entry.discounted = bursts::discount(&entry.counts.buckets, &burst_rules);
-            entry.score = decayed_score(entry.ranked_buckets(), now, anonymity_threshold);
+            entry.score = decayed_score(entry.ranked_buckets(), now, anonymity_threshold, &traffic);
         });
     }
 
-    /// Adds a change to the counts of the whole catalog.
+    /// Adds a change to the counts of the whole catalog, and rescores the items whose decline is measured against them.
     pub(crate) fn add_catalog_counts(&mut self, change: &PopularityCounts) {
         self.catalog_counts.add(change);
+        let traffic = TrafficRatios::new(&self.catalog_counts.buckets, self.now);
+        if traffic == self.traffic {
+            return;
+        }
+        self.traffic = traffic;
+        let mut rescored = Vec::new();
+        for (key, entry) in self.items.iter().filter(|(_, entry)| entry.counts.event_count >= MIN_BASELINE_LIKES) {
+            let score = decayed_score(entry.ranked_buckets(), self.now, self.anonymity_threshold, &traffic);
+            if score != entry.score {
+                rescored.push((key.id.clone(), score));
+            }
+        }
+        for (id, score) in rescored {
+            self.update_entry(&id, |entry| entry.score = score);
+        }
     }
 
     /// Returns an item's likes for a model, or none if they are fewer than the anonymity threshold.
@@ -419,9 +443,10 @@ impl PopularityIndex {
     }
 
     fn recompute_scores(&mut self) {
+        self.traffic = TrafficRatios::new(&self.catalog_counts.buckets, self.now);
         for (key, entry) in &mut self.items {
             let was_unliked = entry.is_unliked();
-            entry.score = decayed_score(entry.ranked_buckets(), self.now, self.anonymity_threshold);
+            entry.score = decayed_score(entry.ranked_buckets(), self.now, self.anonymity_threshold, &self.traffic);
             if entry.is_unliked() != was_unliked {
                 self.unliked_changes.push((key.id.clone(), entry.is_unliked()));
             }

@@ -1,0 +1,102 @@
+//! Lowers the popularity of items whose likes have collapsed, such as goods whose season is over (decision 0104).
+//!
+//! An item's likes in a recent window are compared with those that the time before it predicts. The prediction falls
+//! with the whole catalog's traffic, so a quiet week or an old data set lowers nothing.
+
+use super::day_number;
+use docent_shard::popularity_counts::BucketCounts;
+
+/// The lengths of the windows in days. Each also includes today.
+const WINDOW_DAYS: [i32; 5] = [2, 7, 14, 28, 56];
+/// The baseline precedes its window, and is this many times as long.
+const BASELINE_WINDOWS: i32 = 4;
+/// With fewer likes than this in a baseline, an item is not judged.
+pub(super) const MIN_BASELINE_LIKES: i64 = 20;
+/// A decline begins to count at the first of these numbers of standard deviations, and counts fully at the second.
+const STANDARD_DEVIATIONS: [f64; 2] = [3.0, 4.2];
+/// An item that keeps this share of its expected likes has not collapsed, however certain its decline is.
+const MIN_ORDINARY_SHARE: f64 = 0.5;
+/// Ratios of traffic are rounded to multiples of the reciprocal of this, so that scores are rarely recomputed.
+const RATIO_STEPS: f64 = 128.0;
+
+/// For each window, the catalog's likes in it divided by those in its baseline.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct TrafficRatios([f64; WINDOW_DAYS.len()]);
+
+#[derive(Clone, Copy, Default)]
+struct WindowLikes {
+    recent: i64,
+    baseline: i64,
+}
+
+fn count_likes(buckets: &[BucketCounts], now: i32) -> [WindowLikes; WINDOW_DAYS.len()] {
+    let mut windows = [WindowLikes::default(); WINDOW_DAYS.len()];
+    for bucket in buckets {
+        let age_days = day_number(now) - day_number(bucket.start);
+        for (likes, days) in windows.iter_mut().zip(WINDOW_DAYS) {
+            if age_days <= days {
+                likes.recent += i64::from(bucket.likes.max(0));
+            } else if age_days <= days * (1 + BASELINE_WINDOWS) {
+                likes.baseline += i64::from(bucket.likes.max(0));
+            }
+        }
+    }
+    windows
+}
+
+impl TrafficRatios {
+    /// Measures the catalog's traffic at the period `now`. Growing traffic counts as steady, or a flood of likes for one
+    /// item would make all others seem to decline.
+    pub(super) fn new(catalog: &[BucketCounts], now: i32) -> TrafficRatios {
+        TrafficRatios(count_likes(catalog, now).map(|likes| {
+            let ratio = likes.recent as f64 / likes.baseline.max(1) as f64;
+            (ratio.min(1.0 / f64::from(BASELINE_WINDOWS)) * RATIO_STEPS).round() / RATIO_STEPS
+        }))
+    }
+
+    /// Returns the factor of an item's popularity, above 0 and at most 1.
+    pub(super) fn decline_factor(&self, buckets: &[BucketCounts], now: i32) -> f64 {
+        let mut factor: f64 = 1.0;
+        for (likes, ratio) in count_likes(buckets, now).into_iter().zip(self.0) {
+            if likes.baseline < MIN_BASELINE_LIKES {
+                continue;
+            }
+            let observed = likes.recent as f64;
+            let expected = likes.baseline as f64 * ratio;
+            // The square root of a Poisson count has a standard deviation of one half.
+            let deviations = 2.0 * (expected.sqrt() - observed.sqrt());
+            let [from, to] = STANDARD_DEVIATIONS;
+            let certainty = ((deviations - from) / (to - from)).clamp(0.0, 1.0);
+            let kept_share = (observed + 0.25) / (expected + 0.25);
+            factor = factor.min(1.0 - certainty * (1.0 - kept_share / MIN_ORDINARY_SHARE));
+        }
+        factor
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_shard::popularity_counts::PERIODS_PER_DAY;
+    use std::ops::Range;
+
+    const NOW: i32 = 20_000 * PERIODS_PER_DAY;
+
+    fn daily(likes: i32, ages_in_days: Range<i32>) -> Vec<BucketCounts> {
+        let starts = ages_in_days.rev().map(|age| NOW - age * PERIODS_PER_DAY);
+        starts.map(|start| BucketCounts { start, likes, ..BucketCounts::default() }).collect()
+    }
+
+    #[test]
+    fn only_an_item_that_stops_while_the_catalog_goes_on_declines() {
+        let steady = TrafficRatios::new(&daily(100, 0..300), NOW);
+        assert!(steady.decline_factor(&daily(3, 21..50), NOW) < 0.05);
+        assert_eq!(steady.decline_factor(&daily(3, 0..300), NOW), 1.0);
+        assert_eq!(steady.decline_factor(&daily(1, 21..30), NOW), 1.0, "nine likes say too little");
+
+        let stopped = TrafficRatios::new(&daily(100, 21..300), NOW);
+        assert_eq!(stopped.decline_factor(&daily(3, 21..300), NOW), 1.0);
+        let flooded = TrafficRatios::new(&[daily(100, 1..300), daily(1_000_000, 0..1)].concat(), NOW);
+        assert_eq!(flooded.decline_factor(&daily(3, 0..300), NOW), 1.0);
+    }
+}

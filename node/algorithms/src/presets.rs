@@ -2,6 +2,7 @@
 
 use crate::Algorithm;
 use crate::channels::content::ContentChannel;
+use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SoftmaxAlgorithm;
 use crate::channels::graph::{GraphAlgorithm, GraphChannel};
 use crate::channels::ials::IalsAlgorithm;
@@ -31,6 +32,7 @@ pub static HYBRID: CompositePreset = CompositePreset {
         &PopularChannel,
         &TrendingChannel,
         &RepeatsChannel,
+        &FreshChannel,
     ],
     ranker: RankerKind::Learned,
     extra_features: &[],

@@ -103,8 +103,13 @@ impl<'a> CandidateRequest<'a> {
 
     /// Returns true if the item is visible and the request does not exclude it.
     pub fn is_allowed(&self, number: u32) -> bool {
+        self.items.entry(number).is_visible && !self.is_excluded(number)
+    }
+
+    /// Returns true if the request excludes the item.
+    pub(crate) fn is_excluded(&self, number: u32) -> bool {
         let entry = self.items.entry(number);
-        entry.is_visible && !self.excluded.contains(&entry.id, entry.fingerprint)
+        self.excluded.contains(&entry.id, entry.fingerprint)
     }
 
     /// Adds an item to `list` if it is allowed and among the best.

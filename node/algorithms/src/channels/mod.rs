@@ -12,6 +12,7 @@
 //! | [`popular`] | popular items, overall and in the request's context | |
 //! | [`trending`] | the most liked items of the last hours and days, from live counts | |
 //! | [`repeats`] | the user's own items | |
+//! | [`fresh`] | recently published items that have hardly any likes | |
 //!
 //! To add a channel, implement [`Channel`] in a new folder, add its scores to [`ChannelScores`], give the ranker a
 //! [feature](crate::ranker::features) that reads them, and list the channel in a [preset](crate::presets).
@@ -22,6 +23,7 @@ mod candidates;
 pub mod content;
 mod continuation;
 mod event_types;
+pub mod fresh;
 pub mod gradient;
 pub mod graph;
 pub mod ials;
@@ -261,6 +263,10 @@ pub struct ChannelScores {
     pub content: f32,
     /// The content similarity to the last likes.
     pub recent_content: f32,
+    /// For a dated item with few likes, the profile's weight of their strongest shared term, relative to its largest.
+    pub strongest_term: f32,
+    /// For a trained item with few likes, the cosine between the user's vector and the one that its content suggests.
+    pub content_vector_cosine: f32,
     /// The distance to the request's location, if both are known.
     pub km_to_request: Option<f32>,
     /// The distance to the nearest recent location of the history, if both are known.

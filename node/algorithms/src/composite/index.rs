@@ -63,7 +63,14 @@ struct IndexState {
 
 impl IndexState {
     /// Replaces an item's content in the item table and in every channel.
-    fn set_content(&mut self, model: &ModelParameters, number: u32, content: ItemContent, digest: u64) {
+    fn set_content(
+        &mut self,
+        model: &ModelParameters,
+        number: u32,
+        content: ItemContent,
+        availability: Option<Range<i64>>,
+        digest: u64,
+    ) {
         let terms = model.statistics.tf_idf_vector(&content);
         let entry = self.items.entry_mut(number);
         entry.digest = digest;
@@ -72,7 +79,7 @@ impl IndexState {
             entry.vector_position = None;
         }
         entry.groups = content.groups;
-        if entry.terms == terms && entry.location == content.location {
+        if entry.terms == terms && entry.location == content.location && entry.availability == availability {
             return;
         }
         for channel in &mut self.channels {
@@ -80,6 +87,7 @@ impl IndexState {
         }
         entry.terms = terms;
         entry.location = content.location;
+        entry.availability = availability;
         for channel in &mut self.channels {
             channel.insert(number, entry);
         }
@@ -100,6 +108,7 @@ impl CompositeIndex {
         model: Arc<ModelParameters>,
         mut parts: Vec<CompositePart>,
         shard: &ShardItems<'_>,
+        is_in_training: bool,
     ) -> Result<CompositeIndex> {
         let mut vector_parts = Vec::with_capacity(parts.len());
         for part in &parts {
@@ -111,6 +120,7 @@ impl CompositeIndex {
         }
 
         let mut items = IndexedItems::with_capacity(vector_parts.iter().map(|part| part.items.len()).sum());
+        items.is_in_training = is_in_training;
         let mut first_numbers = Vec::with_capacity(parts.len());
         for (part, vector_part) in parts.iter_mut().zip(&vector_parts) {
             first_numbers.push(items.len() as u32);
@@ -173,7 +183,9 @@ impl CompositeIndex {
         let content = self.model.statistics.extract_content(item);
         let mut state = self.state.write();
         let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
-        state.set_content(&self.model, number, content, digest);
+        let availability =
+            item.effective_available_from_ms().map(|from_ms| from_ms..item.expires_ms.unwrap_or(i64::MAX));
+        state.set_content(&self.model, number, content, availability, digest);
         Some(number)
     }
 
@@ -525,7 +537,7 @@ impl Retriever for CompositeIndex {
         let mut state = self.state.write();
         if let Some(number) = state.items.number(id) {
             state.deleted_count += usize::from(!state.items.entry(number).is_trained());
-            state.set_content(&self.model, number, ItemContent::default(), 0);
+            state.set_content(&self.model, number, ItemContent::default(), None, 0);
         }
     }
 }

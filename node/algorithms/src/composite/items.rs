@@ -6,7 +6,10 @@ use crate::ranker::features::windows::GroupHash;
 use docent_model::content::SparseVector;
 use docent_placement::hash::fingerprint;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
+
+const DAY_MS: f32 = 86_400_000.0;
 
 /// What a composite model knows about one item.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub struct ItemEntry {
     pub terms: SparseVector,
     /// Latitude and longitude in degrees.
     pub location: Option<[f32; 2]>,
+    /// The Unix milliseconds in which the item is available, or `None` if it has no date from which it is.
+    pub(crate) availability: Option<Range<i64>>,
     /// The categories and attribute values by which window features group the item.
     pub(crate) groups: Vec<GroupHash>,
     pub(crate) activity: ItemActivity,
@@ -37,6 +42,16 @@ impl ItemEntry {
     pub fn is_trained(&self) -> bool {
         self.positives > 0
     }
+
+    /// Returns the days since the item became available, which are above 0, or `None` if it has no date.
+    pub(crate) fn age_days(&self, now_ms: i64) -> Option<f32> {
+        Some(now_ms.saturating_sub(self.availability.as_ref()?.start).max(1) as f32 / DAY_MS)
+    }
+
+    /// Returns true if the item has a date, and is not yet or no longer available.
+    pub(crate) fn is_unavailable(&self, now_ms: i64) -> bool {
+        self.availability.as_ref().is_some_and(|availability| !availability.contains(&now_ms))
+    }
 }
 
 /// A shard's items by number. Trained items come first, in the order of the model's parts. The others are numbered in
@@ -47,6 +62,8 @@ pub struct IndexedItems {
     numbers: HashMap<Arc<str>, u32>,
     numbers_by_fingerprint: HashMap<u64, u32>,
     pub(crate) like_counts: LikeCounts,
+    /// True in a training job's index, where all untrained items are hidden.
+    pub(crate) is_in_training: bool,
 }
 
 impl IndexedItems {
@@ -56,6 +73,7 @@ impl IndexedItems {
             numbers: HashMap::with_capacity(capacity),
             numbers_by_fingerprint: HashMap::with_capacity(capacity),
             like_counts: LikeCounts::default(),
+            is_in_training: false,
         }
     }
 
@@ -118,6 +136,7 @@ impl IndexedItems {
             is_visible: false,
             terms: SparseVector::new(),
             location: None,
+            availability: None,
             groups: Vec::new(),
             activity,
             digest: 0,

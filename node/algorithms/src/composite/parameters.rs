@@ -4,6 +4,7 @@ use super::CompositePreset;
 use super::query_encoding::QueryLayout;
 use crate::channels::Channel;
 use crate::channels::content::{ItemAttributeTypes, extract_terms};
+use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
@@ -140,6 +141,9 @@ impl CompositeGlobal {
             channels.insert(name, Bytes::new());
         }
         channels.update(trained_sections);
+        if channels.get(FreshChannel.name()).is_some() {
+            channels.insert(FreshChannel.name(), ranker.freshness_section().into());
+        }
         let features: Vec<String> = preset.feature_names(cluster_format).into_iter().map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
         let ranker = StoredRanker::new(ranker, &resolved)?;
@@ -208,7 +212,7 @@ impl ModelParameters {
         let features = ModelFeatures::resolve(preset.ranker, preset.extra_features, &global.features, windows)?;
         let is_positional = algorithm_code(bytes)? == PositionalGlobal::CODE;
         Ok(Arc::new(ModelParameters {
-            ranker: global.ranker.load(&features)?,
+            ranker: global.ranker.load(&features)?.with_freshness(global.channels.non_empty(FreshChannel.name()))?,
             features,
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,

@@ -159,7 +159,7 @@ impl ServingModel for CompositeModel {
         for PartBytes { name, bytes } in parts {
             decoded.push(CompositePart::decode(&bytes.into()).map_err(|error| error.in_part(&name))?);
         }
-        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items)?))
+        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items, false)?))
     }
 }
 

@@ -15,6 +15,9 @@ pub struct ReplayedUser {
     /// The examples whose next like was chosen from a shown list. A ranker that was fitted or selected on them would
     /// predict what was shown.
     pub report_only: Vec<RankingExample>,
+    /// A sample of the examples and shown lists again, with the candidates' ages and with untrained items. The weights
+    /// of freshness are fitted on them.
+    pub dated: Vec<RankingExample>,
     /// The replay points that stand for real requests, on which the model is compared with the baselines.
     pub requests: Vec<ReplayedRequest>,
     /// True if the user's events were held out from the time that is the same for everybody.

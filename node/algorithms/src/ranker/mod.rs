@@ -27,6 +27,7 @@ use docent_model::ranker::FeatureVector;
 use docent_serving::algorithm::ScoreScale;
 use docent_train::message::AlgorithmMessage;
 use features::ExtraFeature;
+use learned::FreshnessScorer;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -73,7 +74,15 @@ impl ModelRanker {
         candidates: &[FeatureVector],
     ) -> Vec<f32> {
         match self {
-            ModelRanker::Learned(fitted) => scorer_for(fitted, query).scores(model, query.features(), candidates),
+            ModelRanker::Learned(fitted) => {
+                let mut scores = scorer_for(fitted, query).scores(model, query.features(), candidates);
+                if let Some(freshness) = freshness_for(fitted, query) {
+                    for (score, features) in scores.iter_mut().zip(candidates) {
+                        *score = freshness.score(features, *score);
+                    }
+                }
+                scores
+            }
             ModelRanker::Blend(weights) => blend::scores(weights, query.history_len, candidates),
         }
     }
@@ -81,7 +90,10 @@ impl ModelRanker {
     /// Returns each feature's contribution to a candidate's score, or `None` if the ranker has no named features.
     pub(crate) fn contributions(&self, query: &CompositeQuery, features: &FeatureVector) -> Option<FeatureVector> {
         match self {
-            ModelRanker::Learned(fitted) => Some(scorer_for(fitted, query).contributions(query.features(), features)),
+            ModelRanker::Learned(fitted) => {
+                let parts = scorer_for(fitted, query).contributions(query.features(), features);
+                Some(freshness_for(fitted, query).map_or(parts, |freshness| freshness.contributions(features, parts)))
+            }
             ModelRanker::Blend(_) => None,
         }
     }
@@ -120,6 +132,14 @@ fn scorer_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Cow<'a, 
     } else {
         Cow::Borrowed(fitted)
     }
+}
+
+/// Returns what corrects a query's scores by the items' ages. Age says nothing about how two items are related.
+fn freshness_for<'a>(fitted: &'a LearnedScorer, query: &CompositeQuery) -> Option<FreshnessScorer<'a>> {
+    if query.similarity_evidence.is_some() || query.is_bought_together {
+        return None;
+    }
+    FreshnessScorer::new(fitted, query.features(), query.has_trained_item)
 }
 
 /// The result of fitting a ranker.

@@ -2,13 +2,14 @@
 //!
 //! It is converted from and to the order of this binary's feature vectors when a model is published and loaded.
 
-use super::learned::ColdStartLines;
+use super::learned::{ColdStartLines, FreshnessWeights};
 use super::{LearnedScorer, ModelFeatures, ModelRanker, RankerKind, blend};
-use crate::part::PartFormatError;
+use crate::part::{PartFormatError, decode_exact};
 use docent_model::blend::Blend;
 use docent_model::ranker::{
     FEATURE_COUNT, FeatureVector, LinearRanker, Ranker, RegressionTree, VisitRankers, select_features,
 };
+use docent_train::wire;
 use serde::{Deserialize, Serialize};
 
 const OUT_OF_RANGE: PartFormatError = PartFormatError::Corrupt("a value in the ranker is out of range");
@@ -66,7 +67,11 @@ impl StoredRanker {
                 let within_visit = stored.within_visit.load(indexes)?;
                 let visit_start = stored.visit_start.load(indexes)?;
                 let rankers = VisitRankers { within_visit, visit_start };
-                ModelRanker::Learned(Box::new(LearnedScorer { rankers, cold_start_lines: stored.cold_start_lines }))
+                ModelRanker::Learned(Box::new(LearnedScorer {
+                    rankers,
+                    cold_start_lines: stored.cold_start_lines,
+                    freshness: None,
+                }))
             }
             StoredRanker::Blend(stored) => {
                 if stored.channels.len() != indexes.len() {
@@ -87,6 +92,22 @@ impl StoredRanker {
             StoredRanker::Learned(_) => RankerKind::Learned,
             StoredRanker::Blend(_) => RankerKind::Blend,
         }
+    }
+}
+
+impl ModelRanker {
+    /// Returns the fresh channel's section, which is empty unless the ranker has weights of freshness.
+    pub(crate) fn freshness_section(&self) -> Vec<u8> {
+        let ModelRanker::Learned(scorer) = self else { return Vec::new() };
+        scorer.freshness.as_ref().map(wire::encode).unwrap_or_default()
+    }
+
+    /// Adds the validated weights of such a section to a ranker that was just loaded.
+    pub(crate) fn with_freshness(mut self, section: Option<&[u8]>) -> Result<ModelRanker, PartFormatError> {
+        if let ModelRanker::Learned(scorer) = &mut self {
+            scorer.freshness = section.map(decode_exact::<FreshnessWeights>).transpose()?;
+        }
+        if self.is_valid() { Ok(self) } else { Err(OUT_OF_RANGE) }
     }
 }
 

@@ -80,9 +80,13 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let training_features: Vec<_> =
         examples.map(|example| example.candidates[example.hits[0].candidate as usize]).collect();
     assert!(training_features.len() > 1_000, "{} examples", training_features.len());
+    // These are 0 in the examples, because only the fit of freshness reads them.
+    let freshness = ["age", "content.vector", "content.strongest"];
     for values in &training_features {
         let is_equal = |features: &Vec<FeatureContribution>| {
-            features.iter().zip(values).all(|(served, trained)| (served.value - trained).abs() < 1e-5)
+            let mut pairs =
+                features.iter().zip(values).filter(|(served, _)| !freshness.contains(&served.name.as_str()));
+            pairs.all(|(served, trained)| (served.value - trained).abs() < 1e-5)
         };
         assert!(served.iter().any(is_equal), "serving never computes the training features {values:?}");
     }
@@ -93,7 +97,7 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     for (index, feature) in served[0].iter().enumerate() {
         let is_used = training_features.iter().any(|values| values[index] != 0.0);
         assert!(
-            is_used || absent.iter().any(|prefix| feature.name.starts_with(prefix)),
+            is_used || absent.iter().chain(&freshness).any(|prefix| feature.name.starts_with(prefix)),
             "{} is always 0",
             feature.name
         );

@@ -50,6 +50,9 @@ macro_rules! with_built_in_features {
             RepeatItemRate => repeat_item_rate,
             SequenceNew => sequence_new,
             SequenceRepeat => sequence_repeat,
+            Age => age,
+            ContentVector => content_vector,
+            ContentStrongest => content_strongest,
         }
     };
 }

@@ -42,6 +42,7 @@ impl Channel for ContentChannel {
             max_postings,
             max_cold_start_postings: (max_postings as f64 * input.catalog_share) as usize,
             catalog_share: input.catalog_share,
+            lists_cold_start_items: !input.items.is_in_training,
         }))
     }
 }
@@ -82,6 +83,8 @@ struct ContentIndex {
     max_cold_start_postings: usize,
     /// The shard's fraction of the catalog, from 0 to 1.
     catalog_share: f64,
+    /// False in a training job, where they are hidden and reading their postings would be wasted.
+    lists_cold_start_items: bool,
 }
 
 /// Sorts a profile's terms by descending strength.
@@ -179,7 +182,7 @@ impl ChannelIndex for ContentIndex {
             for (term, weight) in Self::champion_terms(&self.model, entry) {
                 self.champions.entry(term).or_default().push((number, weight));
             }
-        } else {
+        } else if self.lists_cold_start_items {
             for &(term, weight) in &entry.terms {
                 self.cold_start_postings.entry(term).or_default().insert(ColdStartPosting::new(number, entry, weight));
             }

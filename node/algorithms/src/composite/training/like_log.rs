@@ -56,6 +56,11 @@ impl LikeLog {
         self.later.extend(&other.later);
     }
 
+    /// Returns the time of the newest like of the replayed period.
+    pub(super) fn last_ms(&self) -> Option<i64> {
+        self.later.iter().map(|(time_ms, _)| *time_ms).max()
+    }
+
     /// Returns the counts just before `start_ms`, and after each later time with a like.
     pub(super) fn states(&self, start_ms: i64) -> Vec<DecayedLikes> {
         let decayed = self.earlier_decayed.map(|sum| sum as f64 / FIXED_POINT_ONE);

@@ -14,8 +14,10 @@
 //! | `replay_points` | choosing the moments of a timeline to replay, and what each should predict |
 //! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
+//! | `dated_examples` | the candidates on which freshness is fitted |
 //! | `evaluation` | ranking for the offline evaluation |
 
+mod dated_examples;
 mod driver;
 mod evaluation;
 mod like_log;

@@ -6,7 +6,8 @@
 
 use super::like_log::LikeLogs;
 use super::statistics::visit_trained_items;
-use crate::channels::CandidateList;
+use crate::channels::fresh::FreshChannel;
+use crate::channels::{CandidateList, Channel};
 use crate::composite::index::{CompositeIndex, IndexSearch, LockedIndex, add_candidates};
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
 use crate::part::CompositePart;
@@ -30,6 +31,8 @@ use std::sync::Arc;
 /// The approximate size of the parts that are indexed together. Parts and their index are both in memory until the
 /// index is complete, so this bounds the memory that building needs beyond the index itself.
 const SEGMENT_BYTES: usize = 384 << 20;
+/// The number of untrained items with a date that a replay can propose, 1,024 in total.
+const DATED_ITEMS_PER_VIRTUAL_WORKER: usize = 16;
 
 /// A query, with the items that it excludes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -128,26 +131,39 @@ pub(super) struct OwnerIndexInput<'a> {
 }
 
 impl OwnerIndexInput<'_> {
-    /// Returns the items of a virtual worker that were shown but not trained, such as those that appeared after the
-    /// cut. They are keyed by numbers that follow those of the model's items.
-    fn untrained_shown_items(
+    /// Returns the untrained items of a virtual worker that were shown, and the newest others that became available
+    /// until `dated_until_ms`, liked or not. They are keyed by numbers that follow those of the model's items.
+    fn untrained_items(
         &self,
         virtual_worker: u16,
         rows: Range<usize>,
+        dated_until_ms: Option<i64>,
     ) -> Result<BTreeMap<u32, Item>, TrainError> {
         let mut items = BTreeMap::new();
-        if self.shown_items.is_empty() {
+        if self.shown_items.is_empty() && dated_until_ms.is_none() {
             return Ok(items);
         }
         let trained: HashSet<&str> = self.side.items[rows].iter().map(|(_, id)| &**id).collect();
+        let mut newest: BTreeMap<(i64, u64), Item> = BTreeMap::new();
         self.metadata.visit_items(virtual_worker, &mut |item| {
             let id = item.item_id.as_str();
-            if !trained.contains(id)
-                && let Ok(index) = self.shown_items.binary_search(&fingerprint(id))
-            {
+            if trained.contains(id) {
+                return;
+            }
+            if let Ok(index) = self.shown_items.binary_search(&fingerprint(id)) {
                 items.insert((self.numbering.item_count() + index) as u32, item.clone());
+            } else if let Some(from_ms) = item.effective_available_from_ms()
+                && dated_until_ms.is_some_and(|until_ms| from_ms <= until_ms)
+            {
+                newest.insert((from_ms, fingerprint(id)), item.clone());
+                if newest.len() > DATED_ITEMS_PER_VIRTUAL_WORKER {
+                    newest.pop_first();
+                }
             }
         })?;
+        let first_dated = self.numbering.item_count() + self.shown_items.len();
+        let first_number = first_dated + usize::from(virtual_worker) * DATED_ITEMS_PER_VIRTUAL_WORKER;
+        items.extend((first_number as u32..).zip(newest.into_values()));
         Ok(items)
     }
 }
@@ -281,9 +297,11 @@ impl IndexSegment {
             .iter()
             .filter(|(virtual_worker, _)| parts.contains_key(virtual_worker))
             .collect();
+        let has_fresh_channel = input.model.channel_section(FreshChannel.name()).is_some();
+        let dated_until_ms = input.likes.filter(|_| has_fresh_channel).and_then(|likes| likes.catalog.last_ms());
         let mut untrained: BTreeMap<u32, Item> = BTreeMap::new();
         for (virtual_worker, rows) in &virtual_workers {
-            untrained.extend(input.untrained_shown_items(*virtual_worker, rows.clone())?);
+            untrained.extend(input.untrained_items(*virtual_worker, rows.clone(), dated_until_ms)?);
         }
         let for_each_item = &|visit: &mut dyn FnMut(&ItemState)| {
             for (virtual_worker, rows) in &virtual_workers {
@@ -293,7 +311,7 @@ impl IndexSegment {
                 });
                 visited.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
             }
-            // Hidden items can be scored but are never proposed. These may not have existed at the time of a query.
+            // These are hidden, because only the fresh channel checks that an item existed at the time of a query.
             for item in untrained.values() {
                 visit(&ItemState::new(item.clone(), true));
             }
@@ -317,7 +335,8 @@ impl IndexSegment {
         // The index numbers untrained items in the order in which it visits them.
         let untrained_numbers = untrained.keys().copied().zip(model_numbers.len() as u32..).collect();
         model_numbers.extend(untrained.keys().copied());
-        let index = CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard);
+        let index =
+            CompositeIndex::build(input.preset, input.model.clone(), parts.into_values().collect(), &shard, true);
         let index = index.map_err(|error| TrainError::Input(error.message))?;
         if let Some(LikeLogs { start_ms, items, catalog }) = input.likes {
             let states = |fingerprint| items.get(&fingerprint).map(|log| log.states(*start_ms)).unwrap_or_default();

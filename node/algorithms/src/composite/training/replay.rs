@@ -39,6 +39,8 @@ pub(super) const BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 96;
 const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
 /// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
 const VECTOR_RECALL_USERS_PER_BATCH: usize = 2;
+/// The number of points per batch on which freshness is fitted, about 2,048 in total.
+const DATED_POINTS_PER_BATCH: usize = 32;
 
 /// Replays the users of one worker.
 pub(super) struct Replayer {
@@ -255,7 +257,15 @@ impl Replayer {
 
         let replayer = self.clone();
         let work = move || {
-            for (point, candidates) in points.into_iter().zip(candidates) {
+            let point_count = points.len();
+            for (index, (point, mut candidates)) in points.into_iter().zip(candidates).enumerate() {
+                if replayer.options.is_some() {
+                    let is_sampled = index * DATED_POINTS_PER_BATCH % point_count < DATED_POINTS_PER_BATCH;
+                    if is_sampled {
+                        replayer.add_dated_example(&mut replayed[point.user], &point, &candidates);
+                    }
+                    candidates.remove_freshness(point.shown.is_some());
+                }
                 replayer.add_example(&mut replayed[point.user], point, &candidates);
             }
             replayed
@@ -480,6 +490,18 @@ impl Replayer {
 
     fn vector_candidates(&self, lists: &ChannelLists) -> BTreeSet<u32> {
         lists.get(self.preset.vector_channel_index()).into_iter().flatten().flat_map(CandidateList::numbers).collect()
+    }
+
+    /// Adds an example for the fit of freshness, if the data has times and the point has a hit and a young candidate.
+    fn add_dated_example(&self, user: &mut ReplayedUser, point: &ReplayPoint, candidates: &ScoredCandidates) {
+        let Some(cut_ms) = self.common_cut_ms.filter(|_| !point.is_report_only) else { return };
+        let query = &point.query.query;
+        let is_after_cut = query.counts_time_ms.is_some_and(|now_ms| now_ms >= cut_ms);
+        let Some(available) = candidates.for_freshness(is_after_cut) else { return };
+        let example = point.ground_truth.to_example(query, &available);
+        if !example.hits.is_empty() {
+            user.dated.push(example);
+        }
     }
 
     fn add_example(&self, user: &mut ReplayedUser, point: ReplayPoint, candidates: &ScoredCandidates) {

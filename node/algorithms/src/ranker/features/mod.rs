@@ -4,8 +4,11 @@
 //! module below, and add a line to the list in `node/model/src/ranker/feature_list.rs`. Models that were trained
 //! without it are not affected.
 
+mod age;
 mod content;
 mod content_recent;
+mod content_strongest;
+mod content_vector;
 mod embedding_cosine;
 mod embedding_dot;
 pub(crate) mod embedding_log_dot;

@@ -4,17 +4,21 @@
 //! |---|---|
 //! | `scorer` | scoring feature vectors, including those of cold-start items |
 //! | `training`, `boosted_trees` | fitting and selecting the ranker |
+//! | `freshness`, `freshness_training` | what an item's age adds to its score, and fitting that |
 //! | `sequence_selection` | deciding whether the sequence model is kept |
 //! | `report` | comparing the replayed lists with those of simple baselines |
 //! | `position_bias` | estimating and correcting position bias |
 
 mod boosted_trees;
+mod freshness;
+mod freshness_training;
 mod position_bias;
 mod report;
 mod scorer;
 mod sequence_selection;
 mod training;
 
+pub(super) use freshness::{FreshnessScorer, FreshnessWeights};
 pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
 pub(crate) use training::{fit_ranker, standalone_ndcg};

@@ -48,7 +48,7 @@ pub(super) fn estimate(users: &[ReplayedUser], assumed: f64) -> f64 {
 
 /// Sets the inverse propensity weight of each of a user's hits from its position.
 pub(super) fn correct(user: &mut ReplayedUser, bias: f64) {
-    for hit in user.examples.iter_mut().flat_map(|example| &mut example.hits) {
+    for hit in user.examples.iter_mut().chain(&mut user.dated).flat_map(|example| &mut example.hits) {
         hit.inverse_propensity = inverse_propensity(hit.position, bias);
     }
     for LoggedExample { example, positions } in &mut user.logged {

@@ -1,5 +1,6 @@
 //! Scores feature vectors with a learned ranker, including those of cold-start items.
 
+use super::freshness::FreshnessWeights;
 use crate::ranker::ModelFeatures;
 use crate::ranker::features::{
     BuiltInFeature, LIVE_COUNT_FEATURES, SEQUENCE_FEATURES, default_weights, is_repeat, log_scale,
@@ -73,6 +74,8 @@ pub struct LearnedScorer {
     /// That regression for each history bucket, within a visit and at the start of one. Scores have no common zero, and
     /// the two kinds of queries have different weights.
     pub(in crate::ranker) cold_start_lines: ColdStartLines,
+    /// Corrects all of these scores by the items' ages. It is `None` in a model of 0.1.0, and until it has been fitted.
+    pub(in crate::ranker) freshness: Option<FreshnessWeights>,
 }
 
 pub(in crate::ranker) type ColdStartLines = [[ColdStartLine; HISTORY_BUCKETS]; 2];
@@ -122,7 +125,7 @@ impl LearnedScorer {
 
     /// Returns a scorer for a catalog without cold-start items.
     pub(crate) fn without_cold_start(rankers: VisitRankers) -> LearnedScorer {
-        LearnedScorer { rankers, cold_start_lines: [[DEFAULT_COLD_START_LINE; HISTORY_BUCKETS]; 2] }
+        LearnedScorer { rankers, cold_start_lines: [[DEFAULT_COLD_START_LINE; HISTORY_BUCKETS]; 2], freshness: None }
     }
 
     /// Fits the cold-start regressions to the ranker's scores of `examples`.
@@ -142,7 +145,7 @@ impl LearnedScorer {
             }
         }
         let cold_start_lines = sums.map(|sums| std::array::from_fn(|bucket| fit_cold_start_line(&sums, bucket)));
-        LearnedScorer { cold_start_lines, rankers }
+        LearnedScorer { cold_start_lines, rankers, freshness: None }
     }
 
     /// Scores the candidates of a query.
@@ -170,7 +173,11 @@ impl LearnedScorer {
 
     /// Returns the contributions of a cold-start item, or `None` for an item that has positives or that the user has
     /// liked.
-    fn cold_start_contributions(&self, query: QueryFeatures, features: &FeatureVector) -> Option<FeatureVector> {
+    pub(super) fn cold_start_contributions(
+        &self,
+        query: QueryFeatures,
+        features: &FeatureVector,
+    ) -> Option<FeatureVector> {
         if features[BuiltInFeature::Popularity as usize] != 0.0 || is_repeat(features) {
             return None;
         }
@@ -202,6 +209,7 @@ impl LearnedScorer {
         self.rankers.within_visit.is_valid()
             && self.rankers.visit_start.is_valid()
             && self.cold_start_lines.as_flattened().iter().all(is_finite)
+            && self.freshness.as_ref().is_none_or(FreshnessWeights::is_valid)
     }
 }
 

@@ -4,6 +4,7 @@
 //! other half.
 
 use super::boosted_trees::fit_boosted_trees;
+use super::freshness_training::fit_freshness;
 use super::scorer::{LearnedScorer, baseline_rankers};
 use super::{LearnedRankerOptions, position_bias, report, sequence_selection};
 use crate::ranker::features::{BuiltInFeature, default_weights, is_repeat};
@@ -55,12 +56,15 @@ pub(crate) fn fit_ranker(
     };
     for user in &mut users {
         position_bias::correct(user, bias);
-        for example in &mut user.examples {
+        for example in user.examples.iter_mut().chain(&mut user.dated) {
             example.smooth_labels(LABEL_SMOOTHING);
         }
     }
     let sequence_gain = sequence_selection::clear_features_unless_useful(&mut users, threads);
     let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
+    if let ModelRanker::Learned(scorer) = &mut fitted.ranker {
+        scorer.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
+    }
     if let Some(gain) = sequence_gain {
         let names = sequence::GAIN_METRICS.map(str::to_owned);
         fitted.metrics.extend(names.into_iter().zip([gain.mean(), gain.standard_error()]));
@@ -142,7 +146,7 @@ fn keep_trees_if_useful(users: &[&ReplayedUser], rankers: &mut [VisitRankers; 2]
 }
 
 /// Returns true if most examples are shown lists, and too few others tell how to rank the whole catalog.
-fn has_mostly_shown_lists(users: &[ReplayedUser]) -> bool {
+pub(super) fn has_mostly_shown_lists(users: &[ReplayedUser]) -> bool {
     let list_count: usize = users.iter().map(|user| user.logged.len()).sum();
     list_count > users.iter().map(|user| user.examples.len()).sum::<usize>()
 }

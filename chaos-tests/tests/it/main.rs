@@ -80,6 +80,7 @@ mod schedule;
 mod served_lists;
 mod sharding;
 mod shop_feeds;
+mod shop_lists;
 mod smoke;
 mod splits;
 mod stale_data_dirs;

@@ -14,12 +14,13 @@ use crate::exposure::ExposureCounts;
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, check_stored_id, decode};
 use crate::view::StateView;
+use docent_placement::hash::fingerprint;
 use docent_types::burst::HistoryDepth;
 use docent_types::error::Result;
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Keyspace, Slot, SlotRange, TenantId, UserId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// The length of a *period*, which is the unit of time of the counts: five minutes.
@@ -245,6 +246,8 @@ pub enum TimedFeedback {
 #[derive(Clone, Copy)]
 struct PopularityEvent {
     item: u32,
+    /// For a purchase or a dislike, the fingerprint of the item's own id. The variants of a product share their `item`.
+    variant: Option<u64>,
     timestamp_ms: i64,
     /// `Some(true)` for a like, `Some(false)` for a dislike, and `None` for an event that counts as neither.
     is_like: Option<bool>,
@@ -266,8 +269,10 @@ impl PopularityEvent {
         } else {
             None
         };
+        let is_purchase_or_dislike = signal < 0.0 || schema.is_purchase(event.event_type);
         PopularityEvent {
             item,
+            variant: is_purchase_or_dislike.then(|| fingerprint(event.item_id)),
             timestamp_ms: event.timestamp_ms,
             is_like,
             is_feedback: is_like.is_some() || signal > 0.0,
@@ -433,11 +438,25 @@ fn flush_user_signals(
 fn timed_feedback(events: &[PopularityEvent]) -> Option<TimedFeedback> {
     let newest_like_ms = timestamps_ms(events, true).max();
     let newest_dislike_ms = timestamps_ms(events, false).max();
-    if newest_like_ms > newest_dislike_ms {
+    if newest_like_ms > newest_dislike_ms || keeps_a_variant(events) {
         Some(TimedFeedback::Like { first_ms: timestamps_ms(events, true).min()?, newest_ms: newest_like_ms? })
     } else {
         Some(TimedFeedback::Dislike { newest_ms: newest_dislike_ms? })
     }
+}
+
+/// Returns true if the user has bought a variant and has not rejected it since. Whoever returns one size and keeps
+/// another likes the product.
+fn keeps_a_variant(events: &[PopularityEvent]) -> bool {
+    let mut newest_by_variant = BTreeMap::new();
+    for event in events {
+        let (Some(variant), Some(is_like)) = (event.variant, event.is_like) else { continue };
+        // A dislike wins a tie.
+        let time_and_is_dislike = (event.timestamp_ms, !is_like);
+        let newest = newest_by_variant.entry(variant).or_insert(time_and_is_dislike);
+        *newest = time_and_is_dislike.max(*newest);
+    }
+    newest_by_variant.values().any(|(_, is_dislike)| !is_dislike)
 }
 
 /// Returns the times of the likes, or of the dislikes.
@@ -467,6 +486,7 @@ mod tests {
         for &(period, is_like) in events {
             user_events.push(PopularityEvent {
                 item: 7,
+                variant: None,
                 timestamp_ms: time_ms(period),
                 is_like,
                 is_feedback: is_like.is_some(),

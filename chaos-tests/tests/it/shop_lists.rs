@@ -2,6 +2,7 @@
 
 use crate::support::{eventually, must, start_single_node};
 use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::test_cluster::TestCluster;
 use serde_json::{Value, json};
 
 /// 2020-01-01. Purchases of that year no longer hide their items.
@@ -43,5 +44,61 @@ fn returning_one_size_is_a_like_of_the_product_only_if_another_size_is_kept() {
     eventually("the shirt is the most popular product, and the coat the least", || {
         let ids = item_ids(&client.get("/v1/popular").unwrap().1);
         ids.iter().filter_map(|id| id.split('-').next()).eq(["shirt", "hat", "coat"])
+    });
+}
+
+/// Trains on 120 customers with six orders each. Every order has the customer's four staples and one other of 41 goods.
+/// The orders of the first 90 customers also have postage, which is a product with two variants.
+fn start_trained_shop() -> TestCluster {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    put_variants(&client, &["postage-S", "postage-L"]);
+    let mut events = Vec::new();
+    for customer in 0..120 {
+        for week in 0..6 {
+            for offset in [0, 1, 2, 3, 4 + week] {
+                events.push(event(customer, &format!("good-{}", (customer + offset) % 41), "purchase", 7 * week));
+            }
+            if customer < 90 {
+                events.push(event(customer, if week < 3 { "postage-S" } else { "postage-L" }, "purchase", 7 * week));
+            }
+        }
+    }
+    for batch in events.chunks(1_000) {
+        client.ingest(batch).unwrap();
+    }
+    cluster.run_cli(&["train", "--dim", "8", "--sequence-budget", "0", "--force", "--wait"]).unwrap();
+    eventually("the model serves", || client.recommend("u0", 1).is_ok_and(|list| list["model"]["version"] == 1));
+    cluster
+}
+
+#[test]
+fn postage_is_reported_and_is_in_no_list_and_no_reason_unless_the_schema_allows_it() {
+    let cluster = start_trained_shop();
+    let client = cluster.client(0);
+    for mut request in [
+        json!({ "user_id": "u0", "include_seen": true }),
+        json!({ "user_id": "stranger" }),
+        json!({ "item_ids": ["good-0", "postage-S"] }),
+        json!({ "list": "buy_again", "user_id": "u0" }),
+        json!({ "list": "bought_together", "item_ids": ["good-0"] }),
+        json!({ "list": "similar", "item_ids": ["good-0"], "backfill": true }),
+        json!({ "list": "popular" }),
+    ] {
+        request["n"] = json!(100);
+        request["explain"] = json!(true);
+        let items = client.recommend_with(request.clone()).unwrap()["items"].to_string();
+        assert!(items.contains("good-") && !items.contains("postage"), "{request}: {items}");
+    }
+    assert_eq!(item_ids(&must(client.get("/v1/popular?n=100"))).len(), 41, "every staple should stay");
+    let advice = must(client.get("/v1/data-quality"))["advice"].to_string();
+    assert!(advice.contains("postage") && advice.contains("75 %"), "{advice}");
+    let explanation = must(client.get("/v1/explain/u0/postage-S")).to_string();
+    assert!(explanation.contains("ancillary_items"), "{explanation}");
+
+    set_in_schema(&client, "ancillary_items", json!({ "postage": false, "good-0": true }));
+    eventually("the schema overrides the job", || {
+        let ids = item_ids(&must(client.get("/v1/popular?n=100")));
+        ids.iter().any(|id| id.starts_with("postage")) && ids.iter().all(|id| id != "good-0")
     });
 }

@@ -179,6 +179,12 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
             toml_string(scope)
         );
     }
+    if !spec.ancillary_items.is_empty() {
+        text.push_str("\n[ancillary_items]\n");
+    }
+    for (id, is_ancillary) in &spec.ancillary_items {
+        let _ = writeln!(text, "{} = {is_ancillary}", toml_key(id));
+    }
     for (name, CollectorMapping { event_type, item, value }) in &spec.collector {
         let _ = writeln!(text, "\n[collector.{}]", toml_key(name));
         for (key, entry) in [("type", event_type), ("item", item), ("value", value)] {
@@ -252,6 +258,7 @@ mod tests {
         schema.collector.insert("Ping".into(), CollectorMapping::default());
         schema.anonymity_threshold = 5;
         schema.default_keep_days = Some(400);
+        schema.ancillary_items = [("BANK CHARGES".to_owned(), true), ("milk".to_owned(), false)].into();
         schema.product_attribute = Some("\"brand\"".into());
         schema.recommendations = Some(RecommendationStoreSettings::new(7, Some(0), None));
         let read = parse(Path::new("s.toml"), &to_toml(&SchemaSpec::from(&schema))).unwrap();
@@ -261,6 +268,7 @@ mod tests {
         assert_eq!(read.collector, schema.collector);
         assert_eq!(read.anonymity_threshold, 5);
         assert_eq!(read.default_keep_days, Some(400));
+        assert_eq!(read.ancillary_items, schema.ancillary_items);
         assert_eq!(read.product_attribute, schema.product_attribute);
         assert_eq!((read.features, read.recommendations), (schema.features, schema.recommendations));
     }

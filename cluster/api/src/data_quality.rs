@@ -11,7 +11,7 @@ pub struct DataQualityReport {
     pub sample: DataSampleSize,
     /// The problems that were found.
     pub warnings: Vec<DataQualityWarning>,
-    /// What would improve recommendations although the data has no fault. The only kind so far is `no_exposure`.
+    /// What would improve recommendations although the data has no fault: `no_exposure` or `ancillary_items`.
     pub advice: Vec<DataQualityWarning>,
     /// Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report.
     pub exposure_days: Vec<ExposureDay>,

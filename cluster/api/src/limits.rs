@@ -29,7 +29,7 @@ use docent_types::rules::{
 };
 use docent_types::schema::collector::MAX_TRACKED_NAME_BYTES;
 use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
-use docent_types::schema::{MAX_HIDE_DAYS, MAX_TYPES};
+use docent_types::schema::{MAX_ANCILLARY_ITEMS, MAX_HIDE_DAYS, MAX_TYPES};
 use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS, METRICS};
 use serde_json::{Value, json};
 
@@ -204,6 +204,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "anonymity_threshold", Integer(1, MAX_ANONYMITY_THRESHOLD)),
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("Schema", "product_attribute", LABEL),
+    ("Schema", "ancillary_items", All(&[Entries(0, MAX_ANCILLARY_ITEMS), Keys(&Text(1, MAX_ID_BYTES))])),
     (
         "Schema",
         "collector",

@@ -58,6 +58,10 @@ pub struct Schema {
     /// `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub collector: BTreeMap<String, CollectorMapping>,
+    /// Corrects which items are ancillary, as postage is, by item id; at most 200. With `true`, an item is in no list and
+    /// in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ancillary_items: BTreeMap<String, bool>,
     /// Returns the effect of the change without applying it. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
@@ -87,6 +91,7 @@ impl From<SchemaSpec> for Schema {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            ancillary_items,
             collector,
         } = spec;
         let features = features
@@ -104,6 +109,7 @@ impl From<SchemaSpec> for Schema {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            ancillary_items,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
             dry_run: false,
         }
@@ -122,6 +128,7 @@ impl From<Schema> for SchemaSpec {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            ancillary_items,
             collector,
             ..
         } = schema;
@@ -139,6 +146,7 @@ impl From<Schema> for SchemaSpec {
             anonymity_threshold,
             default_keep_days,
             product_attribute,
+            ancillary_items,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }

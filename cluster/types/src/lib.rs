@@ -12,6 +12,7 @@
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
 //! | [`user_export`] | the export of everything about one person |
+//! | [`ancillary`] | postage, bags and fees, which lists leave out |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
@@ -50,6 +51,7 @@
 //! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
 pub mod admission;
+pub mod ancillary;
 pub mod anonymity;
 pub mod api_key;
 pub mod audience;

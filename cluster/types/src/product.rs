@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// The start of every product id. It keeps a product from being mistaken for an item whose id equals its value.
-const PRODUCT_ID_PREFIX: &str = "\u{1}p:";
+pub(crate) const PRODUCT_ID_PREFIX: &str = "\u{1}p:";
 
 /// Returns the id under which models know the product with this attribute value, or `None` for an empty value. Only the
 /// first 253 bytes of a value count. Clients never see the id.

@@ -283,6 +283,7 @@ impl ClusterMetadata {
             model.describe_quality(),
             model.holdout_exposure().describe_shares(),
             self.compare_with_live(model).map(QualityVerdict::into_text),
+            self.describe_ancillary_items(model),
         ];
         descriptions.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }

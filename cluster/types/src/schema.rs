@@ -19,8 +19,10 @@ pub mod recommendation_store;
 pub mod spec;
 
 use crate::anonymity::{MAX_ANONYMITY_THRESHOLD, NO_ANONYMITY_THRESHOLD};
+use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
 use crate::event;
+use crate::limits::MAX_ID_BYTES;
 use crate::retention::validate_keep_days;
 use attribute::AttributeType;
 use collector::CollectorMappings;
@@ -32,6 +34,8 @@ use std::fmt;
 
 /// The maximum number of event types, of declared item attributes, and of declared user attributes.
 pub const MAX_TYPES: usize = 200;
+/// The maximum number of entries in [`Schema::ancillary_items`].
+pub const MAX_ANCILLARY_ITEMS: usize = 200;
 /// The maximum value of [`HidePolicy::Days`]: ten years.
 pub const MAX_HIDE_DAYS: u32 = 3_650;
 /// The type of imported events that have only a user and an item.
@@ -64,6 +68,9 @@ pub struct Schema {
     pub product_attribute: Option<String>,
     /// How the collector stores tracked events, in addition to its built-in mappings.
     pub collector: CollectorMappings,
+    /// Whether the item with each id is ancillary, whatever training finds. See [`crate::ancillary`].
+    #[serde(default, with = "FieldSince34::<10>")]
+    pub ancillary_items: BTreeMap<String, bool>,
 }
 
 /// Declared attributes, by name.
@@ -138,6 +145,7 @@ impl Default for Schema {
             default_keep_days: None,
             product_attribute: None,
             collector: CollectorMappings::new(),
+            ancillary_items: BTreeMap::new(),
         }
     }
 }
@@ -181,8 +189,22 @@ impl Schema {
             return Err(Error::invalid(format!("user_attributes.{name}"), message));
         }
         self.validate_product_attribute()?;
+        self.validate_ancillary_items()?;
         collector::validate(&self.collector)?;
         feature::validate(&self.features, items)
+    }
+
+    fn validate_ancillary_items(&self) -> Result<()> {
+        let count = self.ancillary_items.len();
+        if count > MAX_ANCILLARY_ITEMS {
+            let message = format!("ancillary_items has {count} entries; at most {MAX_ANCILLARY_ITEMS} are allowed");
+            return Err(Error::invalid("ancillary_items", message));
+        }
+        if self.ancillary_items.keys().any(|id| id.is_empty() || id.len() > MAX_ID_BYTES) {
+            let message = format!("an id in ancillary_items must have 1 to {MAX_ID_BYTES} bytes");
+            return Err(Error::invalid("ancillary_items", message));
+        }
+        Ok(())
     }
 
     fn validate_product_attribute(&self) -> Result<()> {
@@ -239,6 +261,7 @@ impl Schema {
         changes.extend(describe_map_changes("user attribute ", &self.attributes.users, &new.attributes.users));
         changes.extend(describe_map_changes("feature ", &self.features, &new.features));
         changes.extend(describe_map_changes("tracked event ", &self.collector, &new.collector));
+        changes.extend(describe_map_changes("ancillary item ", &self.ancillary_items, &new.ancillary_items));
         changes
             .extend(recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref()));
         if self.anonymity_threshold != new.anonymity_threshold {

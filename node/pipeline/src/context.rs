@@ -12,7 +12,9 @@ use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::Deadline;
 use docent_types::experiment::ExperimentState;
+use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
+use docent_types::product::product_id;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
@@ -233,6 +235,16 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
 
     pub(crate) fn schema(&self) -> &Schema {
         &self.backend.metadata().collection.schema
+    }
+
+    /// Returns true if an item or its product is [ancillary](docent_types::ancillary).
+    pub(crate) fn is_ancillary(&self, item: &Item) -> bool {
+        let metadata = self.backend.metadata();
+        let version = self.model_version();
+        let ids = metadata.ancillary_ids(version);
+        let product =
+            metadata.served_product_attribute(Some(version)).and_then(|attribute| product_id(item, attribute));
+        ids.contains(&item.item_id) || product.is_some_and(|product| ids.contains(&product))
     }
 
     /// Returns the number of items on earlier pages.

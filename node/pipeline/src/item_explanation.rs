@@ -133,6 +133,9 @@ fn find_exclusion(
         Finding::new(ExplainVerdict::Unavailable, "it is not available yet, or has expired")
     } else if query.user.is_blocked(item_id) {
         Finding::new(ExplainVerdict::Blocked, "the user has blocked it")
+    } else if context.is_ancillary(item) {
+        let message = "it is an ancillary item, as postage is; the schema's ancillary_items can allow it";
+        Finding::new(ExplainVerdict::Excluded, message)
     } else if request.exclude_ids.contains(item_id) {
         Finding::new(ExplainVerdict::Excluded, "it is in exclude_ids")
     } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {

@@ -23,6 +23,7 @@ impl From<SchemaSpec> for v1::Schema {
             anonymity_threshold: spec.anonymity_threshold,
             default_keep_days: spec.default_keep_days,
             product_attribute: spec.product_attribute,
+            ancillary_items: spec.ancillary_items,
             collector: spec.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }
@@ -96,6 +97,7 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             anonymity_threshold: schema.anonymity_threshold,
             default_keep_days: schema.default_keep_days,
             product_attribute: schema.product_attribute,
+            ancillary_items: schema.ancillary_items,
             collector: schema.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         })
     }

@@ -17,15 +17,22 @@ const TEST_START: &str = "2011-11-10";
 /// Validation tests on a period of this length that ends at [`TEST_START`].
 const VALIDATION_PERIOD_MS: i64 = 30 * DAY_MS;
 const MAX_BASKET_ITEMS: usize = 3;
+/// The stock code of postage. It is trained on and can be in a basket, but predicting it helps no shop. It is therefore
+/// never the hidden line, and takes no place in the baseline's lists.
+const POSTAGE_CODE: &str = "POST";
 
 pub(crate) fn online_retail(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let path = dataset_dir::require_path(ONLINE_RETAIL)?.join("transactions.csv.gz");
     let file = std::fs::File::open(&path).with_context(|| path.display().to_string())?;
-    let orders = read_orders(flate2::read::GzDecoder::new(file)).with_context(|| path.display().to_string())?;
+    let mut items = IdNumbering::default();
+    let orders =
+        read_orders(flate2::read::GzDecoder::new(file), &mut items).with_context(|| path.display().to_string())?;
     let mut protocol = split_orders(&orders, datasets::parse_utc_ms(TEST_START)?, args.validation);
+    let postage = items.number_of(POSTAGE_CODE);
+    protocol.cases.retain(|case| !case.relevant_items.contains(&postage));
     protocol.sample(args, usize::MAX);
     let co_occurrence = OrderCoOccurrence::new(&protocol.events);
-    let baseline = protocol.score_baseline(|basket| co_occurrence.recommend(basket));
+    let baseline = protocol.score_baseline(|basket| co_occurrence.recommend(basket, postage));
     let requirement = QualityRequirement::ClearlyWinWithTarget(0.210);
 
     let mut run = ProtocolCluster::start(args, &protocol)?;
@@ -59,9 +66,8 @@ struct OrderKey {
 type Orders = BTreeMap<OrderKey, BTreeSet<u32>>;
 
 /// Reads the orders of known customers, without cancellations.
-fn read_orders(csv_text: impl std::io::Read) -> Result<Orders> {
+fn read_orders(csv_text: impl std::io::Read, items: &mut IdNumbering) -> Result<Orders> {
     let mut invoices = IdNumbering::default();
-    let mut items = IdNumbering::default();
     let mut orders = Orders::new();
     for line in csv::Reader::from_reader(csv_text).into_deserialize() {
         let line: InvoiceLine = line?;
@@ -119,7 +125,7 @@ impl<'a> OrderCoOccurrence<'a> {
         OrderCoOccurrence { orders_by_item }
     }
 
-    fn recommend(&self, basket: &[u32]) -> Vec<u32> {
+    fn recommend(&self, basket: &[u32], postage: u32) -> Vec<u32> {
         let mut sums = vec![0.0; self.orders_by_item.len()];
         for orders in basket.iter().filter_map(|item| self.orders_by_item.get(*item as usize)) {
             let weight = 1.0 / (orders.len() as f64).sqrt();
@@ -129,7 +135,7 @@ impl<'a> OrderCoOccurrence<'a> {
         }
         let mut scores = Vec::new();
         for (item, (sum, orders)) in (0..).zip(sums.iter().zip(&self.orders_by_item)) {
-            if *sum > 0.0 && !basket.contains(&item) {
+            if *sum > 0.0 && item != postage && !basket.contains(&item) {
                 scores.push((item, sum / (orders.len() as f64).sqrt()));
             }
         }
@@ -156,7 +162,7 @@ mod tests {
                     1,B,CUP,1,1970-01-02 00:00:00,1\n\
                     2,B,CUP,1,1970-01-03 00:00:00,\n\
                     C3,A,MUG,-6,1970-01-04 00:00:00,1\n";
-        assert_eq!(read_orders(text.as_bytes()).unwrap(), orders_on_days(&[(1, &[0, 1])]));
+        assert_eq!(read_orders(text.as_bytes(), &mut IdNumbering::default()).unwrap(), orders_on_days(&[(1, &[0, 1])]));
     }
 
     #[test]
@@ -179,6 +185,6 @@ mod tests {
         orders.extend([(0, &[1, 3][..]); 3]);
         let protocol = split_orders(&orders_on_days(&orders), DAY_MS, false);
         // The cosines with item 0 are 1 / sqrt(2 * 1) for item 2, and 2 / sqrt(2 * 5) for item 1.
-        assert_eq!(OrderCoOccurrence::new(&protocol.events).recommend(&[0, 99]), [2, 1]);
+        assert_eq!(OrderCoOccurrence::new(&protocol.events).recommend(&[0, 99], 3), [2, 1]);
     }
 }

@@ -45,6 +45,10 @@ pub struct SchemaSpec {
     /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub collector: CollectorMappings,
+    /// Corrects which items are ancillary, as postage is, by item id; at most 200. With `true`, an item is in no list and
+    /// in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ancillary_items: BTreeMap<String, bool>,
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommendations: Option<RecommendationStoreSettings>,
@@ -175,6 +179,7 @@ impl From<&Schema> for SchemaSpec {
             anonymity_threshold: Some(schema.anonymity_threshold).filter(|users| *users != NO_ANONYMITY_THRESHOLD),
             default_keep_days: schema.default_keep_days,
             product_attribute: schema.product_attribute.clone(),
+            ancillary_items: schema.ancillary_items.clone(),
             collector: schema.collector.clone(),
         }
     }
@@ -255,6 +260,7 @@ impl SchemaSpec {
             anonymity_threshold: self.anonymity_threshold.unwrap_or(NO_ANONYMITY_THRESHOLD),
             default_keep_days: self.default_keep_days,
             product_attribute: self.product_attribute,
+            ancillary_items: self.ancillary_items,
             collector: self.collector,
         };
         schema.validate()?;

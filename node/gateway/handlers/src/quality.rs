@@ -88,15 +88,25 @@ impl<'a> QualityHandlers<'a> {
             let with_bursts = true;
             let exposure_report = ExposureReport::gather(self.gateway, with_bursts).await;
             warnings.extend(exposure_report.iter().flat_map(exposure::warnings));
+            let mut advice = Vec::from_iter(exposure::advice(exposure_report.as_ref()));
+            advice.extend(self.ancillary_items());
             Ok(DataQualityReport {
                 measured_at_ms: sample.now_ms,
                 sample: size,
                 warnings,
-                advice: exposure::advice(exposure_report.as_ref()).into_iter().collect(),
+                advice,
                 exposure_days: exposure_report.map(|report| report.days).unwrap_or_default(),
             })
         };
         self.gateway.admit(Operation::GetDataQuality, work)
+    }
+
+    /// Names the items that the live version keeps out of lists, so that a wrong finding can be corrected.
+    fn ancillary_items(self) -> Option<DataQualityWarning> {
+        let metadata = self.gateway.newest_metadata();
+        let message = metadata.describe_ancillary_items(metadata.live_model()?)?;
+        let fix = "if one of them should be recommended, set it to false under [ancillary_items] in the schema";
+        Some(warning("ancillary_items", message, fix))
     }
 }
 

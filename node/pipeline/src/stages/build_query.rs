@@ -126,6 +126,11 @@ pub(crate) async fn build_query(
     excluded.add(backend, request.exclude_ids.iter().cloned())?;
     excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
     excluded.add_fingerprints(context.cursor.delivered());
+    let ancillary_ids = backend.metadata().ancillary_ids(version);
+    for item_id in request.candidates.iter().flatten().filter(|item_id| ancillary_ids.contains(item_id)) {
+        report.warn_once(&format!("the candidate {item_id} was left out, because it is an ancillary item"));
+    }
+    excluded.add(backend, ancillary_ids)?;
     // A purchase hides its item from every other list.
     if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
         excluded.set_seen(backend, &history.seen);

@@ -41,6 +41,7 @@ pub(crate) async fn add_reasons(
         for (item_id, contribution) in item_contributions {
             if let Some(Some(state)) = fetched.states.get(&item_id)
                 && is_visible(state, context.now_ms)
+                && !context.is_ancillary(&state.item)
             {
                 item.reasons.push(RecommendationReason { item_id, title: state.item.title.clone(), contribution });
             }

@@ -122,7 +122,10 @@ impl ShardProductAssignments {
     /// Returns the fingerprints of the products of those of `items` that are variants here.
     pub(super) fn products_of(&self, items: &[u64]) -> Vec<u64> {
         let assignments = self.0.read();
-        items.iter().filter_map(|item| Some(assignments.variant(*item)?.product)).collect()
+        let of_variants = items.iter().filter_map(|item| Some(assignments.variant(*item)?.product));
+        // An ancillary product is excluded under its own id.
+        let named_directly = items.iter().copied().filter(|item| assignments.products.contains_key(item));
+        of_variants.chain(named_directly).collect()
     }
 
     /// Returns the fingerprints of this shard's variants of the products with these fingerprints.

@@ -98,6 +98,19 @@ impl ChannelTrainer for OrdersChannel {
     }
 }
 
+/// Groups one user's purchases by session and visit number. An order has the items for which `item` returns a number.
+pub(crate) fn group_into_orders(
+    mut purchases: Vec<TimelineEvent>,
+    item: impl Fn(&TimelineEvent) -> Option<u32>,
+) -> BTreeMap<(u16, u32), BTreeSet<u32>> {
+    purchases.sort_by_key(|event| event.timestamp_ms);
+    let mut orders = BTreeMap::<(u16, u32), BTreeSet<u32>>::new();
+    for (event, visit) in purchases.iter().zip(visit_numbers(purchases.iter().map(TimelineEvent::moment))) {
+        orders.entry((event.details.session, visit)).or_default().extend(item(event));
+    }
+    orders
+}
+
 /// Counts the pairs of items in one order.
 struct OrderCounting {
     event_types: EventTypeTable,
@@ -121,13 +134,7 @@ impl OrderCounting {
                 purchases.extend(item_purchases);
             }
         }
-        purchases.sort_by_key(|event| event.timestamp_ms);
-
-        let mut orders = BTreeMap::<(u16, u32), BTreeSet<u32>>::new();
-        for (event, visit) in purchases.iter().zip(visit_numbers(purchases.iter().map(TimelineEvent::moment))) {
-            let order = orders.entry((event.details.session, visit)).or_default();
-            order.extend(side.referenced_item(user, event.item));
-        }
+        let orders = group_into_orders(purchases, |event| side.referenced_item(user, event.item));
         orders.into_values().filter(|order| order.len() <= MAX_ORDER_ITEMS).map(Vec::from_iter).collect()
     }
 

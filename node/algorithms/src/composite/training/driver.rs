@@ -9,6 +9,7 @@ use crate::channels::Channel;
 use crate::channels::sequence::{EventCounts, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
+use crate::first_release;
 use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
@@ -89,9 +90,14 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     publish(job, trained).await
 }
 
-/// Fetches the global part from the chief worker, and has the owners store their parts.
+/// Reports the ancillary items, fetches the global part from the chief worker, and has the owners store their parts.
 async fn publish(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobResult, TrainError> {
     let key = trained.input.key;
+    if !first_release::is_required(job.plan.cluster_format) {
+        job.exchange(&job.plan.assignment.user_nodes(), &CompositeRequest::SampleOrders.to_request(key)).await?;
+        let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::FindAncillaryItems).await?;
+        job.evaluation_results.metrics.extend(metrics);
+    }
     let global = job.fetch_blob(chief_worker(&job.plan.assignment), key, CompositeBlob::Global.into()).await?;
     let parts = job.publish(CompositeRequest::Publish.to_request(key)).await?;
     Ok(job.finish(parts, global.into(), trained))

@@ -57,6 +57,10 @@ pub enum CompositeRequest {
     CountSequenceEvents,
     /// Asks an owner to remove the sequence channel's rows from the parts that it is going to publish.
     DropSequenceParts,
+    /// Asks a user worker to build [`CompositeBlob::OrderSample`].
+    SampleOrders,
+    /// Asks the chief worker to look for ancillary items in the samples. The response is a [`StatisticsReport`].
+    FindAncillaryItems,
 }
 
 impl AlgorithmMessage for CompositeRequest {
@@ -88,6 +92,8 @@ pub enum CompositeBlob {
     CatalogLikes,
     /// Served by a user worker for a replay: the fingerprints of the items in its sample of shown lists.
     ShownItems,
+    /// Served by a user worker: the newest orders of some of a virtual worker's users, without their ids.
+    OrderSample(u16),
 }
 
 impl AlgorithmMessage for CompositeBlob {

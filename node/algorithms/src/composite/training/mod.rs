@@ -15,8 +15,10 @@
 //! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
 //! | `dated_examples` | the candidates on which freshness is fitted |
+//! | `ancillary_items` | finding postage, bags and fees in a sample of orders |
 //! | `evaluation` | ranking for the offline evaluation |
 
+mod ancillary_items;
 mod dated_examples;
 mod driver;
 mod evaluation;

@@ -2,6 +2,7 @@
 //! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
 
 mod incremental;
+mod order_sample;
 mod sequence;
 
 use super::evaluation::CompositeRanker;
@@ -527,6 +528,8 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::UseParentRanker => self.use_parent_ranker()?,
             CompositeRequest::CountSequenceEvents => return self.count_sequence_events().await,
             CompositeRequest::DropSequenceParts => self.drop_sequence_parts(),
+            CompositeRequest::SampleOrders => self.sample_orders().await?,
+            CompositeRequest::FindAncillaryItems => return self.report_ancillary_items().await,
         }
         Ok(self.session.exchanged_response())
     }

@@ -1,0 +1,133 @@
+//! The phases that sample orders and report the ancillary items in them.
+//!
+//! Users are ordered by a hash of their ids, so the first of each virtual worker are a uniform sample that does not
+//! depend on the nodes.
+
+use super::CompositeWorker;
+use crate::channels::EventTypeTable;
+use crate::channels::orders::group_into_orders;
+use crate::composite::training::ancillary_items::{SampledCustomer, find_ancillary_items};
+use crate::composite::training::message::{CompositeBlob, StatisticsReport};
+use crate::composite::training::timeline::TimelineView;
+use docent_placement::hash::fingerprint;
+use docent_train::message::AlgorithmMessage;
+use docent_train::{TrainError, TrainResponse, wire};
+use docent_types::ancillary::{SAMPLED_ORDERS_METRIC, share_metric};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A virtual worker's sample ends at this many customers, or at the next number of order lines.
+const MAX_CUSTOMERS: usize = 256;
+const MAX_LINES: usize = 8_192;
+/// Only a customer's newest orders are sampled, so that a few wholesalers cannot decide the result.
+const MAX_ORDERS_PER_CUSTOMER: usize = 12;
+/// A larger order is left out.
+const MAX_ORDER_ITEMS: usize = 128;
+/// The number of a customer's attributes and context features that can define a group.
+const MAX_GROUPS_PER_CUSTOMER: usize = 16;
+
+/// The sampled customers of one virtual worker.
+#[derive(Default, Serialize, Deserialize)]
+struct OrderSample {
+    customers: Vec<SampledCustomer>,
+    /// The ids of the ordered items, by fingerprint.
+    item_ids: BTreeMap<u64, String>,
+    line_count: usize,
+}
+
+impl OrderSample {
+    fn is_full(&self) -> bool {
+        self.customers.len() >= MAX_CUSTOMERS || self.line_count >= MAX_LINES
+    }
+
+    /// Adds a user who has bought anything. Held-out events count too, because no evaluation depends on the result.
+    fn add_user(&mut self, user: TimelineView<'_>, event_types: &EventTypeTable) {
+        let mut purchases = Vec::new();
+        let mut viewed_items = Vec::new();
+        for positive in user.timeline.all_positives() {
+            for event in user.timeline.item_events(positive, |positive| fingerprint(user.item_id(positive.item))) {
+                if event_types.of(&event).is_purchase {
+                    purchases.push(event);
+                } else {
+                    viewed_items.push(event.item);
+                }
+            }
+        }
+        let Some(newest) = purchases.iter().max_by_key(|event| event.timestamp_ms) else { return };
+        let context = user.encoded_context(newest.details, None);
+        let groups = user.attributes().iter().chain(&context.features).take(MAX_GROUPS_PER_CUSTOMER).copied().collect();
+        let mut customer = SampledCustomer { groups, ..SampledCustomer::default() };
+        viewed_items.sort_unstable();
+
+        let mut orders = Vec::from_iter(group_into_orders(purchases, |event| Some(event.item)));
+        orders.retain(|(_, items)| items.len() <= MAX_ORDER_ITEMS);
+        orders.sort_by_key(|((_, visit), _)| *visit);
+        for (_, items) in &orders[orders.len().saturating_sub(MAX_ORDERS_PER_CUSTOMER)..] {
+            let mut order = Vec::with_capacity(items.len());
+            for item in items {
+                let id = user.item_id(*item);
+                let item_fingerprint = fingerprint(id);
+                self.item_ids.entry(item_fingerprint).or_insert_with(|| id.to_string());
+                order.push(item_fingerprint);
+                if viewed_items.binary_search(item).is_ok() {
+                    customer.viewed.insert(item_fingerprint);
+                }
+            }
+            self.line_count += order.len();
+            customer.orders.push(order);
+        }
+        self.customers.push(customer);
+    }
+}
+
+impl CompositeWorker {
+    /// Builds [`CompositeBlob::OrderSample`] for each virtual worker. A model that uses only ids knows no orders.
+    pub(super) async fn sample_orders(&self) -> Result<(), TrainError> {
+        if self.options.is_none() {
+            return Ok(());
+        }
+        let users = self.session.users()?;
+        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
+        let results = self.results.clone();
+        let work = move || {
+            for (virtual_worker, rows) in &users.side.virtual_workers {
+                let mut sample = OrderSample::default();
+                for row in rows.clone() {
+                    if sample.is_full() {
+                        break;
+                    }
+                    sample.add_user(TimelineView::new(&users.side, row), &event_types);
+                }
+                let encoded = wire::encode(&sample);
+                results.lock().blobs.insert(CompositeBlob::OrderSample(*virtual_worker), encoded.into());
+            }
+        };
+        self.session.compute(work).await
+    }
+
+    /// Pulls the samples of all user workers, and responds with the metrics that name the ancillary items.
+    pub(super) async fn report_ancillary_items(&self) -> Result<TrainResponse, TrainError> {
+        let mut report = StatisticsReport::default();
+        if self.options.is_some() {
+            let samples = self.gather(&self.session.request.assignment.users, CompositeBlob::OrderSample).await?;
+            let anonymity_threshold = self.session.item_input()?.schema().anonymity_threshold;
+            report.0 = self.session.compute(move || ancillary_metrics(samples, anonymity_threshold)).await?;
+        }
+        Ok(TrainResponse::Algorithm(report.to_encoded()))
+    }
+}
+
+fn ancillary_metrics(mut samples: Vec<OrderSample>, anonymity_threshold: u32) -> BTreeMap<String, f64> {
+    let customers: Vec<SampledCustomer> = samples.iter_mut().flat_map(|sample| sample.customers.drain(..)).collect();
+    let order_count: usize = customers.iter().map(|customer| customer.orders.len()).sum();
+    let mut metrics = BTreeMap::new();
+    if order_count > 0 {
+        metrics.insert(SAMPLED_ORDERS_METRIC.to_owned(), order_count as f64);
+    }
+    for (item, order_share) in find_ancillary_items(&customers, anonymity_threshold as usize) {
+        if let Some(id) = samples.iter().find_map(|sample| sample.item_ids.get(&item)) {
+            metrics.insert(share_metric(id), order_share);
+        }
+    }
+    metrics
+}

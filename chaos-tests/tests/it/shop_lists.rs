@@ -102,3 +102,21 @@ fn postage_is_reported_and_is_in_no_list_and_no_reason_unless_the_schema_allows_
         ids.iter().any(|id| id.starts_with("postage")) && ids.iter().all(|id| id != "good-0")
     });
 }
+
+#[test]
+fn a_personal_list_is_not_a_copy_of_buy_again() {
+    let cluster = start_trained_shop();
+    let client = cluster.client(0);
+    let bought = item_ids(&must(client.get("/v1/users/u0/buy-again?n=100")));
+    for (request, length, expected_repeats) in [
+        (json!({ "user_id": "u0", "n": 8 }), 8, 1..=2),
+        (json!({ "user_id": "u0", "n": 4 }), 4, 1..=1),
+        (json!({ "user_id": "u0", "n": 8, "include_seen": true }), 8, 4..=8),
+        (json!({ "user_id": "u0", "n": 36 }), 36, 5..=9),
+        (json!({ "user_id": "u0", "n": 4, "candidates": bought, "include_seen": false }), 4, 4..=4),
+    ] {
+        let ids = item_ids(&client.recommend_with(request.clone()).unwrap());
+        let repeats = ids.iter().filter(|id| bought.contains(id)).count();
+        assert!(ids.len() == length && expected_repeats.contains(&repeats), "{request}: {ids:?}");
+    }
+}

@@ -11,7 +11,7 @@ use crate::stages::assign::load_user_in_arm;
 use crate::stages::build_query::{PreparedQuery, build_query};
 use crate::stages::explain::add_reasons;
 
-use crate::stages::retrieve::{ScanRequest, retrieve_candidates, scan_item_shards};
+use crate::stages::retrieve::{ScanRequest, repeats, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{
     ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
@@ -279,6 +279,11 @@ fn explain_unselected_item(
     let was_skipped = page.remaining_positions() > 0 || has_worse_item;
     if was_skipped && let Some((cap, value)) = page.exhausted_cap(item) {
         let message = format!("the list has reached its cap of {} for {} {value:?}", cap.max, cap.by);
+        return Finding::new(ExplainVerdict::Capped, message);
+    }
+
+    if was_skipped && repeats::is_limited(context, query, &item.item_id) {
+        let message = "the user has bought it, and the page has its share of such items; include_seen allows more";
         return Finding::new(ExplainVerdict::Capped, message);
     }
 

@@ -196,6 +196,7 @@ impl ShardService {
                     state.enrollment =
                         users.machine.enrollment_status(&*replica.view()?, &tenant, &user_id, experiment, now_ms)?;
                 }
+                state.earlier_purchases = state.earlier_purchases.map(|items| self.with_other_variants(items));
                 Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
             }
             ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {

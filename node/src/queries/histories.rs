@@ -8,6 +8,7 @@
 use crate::models::item_rows::ItemRowFetcher;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
+use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::algorithm::UserFeedback;
@@ -15,6 +16,7 @@ use docent_serving::cache::{CacheVersion, HeapSize, VersionedCache};
 use docent_shard::exposure::RecentExposureEvents;
 use docent_shard::fatigue::IgnoredItems;
 use docent_shard::{EventInterpretation, Interaction, UserHistoryView};
+use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::click_model::EXPOSURE_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
@@ -41,6 +43,8 @@ pub struct HistorySummary {
     pub hidden: Vec<(SlotRange, Fingerprints)>,
     /// The expiry of `hidden`, in milliseconds since the Unix epoch.
     hidden_until_ms: i64,
+    /// The purchased items of `feedback` that are not hidden, if there are any.
+    pub earlier_purchases: Option<Fingerprints>,
     /// The user's likes and dislikes.
     pub feedback: UserFeedback,
     /// See [`UserHistoryView::ignored_items`].
@@ -101,6 +105,7 @@ impl HeapSize for HistorySummary {
             + attribute_bytes
             + size_of_val(&*self.feedback.attribute_features)
             + hidden_bytes
+            + self.earlier_purchases.as_ref().map_or(0, |purchases| size_of_val(purchases.as_slice()))
             + interaction_bytes
             + block_bytes
             + self.exposure.heap_bytes()
@@ -164,6 +169,13 @@ impl HistoryReader {
     /// Returns the newest schema that this node knows.
     pub fn schema(&self) -> Arc<Schema> {
         self.cluster_metadata.borrow().collection.schema.clone()
+    }
+
+    /// Returns true if the lists of model `version` limit earlier purchases. Those of 0.1.0 do not, and neither do those
+    /// that were trained before the upgrade was finalized.
+    pub(crate) fn limits_repeats(&self, version: u64) -> bool {
+        let metadata = self.cluster_metadata.borrow();
+        metadata.collection.models.get(&version).is_some_and(|model| model.metrics.contains_key(SAMPLED_ORDERS_METRIC))
     }
 
     /// Returns true once all members understand the messages about exposure.
@@ -298,7 +310,14 @@ impl HistoryReader {
             attribute_features: history.attribute_features,
             ..self.build_feedback(history.positives, history.negatives)
         };
+        let mut purchases = Vec::new();
+        for like in &feedback.liked {
+            if like.is_purchased && history.hidden.binary_search(&like.item_id).is_err() {
+                purchases.push(fingerprint(like.item_id.as_str()));
+            }
+        }
         Ok(HistorySummary {
+            earlier_purchases: (!purchases.is_empty()).then(|| Fingerprints::new(purchases)),
             restrictions,
             hidden,
             hidden_until_ms,

@@ -93,6 +93,7 @@ impl UserQueryService {
             enrollment: Default::default(),
             ignored_context_keys: Vec::new(),
             fatigued: Default::default(),
+            earlier_purchases: None,
             exposure: None,
         };
         if state.merged_into.is_some() || !state.consent.recommend {
@@ -131,6 +132,9 @@ impl UserQueryService {
             }
         }
         state.hidden = history.hidden.clone();
+        if self.histories.limits_repeats(cache_version.model_version) {
+            state.earlier_purchases.clone_from(&history.earlier_purchases);
+        }
         state.history_sample = sample_feedback(&history.feedback, max_history_sample);
         if cache_version.model_version == 0 {
             return Ok(state);

@@ -594,6 +594,9 @@ pub struct UserState {
     /// See [`ClickSearch::user_exposure`].
     #[serde(with = "FieldSince34::<14>")]
     pub exposure: Option<EncodedQuery>,
+    /// The items that the user has bought and that are not hidden, with the other variants of their products.
+    #[serde(with = "FieldSince34::<15>")]
+    pub earlier_purchases: Option<Fingerprints>,
 }
 
 /// One shard's result for a [`SearchRequest`].

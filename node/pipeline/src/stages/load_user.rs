@@ -48,6 +48,8 @@ pub(crate) struct ResolvedUser {
     pub(crate) consent: Consent,
     /// The items that were shown too often without a positive event, each with its number of visits.
     pub(crate) fatigued_items: BTreeMap<ItemId, u32>,
+    /// The items that the user has bought and that are no longer hidden, if the model version limits them.
+    pub(crate) earlier_purchases: Option<Fingerprints>,
     /// The attributes that the business rules name and that the user has.
     pub(crate) attributes: BTreeMap<String, String>,
 
@@ -130,6 +132,7 @@ pub(crate) async fn load_user(
         is_known: state.is_known,
         consent: state.consent,
         fatigued_items: state.fatigued,
+        earlier_purchases: state.earlier_purchases,
         attributes: state.attributes,
         enrollment: state.enrollment,
     };

@@ -4,6 +4,7 @@
 //! by popularity, and returns its best. This stage scatters those scans and merges the results into one ranking.
 
 mod merge;
+pub(crate) mod repeats;
 
 use crate::backend::{PipelineBackend, ReplicaRead};
 use crate::context::QueryContext;
@@ -58,12 +59,12 @@ pub(crate) async fn retrieve_candidates(
 ) -> Result<Vec<RecommendedItem>> {
     let fatigued_ids = fatigued_items(context, query);
     if fatigued_ids.is_empty() {
-        return scan_channels(context, query, filter, skipped_ids, limit, trial_count, report).await;
+        return repeats::scan(context, query, filter, skipped_ids, limit, trial_count, report).await;
     }
 
     let skipped_or_fatigued = [skipped_ids, &fatigued_ids].concat();
     let mut candidates =
-        scan_channels(context, query, filter.clone(), &skipped_or_fatigued, limit, trial_count, report).await?;
+        repeats::scan(context, query, filter.clone(), &skipped_or_fatigued, limit, trial_count, report).await?;
     let missing_count = limit.saturating_sub(candidates.len() as u32);
     if missing_count > 0 {
         let only_fatigued = filter & ItemFilter::from_item_ids(&fatigued_ids);

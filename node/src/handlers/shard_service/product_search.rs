@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 /// The number of excluded items whose products may be looked up on the serving thread.
 const MAX_INLINE_EXCLUSIONS: usize = 2_000;
+/// The number of variants that are added to a user's earlier purchases.
+const MAX_ADDED_VARIANTS: usize = 8_192;
 /// The factor by which each further search asks for more items than the one before.
 const LIMIT_GROWTH: u32 = 4;
 
@@ -162,6 +164,23 @@ impl ShardService {
             item_limit = (item_limit * LIMIT_GROWTH).min(MAX_HITS_PER_SHARD);
         }
         Ok(results)
+    }
+
+    /// Adds the other variants of the items' products, up to [`MAX_ADDED_VARIANTS`], if this node knows them.
+    pub(super) fn with_other_variants(&self, items: Fingerprints) -> Fingerprints {
+        let schema = self.user_queries.schema();
+        let Some(attribute) = &schema.product_attribute else { return items };
+        let Ok(directory) = self.product_directories.get(attribute) else { return items };
+        let mut variants = Vec::new();
+        for product in directory.products_of(items.as_slice()) {
+            variants.extend(directory.shards.iter().flat_map(|shard| shard.variants_of(&[product])));
+            if variants.len() >= MAX_ADDED_VARIANTS {
+                variants.truncate(MAX_ADDED_VARIANTS);
+                break;
+            }
+        }
+        variants.extend(items.as_slice());
+        Fingerprints::new(variants)
     }
 
     /// Returns the buckets of a shard's variants that differ from another node's copy.

@@ -188,6 +188,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         enrollment: Default::default(),
         ignored_context_keys: Vec::new(),
         fatigued: BTreeMap::new(),
+        earlier_purchases: None,
         exposure: None,
     };
     (user_id(id), state)

@@ -1,0 +1,86 @@
+//! Limits the earlier purchases on a page of recommendations (decision 0107).
+//!
+//! A regular customer is more likely to buy those again than anything new, so without a limit their recommendations
+//! would be a copy of their list to buy again.
+
+use super::scan_channels;
+use crate::backend::PipelineBackend;
+use crate::context::QueryContext;
+use crate::page::item_ids;
+use crate::report::QueryReport;
+use crate::stages::build_query::PreparedQuery;
+use docent_placement::hash::fingerprint;
+use docent_rules::filter::ItemFilter;
+use docent_types::query::{QuerySubject, RecommendedItem};
+use docent_types::{ItemId, Result};
+
+/// A page may have one earlier purchase for this many positions, and always one.
+const POSITIONS_PER_REPEAT: usize = 4;
+
+/// Returns the ascending fingerprints of the purchases that this request limits.
+fn limited_purchases<'a>(context: &QueryContext<'_, impl PipelineBackend>, query: &'a PreparedQuery) -> &'a [u64] {
+    let is_limited =
+        matches!(context.request.subject, QuerySubject::User(_)) && context.rules.options.include_seen != Some(true);
+    match query.user.resolved.as_ref().and_then(|user| user.earlier_purchases.as_ref()) {
+        Some(purchases) if is_limited => purchases.as_slice(),
+        _ => &[],
+    }
+}
+
+/// Returns true for an earlier purchase that this request limits.
+pub(crate) fn is_limited(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_id: &ItemId,
+) -> bool {
+    limited_purchases(context, query).binary_search(&fingerprint(item_id.as_str())).is_ok()
+}
+
+/// Like [`scan_channels`], but the purchases beyond the limit come after all other items. They are demoted and not
+/// removed, so they never make a list shorter.
+pub(super) async fn scan(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    filter: ItemFilter,
+    skipped_ids: &[ItemId],
+    limit: u32,
+    trial_count: u32,
+    report: &mut QueryReport,
+) -> Result<Vec<RecommendedItem>> {
+    let ranked = scan_channels(context, query, filter.clone(), skipped_ids, limit, trial_count, report).await?;
+    let purchases = limited_purchases(context, query);
+    if purchases.is_empty() {
+        return Ok(ranked);
+    }
+
+    let page_size = context.page_size as usize;
+    let max_repeats = (page_size / POSITIONS_PER_REPEAT).max(1);
+    // The skipped items include those that earlier rounds have placed.
+    let mut repeat_count = skipped_ids.iter().filter(|item_id| is_limited(context, query, item_id)).count();
+    let has_more_items = ranked.len() == limit as usize;
+    let mut candidates = Vec::with_capacity(ranked.len());
+    let mut demoted = Vec::new();
+    for candidate in ranked {
+        let is_repeat = is_limited(context, query, &candidate.item_id);
+        repeat_count += usize::from(is_repeat);
+        if is_repeat && repeat_count > max_repeats {
+            demoted.push(candidate);
+        } else {
+            candidates.push(candidate);
+        }
+    }
+
+    // Caps and re-rankers may pass over candidates, and reach the end of the batch.
+    let may_reach_demoted =
+        candidates.len() < page_size || !context.rules.caps.is_empty() || context.rerank_requirements.is_some();
+    if !demoted.is_empty() && has_more_items && may_reach_demoted {
+        let mut only_new = Box::new(query.clone());
+        only_new.excluded.add_fingerprints(purchases.iter().copied());
+        let used_ids: Vec<ItemId> = skipped_ids.iter().chain(item_ids(&candidates)).cloned().collect();
+        let second_scan = scan_channels(context, &only_new, filter, &used_ids, demoted.len() as u32, 0, report);
+        candidates.extend(Box::pin(second_scan).await?);
+    }
+    candidates.extend(demoted);
+    candidates.truncate(limit as usize);
+    Ok(candidates)
+}

@@ -49,6 +49,7 @@ pub mod reduction_tree;
 pub mod sequence;
 pub mod settings;
 pub mod softmax;
+pub mod term_priors;
 pub mod trend;
 
 pub use adjacency::AdjacencyMatrix;

@@ -146,6 +146,11 @@ impl ContextLikeCounts {
         ContextLikeCounts(selected.collect())
     }
 
+    /// Iterates over the features, each with its number of users and its likes by item fingerprint.
+    pub(crate) fn features(&self) -> impl Iterator<Item = (ContextFeature, u32, &[(u64, u32)])> {
+        self.0.iter().map(|(feature, counts)| (*feature, counts.user_count, &counts.likes[..]))
+    }
+
     /// Fits a prior for each informative feature. `positives` has the fingerprint of each of the model's items with
     /// its total number of positives.
     pub fn fit(self, positives: Vec<(u64, u32)>) -> BTreeMap<ContextFeature, ContextPrior> {

@@ -8,6 +8,7 @@ use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
 use super::query_encoding::decode_query;
 use super::serving_model::CONTENT_UNIT;
+use super::user_priors::UserPriors;
 use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::{ItemVectors, VectorChannel};
 use crate::channels::{
@@ -227,7 +228,7 @@ impl CompositeIndex {
                 .filter_map(|(id, score)| Some((id, score?)))
                 .collect()
         } else {
-            ids.zip(self.model.ranker.scores(&self.model.features, &query, &search.features(&numbers))).collect()
+            ids.zip(search.scores(&numbers)).collect()
         };
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
         scored.truncate(limit);
@@ -356,6 +357,18 @@ impl IndexSearch<'_> {
         Ok(numbers)
     }
 
+    /// Scores the items with these numbers by the ranker and the user priors.
+    pub(super) fn scores(&self, numbers: &[u32]) -> Vec<f32> {
+        let model = &self.index.model;
+        let mut scores = model.ranker.scores(&model.features, self.query, &self.features(numbers));
+        if let Some(priors) = UserPriors::new(self.query) {
+            for (score, number) in scores.iter_mut().zip(numbers) {
+                *score += priors.log_odds(self.items.entry(*number));
+            }
+        }
+        scores
+    }
+
     /// Computes the ranker's features of the items with these numbers.
     pub(super) fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
         for number in numbers {
@@ -425,7 +438,7 @@ impl Retriever for CompositeIndex {
         numbers.dedup();
 
         let scale = self.model.ranker.score_scale(&query);
-        let scores = self.model.ranker.scores(&self.model.features, &query, &search.features(&numbers));
+        let scores = search.scores(&numbers);
         let ids = numbers.iter().map(|number| search.items.entry(*number).id.clone());
         Ok(ids.zip(scores).map(|(id, score)| ScoredItem { id, score: scale.log_odds(score) }).collect())
     }
@@ -462,7 +475,11 @@ impl Retriever for CompositeIndex {
             value: values[index],
             contribution: contributions[index],
         });
-        Ok(named.collect())
+        let mut named: Vec<FeatureContribution> = named.collect();
+        if let Some(priors) = UserPriors::new(&query) {
+            named.extend(priors.contributions(self.state.read().items.entry(number)));
+        }
+        Ok(named)
     }
 
     fn len(&self) -> usize {

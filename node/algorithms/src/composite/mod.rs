@@ -11,6 +11,7 @@
 //! | `query` | the query, built from a user's history and the request's context |
 //! | `query_encoding` | the named sections in which a query travels between nodes |
 //! | `own_history` | the visits and repeats of a history |
+//! | `user_priors` | what is added to the ranker's scores for a user's attributes, first likes and places |
 //! | `like_counts` | the items' decayed likes, live or as they were during a replay |
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index`, `items` | retrieval and ranking on one item shard |
@@ -28,6 +29,7 @@ mod query;
 pub(crate) mod query_encoding;
 mod serving_model;
 mod training;
+mod user_priors;
 
 pub use items::{IndexedItems, ItemEntry};
 pub(crate) use like_counts::{CountsAtRequest, LEADER_HORIZONS};

@@ -6,19 +6,22 @@ use crate::channels::Channel;
 use crate::channels::content::{ItemAttributeTypes, extract_terms};
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
+use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
 use crate::first_release::{self, PositionalGlobal};
-use crate::part::{ChannelSections, GlobalPart, ItemContent, PartFormatError, algorithm_code};
+use crate::part::{ChannelSections, GlobalPart, ItemContent, PartFormatError, algorithm_code, decode_exact};
 use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
 use bytes::Bytes;
 use docent_model::content::{SparseVector, Vocabulary};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::ContextPrior;
+use docent_model::term_priors::TermPriors;
 use docent_types::context::ContextFeature;
 use docent_types::item::Item;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -175,6 +178,20 @@ impl CompositeGlobal {
         Ok(global)
     }
 
+    /// Decodes and validates a channel's section. Returns `None` if it is missing or empty.
+    fn optional_section<T: DeserializeOwned>(
+        &self,
+        channel: &str,
+        is_valid: fn(&T) -> bool,
+    ) -> Result<Option<T>, PartFormatError> {
+        let Some(bytes) = self.channels.non_empty(channel) else { return Ok(None) };
+        let section: T = decode_exact(bytes)?;
+        if !is_valid(&section) {
+            return Err(PartFormatError::Corrupt("a value in the section of a channel is out of range"));
+        }
+        Ok(Some(section))
+    }
+
     fn vector_parameters(&self) -> Result<VectorParameters, PartFormatError> {
         VectorChannel::load_parameters(self.channels.require(VectorChannel.name())?)
     }
@@ -195,6 +212,8 @@ pub struct ModelParameters {
     pub(crate) ranker: ModelRanker,
     pub(crate) vectors: Arc<VectorParameters>,
     pub(crate) sequence: Option<SequenceModel>,
+    /// `None` for a model that uses only ids, or that has the layout of 0.1.0.
+    pub(super) term_priors: Option<TermPriors>,
     pub(super) query_layout: QueryLayout,
 }
 
@@ -216,6 +235,7 @@ impl ModelParameters {
             features,
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
+            term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
             statistics: global.statistics,
             search_limits: global.search_limits,
             channels: global.channels,

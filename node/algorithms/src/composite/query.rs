@@ -3,6 +3,7 @@
 use super::items::ItemEntry;
 use super::own_history::{OwnHistory, PastLikes, idle_hours};
 use super::parameters::ModelParameters;
+use super::user_priors::PreferredTerms;
 use crate::channels::graph::GraphQuery;
 use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
@@ -219,6 +220,9 @@ pub struct CompositeQuery {
     pub(crate) likes: Vec<TimedLike>,
     pub(crate) window_values: WindowValues,
     pub(crate) attributes: Vec<ContextFeature>,
+    pub(crate) preferred_terms: PreferredTerms,
+    /// True for a request for recommendations. Training and offline evaluations do without the user priors.
+    pub(crate) uses_priors: bool,
     pub(crate) context: Vec<ContextFeature>,
     pub(crate) location: Option<[f32; 2]>,
 }
@@ -249,6 +253,7 @@ impl CompositeQuery {
                 newest_likes(feedback, &liked)
             },
             attributes: model.features_with_priors(&feedback.attribute_features),
+            preferred_terms: PreferredTerms::new(model, &feedback.attribute_features, &liked),
             ..CompositeQuery::default()
         };
         if let Some(sequence) = &model.sequence {
@@ -349,7 +354,8 @@ impl CompositeQuery {
     /// Returns true if the query has nothing to personalize by, in which case current popularity is the better
     /// response.
     pub(super) fn is_blank(&self) -> bool {
-        self.history_len == 0 && self.attributes.is_empty() && !self.has_context()
+        let has_attributes = !self.attributes.is_empty() || !self.preferred_terms.by_attribute.is_empty();
+        self.history_len == 0 && !has_attributes && !self.has_context()
     }
 
     pub(super) fn encode(&self, model: &ModelParameters) -> Option<EncodedQuery> {

@@ -77,6 +77,7 @@ impl ServingModel for CompositeModel {
         let time_ms = statistics.has_clock.then_some(now_ms);
         let encoded_context = query::with_time_features(context_features::encode_context(pairs.clone()), time_ms);
         decoded.apply_context(&self.parameters, &encoded_context);
+        decoded.uses_priors = decoded.similarity_evidence.is_none() && !decoded.is_bought_together;
         *query = decoded.encode(&self.parameters);
 
         let mut unused_keys = Vec::new();

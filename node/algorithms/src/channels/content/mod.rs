@@ -237,10 +237,18 @@ impl ChannelSearch for ContentSearch<'_> {
         let trained = self.index.score_champions(self.combined_profile(), self.items.len());
         // Cold-start items get a list of their own, because few other channels can find them.
         let cold_start = self.index.score_cold_start_items(&self.query.profile, request, self.items.len());
-        Ok(vec![
+        let mut lists = vec![
             request.top_candidates(request.depth, &trained),
             request.top_candidates(self.index.cold_start_depth(request), &cold_start),
-        ])
+        ];
+        let attribute_profile = self.query.preferred_terms.attribute_profile();
+        if self.query.uses_priors && !attribute_profile.is_empty() {
+            let cold_start = self.index.score_cold_start_items(&attribute_profile, request, self.items.len());
+            lists.push(request.top_candidates(self.index.cold_start_depth(request), &cold_start));
+            let trained = self.index.score_champions(attribute_profile, self.items.len());
+            lists.push(request.top_candidates(request.depth, &trained));
+        }
+        Ok(lists)
     }
 
     fn prefetch(&self, number: u32) {

@@ -361,7 +361,7 @@ impl IndexSearch<'_> {
     pub(super) fn scores(&self, numbers: &[u32]) -> Vec<f32> {
         let model = &self.index.model;
         let mut scores = model.ranker.scores(&model.features, self.query, &self.features(numbers));
-        if let Some(priors) = UserPriors::new(self.query) {
+        if let Some(priors) = UserPriors::new(model, self.query) {
             for (score, number) in scores.iter_mut().zip(numbers) {
                 *score += priors.log_odds(self.items.entry(*number));
             }
@@ -476,7 +476,7 @@ impl Retriever for CompositeIndex {
             contribution: contributions[index],
         });
         let mut named: Vec<FeatureContribution> = named.collect();
-        if let Some(priors) = UserPriors::new(&query) {
+        if let Some(priors) = UserPriors::new(&self.model, &query) {
             named.extend(priors.contributions(self.state.read().items.entry(number)));
         }
         Ok(named)

@@ -6,6 +6,7 @@ use crate::channels::Channel;
 use crate::channels::content::{ItemAttributeTypes, extract_terms};
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
+use crate::channels::nearby::{NearbyChannel, TravelRange};
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
@@ -214,6 +215,8 @@ pub struct ModelParameters {
     pub(crate) sequence: Option<SequenceModel>,
     /// `None` for a model that uses only ids, or that has the layout of 0.1.0.
     pub(super) term_priors: Option<TermPriors>,
+    /// `None` unless users stay near the items that they liked before.
+    pub(crate) travel_range: Option<TravelRange>,
     pub(super) query_layout: QueryLayout,
 }
 
@@ -236,6 +239,7 @@ impl ModelParameters {
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
+            travel_range: global.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
             statistics: global.statistics,
             search_limits: global.search_limits,
             channels: global.channels,

@@ -7,7 +7,10 @@
 use super::items::ItemEntry;
 use super::parameters::ModelParameters;
 use super::query::{CompositeQuery, LikedItem};
+use crate::channels::nearby::{TravelRange, km_to_nearest};
+use crate::ranker::features::BuiltInFeature;
 use docent_model::content::SparseVector;
+use docent_model::ranker::FEATURE_COUNT;
 use docent_model::term_priors::strongest_match;
 use docent_types::context::ContextFeature;
 use docent_types::query::FeatureContribution;
@@ -61,19 +64,43 @@ impl PreferredTerms {
 /// The priors of one query.
 pub(super) struct UserPriors<'a> {
     query: &'a CompositeQuery,
+    /// The range, with the log odds that the ranker does not give by itself.
+    travel_range: Option<TravelRange>,
 }
 
 impl<'a> UserPriors<'a> {
     /// Returns `None` if the query is scored by the ranker alone.
-    pub(super) fn new(query: &'a CompositeQuery) -> Option<UserPriors<'a>> {
-        query.uses_priors.then_some(UserPriors { query })
+    pub(super) fn new(model: &ModelParameters, query: &'a CompositeQuery) -> Option<UserPriors<'a>> {
+        if !query.uses_priors {
+            return None;
+        }
+        let mut travel_range = model.travel_range;
+        if let Some(range) = &mut travel_range {
+            // Distance must not count twice where the ranker has learned it, and a negative weight must be made up for.
+            let proximity = BuiltInFeature::ProximityHistory as usize;
+            let mut features = [0.0; FEATURE_COUNT];
+            features[proximity] = range.proximity_gap();
+            let from_ranker = model.ranker.contributions(query, &features).map_or(0.0, |parts| parts[proximity]);
+            range.log_odds = (range.log_odds - from_ranker).max(0.0);
+        }
+        Some(UserPriors { query, travel_range })
     }
 
-    fn named_log_odds(&self, item: &ItemEntry) -> [(&'static str, f32); 2] {
+    /// Returns the penalty for an item that is far from both the history and the request, or `None` without locations.
+    fn distance_log_odds(&self, item: &ItemEntry) -> Option<f32> {
+        let range = self.travel_range?;
+        let location = item.location?;
+        let to_history = km_to_nearest(&self.query.history_locations, location)?;
+        let to_request = km_to_nearest(self.query.location.as_slice(), location).unwrap_or(f32::INFINITY);
+        Some(-range.log_odds * range.remoteness(to_history.min(to_request)))
+    }
+
+    fn named_log_odds(&self, item: &ItemEntry) -> [(&'static str, f32); 3] {
         let PreferredTerms { by_attribute, shared } = &self.query.preferred_terms;
         [
             ("prior.attributes", by_attribute.iter().map(|terms| strongest_match(terms, &item.terms)).sum()),
             ("prior.shared_term", strongest_match(shared, &item.terms)),
+            ("prior.distance", self.distance_log_odds(item).unwrap_or(0.0)),
         ]
     }
 

@@ -1,5 +1,6 @@
 //! The examples on which rankers are fitted. They contain no user or item ids, so they may leave their worker.
 
+use crate::channels::nearby::TravelSample;
 use docent_model::ranker::RankingExample;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,8 @@ pub struct ReplayedUser {
     pub candidate_recall: Option<f64>,
     /// The share of the nearest vectors of all items that the vector channel found. It is measured for a few users.
     pub vector_recall: Option<f64>,
+    /// `None` unless the user liked several items that have a location.
+    pub travel: Option<TravelSample>,
 }
 
 impl ReplayedUser {

@@ -1,14 +1,26 @@
-//! The nearby channel, which proposes the items that are closest to the request's location.
+//! The nearby channel, which proposes the items that are closest to the request's location. Where users stay
+//! within a range, it also proposes suitable items around their last like.
 //!
 //! Items are sorted by latitude. A search goes north and south from the request until the difference in latitude alone
 //! exceeds the distance of the worst candidate, so it is exact and reads only a band of the map.
 
+mod travel_range;
+
+pub(crate) use travel_range::TravelRange;
+pub use travel_range::TravelSample;
+
 use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry};
+use docent_model::content::similarity;
 use docent_types::Result;
 use std::collections::BTreeMap;
 
 const KM_PER_DEGREE: f32 = 111.2;
+/// The number of items around a user whose content is compared with the history, for each one that is proposed.
+const LOCAL_ITEMS_PER_CANDIDATE: usize = 16;
+const MAX_LOCAL_ITEMS: usize = 512;
+/// The number of locations to the north and to the south that a shard reads to find those items.
+const MAX_LOCAL_STEPS: usize = 2_048;
 
 /// Proposes the items near the request, and measures distances to the request and to the history.
 pub struct NearbyChannel;
@@ -18,8 +30,8 @@ impl Channel for NearbyChannel {
         "nearby"
     }
 
-    fn build_index(&self, _: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
-        Ok(Box::new(NearbyIndex::default()))
+    fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
+        Ok(Box::new(NearbyIndex { locations: BTreeMap::new(), has_travel_range: input.model.travel_range.is_some() }))
     }
 }
 
@@ -41,10 +53,16 @@ fn squared_km(from: [f32; 2], to: [f32; 2]) -> f32 {
     (north * north + east * east) * (KM_PER_DEGREE * KM_PER_DEGREE)
 }
 
+/// Returns the distance in kilometers from the nearest of `places` to a location, or `None` if there are none.
+pub(crate) fn km_to_nearest(places: &[[f32; 2]], location: [f32; 2]) -> Option<f32> {
+    places.iter().map(|place| squared_km(*place, location)).reduce(f32::min).map(f32::sqrt)
+}
+
 #[derive(Debug, Default)]
 struct NearbyIndex {
     /// The latitude and longitude of each item, keyed by its [`latitude_key`] and its number.
     locations: BTreeMap<(u32, u32), [f32; 2]>,
+    has_travel_range: bool,
 }
 
 impl ChannelIndex for NearbyIndex {
@@ -84,16 +102,25 @@ fn offer_location(
     -(latitude_km * latitude_km) >= list.min_score()
 }
 
-impl ChannelSearch for NearbySearch<'_> {
-    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        let Some(center) = self.query.location else { return Ok(Vec::new()) };
+impl NearbySearch<'_> {
+    /// Returns the `count` allowed items that are nearest to `center`, among `max_steps` items in each direction.
+    fn nearest(
+        &self,
+        request: &CandidateRequest<'_>,
+        center: [f32; 2],
+        count: usize,
+        max_steps: usize,
+    ) -> CandidateList {
         let start = (latitude_key(center), 0);
         let mut northward = self.index.locations.range(start..);
         let mut southward = self.index.locations.range(..start).rev();
-        let mut list = CandidateList::new(request.depth);
+        let mut list = CandidateList::new(count);
         let mut continues_north = true;
         let mut continues_south = true;
-        while continues_north || continues_south {
+        for _ in 0..max_steps {
+            if !continues_north && !continues_south {
+                break;
+            }
             if continues_north {
                 continues_north = northward.next().is_some_and(|item| offer_location(request, &mut list, center, item));
             }
@@ -101,14 +128,40 @@ impl ChannelSearch for NearbySearch<'_> {
                 continues_south = southward.next().is_some_and(|item| offer_location(request, &mut list, center, item));
             }
         }
-        Ok(vec![list])
+        list
+    }
+
+    /// Returns the items around `center` whose content is most like that of the history. The content channel alone would
+    /// spread its candidates over all towns.
+    fn similar_around(&self, request: &CandidateRequest<'_>, center: [f32; 2]) -> CandidateList {
+        let local_count = (LOCAL_ITEMS_PER_CANDIDATE * request.depth).min(MAX_LOCAL_ITEMS);
+        let mut list = CandidateList::new(request.depth);
+        for number in self.nearest(request, center, local_count, MAX_LOCAL_STEPS).numbers() {
+            request.offer(&mut list, number, similarity(&self.items.entry(number).terms, &self.query.profile));
+        }
+        list
+    }
+}
+
+impl ChannelSearch for NearbySearch<'_> {
+    fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
+        let mut lists = Vec::new();
+        if let Some(center) = self.query.location {
+            lists.push(self.nearest(request, center, request.depth, usize::MAX));
+        }
+        if self.index.has_travel_range
+            && self.query.uses_priors
+            && let Some(newest) = self.query.history_locations.first()
+        {
+            lists.push(self.similar_around(request, self.query.location.unwrap_or(*newest)));
+        }
+        Ok(lists)
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {
         let Some(location) = self.items.entry(number).location else { return };
         scores.km_to_request = self.query.location.map(|center| squared_km(center, location).sqrt());
-        let to_history = self.query.history_locations.iter().map(|visited| squared_km(*visited, location));
-        scores.km_to_history = to_history.reduce(f32::min).map(f32::sqrt);
+        scores.km_to_history = km_to_nearest(&self.query.history_locations, location);
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use crate::channels::Channel;
+use crate::channels::nearby::{NearbyChannel, TravelRange};
 use crate::channels::sequence::{EventCounts, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
@@ -190,6 +191,9 @@ async fn build_global_part(
 ) -> Result<StatisticsReport, TrainError> {
     let trained = &channels.last;
     let mut sections = channels.sections.clone();
+    if let Some(range) = TravelRange::from_metrics(&job.evaluation_results.metrics) {
+        sections.insert(NearbyChannel.name(), wire::encode(&range).into());
+    }
     sections.insert(VectorChannel.name(), job.build_global_part(trained).await?.into());
     let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await

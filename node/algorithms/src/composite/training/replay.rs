@@ -17,6 +17,7 @@ use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
 use super::replay_points::{ChosenPoint, PointKind, TargetLike, choose_points, cold_start_points, next_likes};
 use super::shown_lists::{ShownListSample, click_indexes, split_at_list};
 use super::timeline::{TimelineView, UserEvents, into_batches};
+use crate::channels::nearby::TravelSample;
 use crate::channels::{CandidateList, EventTypeTable};
 use crate::composite::query::with_time_features;
 use crate::composite::{CompositePreset, CompositeQuery, ModelParameters};
@@ -509,6 +510,9 @@ impl Replayer {
         if let Some(shown) = point.shown {
             user.logged.push(LoggedExample { example, positions: shown.into_values().collect() });
             return;
+        }
+        if user.travel.is_none() {
+            user.travel = TravelSample::new(&point.query.query, &candidates.features);
         }
         let is_for_learned_ranker = self.options.is_some();
         if let Some(whole_holdout) = point.whole_holdout {

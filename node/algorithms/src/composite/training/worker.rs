@@ -13,6 +13,7 @@ use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{RetainedParts, RetainingPartSink};
 use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
+use crate::channels::nearby::TravelRange;
 use crate::channels::sequence::SequenceChannel;
 use crate::channels::vectors::VectorChannel;
 use crate::channels::{Channel, EventTypeTable};
@@ -440,7 +441,10 @@ impl CompositeWorker {
         let user_nodes = &self.session.request.assignment.users;
         let batches: Vec<Vec<ReplayedUser>> = self.gather(user_nodes, CompositeBlob::Examples).await?;
         let users: Vec<ReplayedUser> = batches.into_iter().flatten().collect();
-        let metrics = retrieval_metrics(&users);
+        let mut metrics = retrieval_metrics(&users);
+        if let Some(range) = TravelRange::fit(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref()))) {
+            range.record(&mut metrics);
+        }
         let options = self.options.clone();
         let request = self.session.request.clone();
         let threads = self.session.threads();

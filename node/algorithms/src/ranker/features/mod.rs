@@ -50,7 +50,7 @@ pub(crate) mod windows;
 
 use crate::channels::ChannelScores;
 use crate::composite::{CompositeQuery, ItemEntry};
-use docent_model::arithmetic::ln;
+use docent_model::arithmetic::{exp, ln};
 pub(crate) use docent_model::ranker::BuiltInFeature;
 use docent_model::ranker::{BUILT_IN_FEATURE_COUNT, FEATURE_COUNT, FeatureVector, LinearRanker, MAX_CUSTOM_FEATURES};
 use docent_model::trend::ItemLikeTrend;
@@ -149,6 +149,11 @@ pub(crate) fn log_scale(score: f32, unit: f32) -> f32 {
 }
 
 /// Converts a distance to a value that falls with its logarithm between 100 meters and 100 kilometers.
-fn proximity(km: f32) -> f32 {
+pub(crate) fn proximity(km: f32) -> f32 {
     log_scale(100.0, 0.1 + km)
+}
+
+/// Converts a positive [`proximity`] back to a distance.
+pub(crate) fn proximity_to_km(proximity: f32) -> f32 {
+    (100.0 / (exp(f64::from(proximity)) - 1.0) - 0.1) as f32
 }

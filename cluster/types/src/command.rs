@@ -228,7 +228,13 @@ pub enum ItemCommand {
         taken_down_ms: Option<i64>,
     },
     /// Removes an item's metadata. Events for the item are retained, and count again if `Put` recreates it.
-    Delete { tenant: TenantId, item_id: ItemId },
+    Delete {
+        tenant: TenantId,
+        item_id: ItemId,
+        /// If set, the tombstone keeps the item's labels. Deleting the item again removes them.
+        #[serde(with = "FieldSince34::<3>")]
+        keep_labels: Option<LabelRetention>,
+    },
     /// Changes some fields of items, so that concurrent changes to other fields are not lost. Items that do not exist
     /// are skipped; the other changes are applied atomically.
     Change {
@@ -283,6 +289,16 @@ pub enum ItemCommand {
     },
     /// A command of a shard split.
     Split(SplitCommand),
+}
+
+/// Asks a deletion to keep an item's *labels*, by which it goes on describing the taste of the users who liked it: its
+/// categories and short attributes, but no title or description.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelRetention {
+    /// The time by the proposer's clock, in milliseconds since 1970.
+    pub deleted_ms: i64,
+    /// The attributes that must not be kept, because they name a user.
+    pub dropped_attributes: Vec<String>,
 }
 
 /// The result of applying an [`ItemCommand`].

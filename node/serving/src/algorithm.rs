@@ -235,6 +235,10 @@ pub trait Retriever: Debug + Send + Sync {
 
     /// Hides a deleted item, and drops all of its data except what was trained.
     fn delete_item(&self, id: &str);
+
+    /// Gives a deleted item the labels that its tombstone keeps, for the histories that contain it. It stays hidden. An
+    /// item that the version was not trained on is ignored unless its deletion `is_recent`, which bounds the memory.
+    fn set_deleted_labels(&self, _labels: &Item, _is_recent: bool) {}
 }
 
 /// The likes of one period. A user counts once for an item, at the time of their newest like.

@@ -65,6 +65,11 @@ impl AvailabilityTracker {
         !state.is_taken_down && window.is_available(self.now_ms)
     }
 
+    /// Returns the time to which the tracker has advanced, in Unix milliseconds.
+    pub fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+
     fn remove_item(&mut self, id: &ItemId) {
         if let Some(window) = self.windows.remove(id) {
             for time_ms in window.change_times() {

@@ -77,6 +77,9 @@ impl ModelIndex {
         for id in &effects.items_deleted {
             self.0.delete_item(id.as_str());
         }
+        for labels in &effects.deleted_labels {
+            self.0.set_deleted_labels(labels, true);
+        }
         for id in &effects.items_restored {
             self.0.unhide_item(id.as_str());
         }

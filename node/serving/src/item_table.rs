@@ -23,6 +23,7 @@ use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
 use docent_runtime::Deadline;
 use docent_shard::ApplyEffects;
+use docent_shard::deleted_labels::scan_deleted_labels;
 use docent_shard::item::{scan_deleted_items, scan_items};
 use docent_shard::view::StateView;
 use docent_types::burst::SuspectedBurst;
@@ -357,6 +358,10 @@ impl ItemTable {
         index: ModelIndex,
         view: impl Fn() -> Result<Arc<dyn StateView>>,
     ) -> Result<()> {
+        // Labels are loaded before the log is paused, so that the second pass has only the latest deletions to add.
+        let now_ms = self.pause_effects().now_ms();
+        self.load_deleted_labels(&index, &*view()?, now_ms)?;
+
         // Catch up with the changes that were applied during the build.
         let mut availability = self.pause_effects();
         let mut existing_ids = HashSet::new();
@@ -366,6 +371,7 @@ impl ItemTable {
             index.upsert_item(&ItemState { is_taken_down: !is_visible, ..state });
         })?;
         index.retain_items(&existing_ids);
+        self.load_deleted_labels(&index, &*view()?, now_ms)?;
         let index = Arc::new(index);
         if !index.retriever().uses_live_counts() {
             self.indexes.write().insert(version, index);
@@ -383,6 +389,17 @@ impl ItemTable {
         self.indexes.write().insert(version, index);
         self.loading_indexes.write().remove(&version);
         Ok(())
+    }
+
+    fn load_deleted_labels(&self, index: &ModelIndex, view: &dyn StateView, now_ms: i64) -> Result<()> {
+        /// A version is expected to be trained on a deleted item's likes within this time.
+        const RECENT_DELETION_MS: i64 = 7 * 86_400_000;
+
+        scan_deleted_labels(view, &TenantId::default(), self.slots, &mut |labels| {
+            let is_recent =
+                labels.expires_ms.is_some_and(|deleted_ms| now_ms.saturating_sub(deleted_ms) < RECENT_DELETION_MS);
+            index.retriever().set_deleted_labels(labels, is_recent);
+        })
     }
 
     fn for_each_item(&self, view: &dyn StateView, mut visit: impl FnMut(ItemState)) -> Result<()> {

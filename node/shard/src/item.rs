@@ -1,11 +1,12 @@
 //! The state machine of an item shard: item metadata, take-downs and deletions.
 
+use crate::deleted_labels::extract_labels;
 use crate::key::{self, ParsedKey, RecordKind};
 use crate::record::{DeletedRecord, ItemRecord, check_stored_id, decode, encode};
 use crate::view::{StateView, Transaction};
 use crate::{ApplyEffects, idempotency, restore, split};
 use docent_placement::SlotHasher;
-use docent_types::command::{ItemCommand, ItemOutcome};
+use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
 use docent_types::error::{Error, Result};
 use docent_types::item::{Item, ItemChange, ItemState};
 use docent_types::{ItemId, Keyspace, Slot, SlotRange, TenantId};
@@ -103,7 +104,7 @@ impl ItemShard {
             ItemCommand::SetTakenDown { tenant, item_id, is_taken_down, taken_down_ms } => {
                 self.set_taken_down(tx, tenant, item_id, is_taken_down, taken_down_ms)
             }
-            ItemCommand::Delete { tenant, item_id } => self.delete(tx, tenant, item_id),
+            ItemCommand::Delete { tenant, item_id, keep_labels } => self.delete(tx, tenant, item_id, keep_labels),
             ItemCommand::Change { tenant, changes } => self.apply_changes(tx, tenant, changes),
             ItemCommand::Digest => Ok((ItemOutcome::Done, ApplyEffects::default())),
             // A split command is applied only if no other command wraps it.
@@ -138,7 +139,11 @@ impl ItemShard {
         for item_id in item_ids {
             match self.item(view, &effects.tenant, &item_id)? {
                 Some(state) => effects.items_upserted.push(state),
-                None => effects.items_deleted.push(item_id),
+                None => {
+                    let tombstone = self.tombstone(view, &effects.tenant, &item_id)?;
+                    effects.deleted_labels.extend(tombstone.and_then(|tombstone| tombstone.labels));
+                    effects.items_deleted.push(item_id);
+                }
             }
         }
         Ok(effects)
@@ -176,7 +181,7 @@ impl ItemShard {
         let mut items_deleted = Vec::new();
         for item_id in item_ids {
             if !self.is_known(tx, &tenant, &item_id)? {
-                let deleted = DeletedRecord { is_taken_down: false, is_undone_import: false };
+                let deleted = DeletedRecord { is_taken_down: false, is_undone_import: false, labels: None };
                 tx.put(self.key(&tenant, RecordKind::Deleted, &item_id), encode(&deleted));
                 items_deleted.push(item_id);
             }
@@ -212,7 +217,7 @@ impl ItemShard {
             let stored = self.item_record(tx, tenant, &item.item_id)?;
             let stored_take_down = stored.as_ref().map(|record| record.is_taken_down);
             let tombstone = if stored_take_down.is_none() { self.tombstone(tx, tenant, &item.item_id)? } else { None };
-            if tombstone.is_some_and(|tombstone| !tombstone.is_undone_import) && !restore_deleted {
+            if tombstone.as_ref().is_some_and(|tombstone| !tombstone.is_undone_import) && !restore_deleted {
                 skipped.push(index);
                 continue;
             }
@@ -315,20 +320,26 @@ impl ItemShard {
         tx: &mut Transaction<'_>,
         tenant: TenantId,
         item_id: ItemId,
+        keep_labels: Option<LabelRetention>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut effects = ApplyEffects::for_tenant(tenant);
-        let Some(ItemRecord { is_taken_down, .. }) = self.item_record(tx, &effects.tenant, &item_id)? else {
+        let Some(ItemRecord { is_taken_down, item, .. }) = self.item_record(tx, &effects.tenant, &item_id)? else {
             // If undoing an import removed the item, this explicit deletion replaces that tombstone, so that later
             // imports do not recreate the item.
             if let Some(deleted) = self.tombstone(tx, &effects.tenant, &item_id)? {
-                let deleted = DeletedRecord { is_undone_import: false, ..deleted };
+                if deleted.labels.is_some() {
+                    effects.items_deleted.push(item_id.clone());
+                }
+                let deleted = DeletedRecord { is_undone_import: false, labels: None, ..deleted };
                 tx.put(self.key(&effects.tenant, RecordKind::Deleted, &item_id), encode(&deleted));
             }
             return Ok((ItemOutcome::NotFound, effects));
         };
         tx.delete(self.key(&effects.tenant, RecordKind::Item, &item_id));
         tx.delete(self.key(&effects.tenant, RecordKind::ImportUndo, &item_id));
-        let deleted = DeletedRecord { is_taken_down, is_undone_import: false };
+        let labels = keep_labels.and_then(|retention| extract_labels(item, &retention));
+        effects.deleted_labels.extend(labels.clone());
+        let deleted = DeletedRecord { is_taken_down, is_undone_import: false, labels };
         tx.put(self.key(&effects.tenant, RecordKind::Deleted, &item_id), encode(&deleted));
         effects.items_deleted.push(item_id);
         Ok((ItemOutcome::Done, effects))

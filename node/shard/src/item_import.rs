@@ -277,7 +277,7 @@ impl ItemShard {
             let existing = self.item_record(tx, &tenant, &item_id)?;
             bytes_read += encoded_len(&existing);
             let tombstone = if existing.is_none() { self.tombstone(tx, &tenant, &item_id)? } else { None };
-            let prior_state = match (&existing, tombstone) {
+            let prior_state = match (&existing, &tombstone) {
                 (Some(_), _) => PriorState::Present,
                 (None, Some(tombstone)) if !tombstone.is_undone_import => PriorState::Deleted,
                 (None, _) => PriorState::Unknown,
@@ -286,7 +286,7 @@ impl ItemShard {
                 outcome.skipped.push(index);
                 continue;
             }
-            let was_taken_down = tombstone.is_some_and(|tombstone| tombstone.is_taken_down);
+            let was_taken_down = tombstone.as_ref().is_some_and(|tombstone| tombstone.is_taken_down);
             let before = existing.unwrap_or_else(|| ItemRecord::new(Item::stub(item_id.clone()), was_taken_down));
 
             let mut item = if options.replace { Item::stub(item_id.clone()) } else { before.item.clone() };
@@ -372,7 +372,8 @@ impl ItemShard {
                 continue;
             }
             if let UndoResult::Delete { was_deleted } = result {
-                let tombstone = DeletedRecord { is_taken_down: record.is_taken_down, is_undone_import: !was_deleted };
+                let tombstone =
+                    DeletedRecord { is_taken_down: record.is_taken_down, is_undone_import: !was_deleted, labels: None };
                 tx.put(self.key(&tenant, RecordKind::Deleted, &item_id), encode(&tombstone));
                 tx.delete(self.key(&tenant, RecordKind::Item, &item_id));
                 tx.delete(self.key(&tenant, RecordKind::ImportUndo, &item_id));

@@ -49,6 +49,7 @@ pub mod audience;
 mod conditional_write;
 pub mod conformance;
 pub mod context_features;
+pub mod deleted_labels;
 pub mod digest;
 pub mod enrollments;
 pub mod erasure;
@@ -92,7 +93,7 @@ pub use user::UserShard;
 pub use view::{InMemoryView, StateView, Transaction, WriteBatch};
 
 use docent_types::command::RestoreOutcome;
-use docent_types::item::ItemState;
+use docent_types::item::{Item, ItemState};
 use docent_types::{ItemId, TenantId, UserId};
 
 /// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
@@ -111,6 +112,8 @@ pub struct ApplyEffects {
     /// Items whose take-down was lifted.
     pub items_restored: Vec<ItemId>,
     pub items_deleted: Vec<ItemId>,
+    /// The [labels](deleted_labels) of those deleted items that keep any.
+    pub deleted_labels: Vec<Item>,
     /// True if a restore has just completed. Everything derived from the state must then be rebuilt.
     pub is_restored: bool,
     /// True for a split command, after which the shard may be in another phase.

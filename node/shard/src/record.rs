@@ -168,12 +168,15 @@ impl ItemRecord {
 }
 
 /// The tombstone of a deleted item.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeletedRecord {
     /// Whether the item was taken down. The take-down applies again if the item is recreated.
     pub is_taken_down: bool,
     /// Set if the item was deleted by undoing the import that created it. Any later import may create it again.
     pub is_undone_import: bool,
+    /// What remains of the item's metadata; see [`crate::deleted_labels`].
+    #[serde(with = "FieldSince34::<3>")]
+    pub labels: Option<Item>,
 }
 
 /// Decodes a value that borrows from `bytes`, or returns `None` unless they are exactly a `T` in the base format.

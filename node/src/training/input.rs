@@ -9,6 +9,7 @@ use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_rpc::PeerClient;
 use docent_shard::UserShard;
+use docent_shard::deleted_labels::scan_deleted_labels;
 use docent_shard::item::scan_item_records;
 use docent_shard::record::ItemRecord;
 use docent_shard::restore::read_lineage;
@@ -223,6 +224,11 @@ impl ItemInput for SnapshotInput {
 
     fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
         self.visit_records(virtual_worker, &mut |_, record| visit(&record.item))
+    }
+
+    fn visit_deleted_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
+        let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Items, virtual_worker)?;
+        scan_deleted_labels(&*shard.view, &TenantId::default(), slots, visit).map_err(input_error)
     }
 
     fn schema(&self) -> Arc<Schema> {

@@ -129,6 +129,14 @@ pub trait ItemInput: Send + Sync {
     /// As [`Self::items`].
     fn visit_items(&self, virtual_worker: u16, visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError>;
 
+    /// Visits the categories and attributes that remain of a virtual worker's deleted items.
+    ///
+    /// # Errors
+    /// As [`Self::items`].
+    fn visit_deleted_items(&self, _virtual_worker: u16, _visit: &mut dyn FnMut(&Item)) -> Result<(), TrainError> {
+        Ok(())
+    }
+
     /// Returns the job's schema. It is available even on a worker that owns no items.
     fn schema(&self) -> Arc<Schema>;
 }

@@ -1,7 +1,7 @@
 //! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
 //! ranker orders them.
 
-use super::items::IndexedItems;
+use super::items::{IndexedItems, ItemEntry};
 use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
@@ -74,6 +74,11 @@ impl IndexState {
     ) {
         let terms = model.statistics.tf_idf_vector(&content);
         let entry = self.items.entry_mut(number);
+        if entry.has_deleted_labels() {
+            // The channels have not indexed the labels, so they must not pass for unchanged content below.
+            entry.terms.clear();
+            entry.location = None;
+        }
         entry.digest = digest;
         if !entry.is_trained() {
             // A cold-start vector follows the content, so the one with which the index was built is out of date.
@@ -292,6 +297,9 @@ impl LockedIndex<'_> {
 
     fn payload(&self, number: u32) -> Option<Vec<f32>> {
         let entry = self.state.items.entry(number);
+        if entry.has_deleted_labels() && !entry.is_trained() {
+            return Some(ContentPayload::pack(&vec![0.0; self.index.model.vectors.encoder.dim()], &[], entry));
+        }
         let sequence_row = self.state.channels.iter().find_map(|channel| channel.sequence_row(number));
         Some(ContentPayload::pack(&self.index.vectors.entry_row(entry)?, sequence_row.unwrap_or_default(), entry))
     }
@@ -507,7 +515,9 @@ impl Retriever for CompositeIndex {
     }
 
     fn item_ids(&self) -> Vec<String> {
-        self.state.read().items.iter().map(|(_, entry)| entry.id.to_string()).collect()
+        let state = self.state.read();
+        let entries = state.items.iter().filter(|(_, entry)| !entry.has_deleted_labels());
+        entries.map(|(_, entry)| entry.id.to_string()).collect()
     }
 
     fn upsert_item(&self, item: &Item) {
@@ -546,6 +556,24 @@ impl Retriever for CompositeIndex {
     fn hide_item(&self, id: &str) {
         self.vectors.set_visible(id, false);
         self.set_entry_visible(id, false);
+    }
+
+    fn set_deleted_labels(&self, labels: &Item, is_recent: bool) {
+        let id = labels.item_id.as_str();
+        let lacks_content = |entry: &ItemEntry| entry.digest == 0 && !entry.has_deleted_labels();
+        let is_needed = self.state.read().items.get(id).map_or(is_recent, lacks_content);
+        // A model without term priors has no content, or is one of 0.1.0, whose lists must not change.
+        if !is_needed || self.model.term_priors.is_none() {
+            return;
+        }
+        let content = self.model.statistics.extract_content(labels);
+        let terms = self.model.statistics.tf_idf_vector(&content);
+        let mut state = self.state.write();
+        let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
+        let entry = state.items.entry_mut(number);
+        entry.terms = terms;
+        entry.location = content.location;
+        entry.groups = content.groups;
     }
 
     fn delete_item(&self, id: &str) {

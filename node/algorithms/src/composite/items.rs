@@ -31,7 +31,8 @@ pub struct ItemEntry {
     /// The categories and attribute values by which window features group the item.
     pub(crate) groups: Vec<GroupHash>,
     pub(crate) activity: ItemActivity,
-    /// A hash of the metadata from which the terms, the location and the groups were extracted.
+    /// A hash of the metadata from which the terms, the location and the groups were extracted, or 0 if the item
+    /// is deleted.
     pub(crate) digest: u64,
     /// The position of the item's vector in the index of all vectors, or `None` if it can only be found by id.
     pub(crate) vector_position: Option<u32>,
@@ -51,6 +52,11 @@ impl ItemEntry {
     /// Returns true if the item has a date, and is not yet or no longer available.
     pub(crate) fn is_unavailable(&self, now_ms: i64) -> bool {
         self.availability.as_ref().is_some_and(|availability| !availability.contains(&now_ms))
+    }
+
+    /// Returns true for a deleted item that has content for the histories that contain it. No channel indexes it.
+    pub(super) fn has_deleted_labels(&self) -> bool {
+        self.digest == 0 && (!self.terms.is_empty() || self.location.is_some())
     }
 }
 

@@ -13,8 +13,9 @@ use docent_gateway::routing::metadata_view::MetadataView;
 use docent_gateway::routing::splits::WrittenProposal;
 use docent_placement::hash::item_revision;
 use docent_runtime::Deadline;
-use docent_types::command::{ItemCommand, ItemOutcome};
+use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
 use docent_types::item::{Item, ItemChange, ItemState};
+use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::check_attributes;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, codec};
 use futures::future::BoxFuture;
@@ -183,9 +184,25 @@ impl<'a> ItemHandlers<'a> {
     /// the deletion is committed but a reachable replica did not apply it in time. Retry, or wait.
     pub fn delete_item(self, item_id: ItemId) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let command = ItemCommand::Delete { tenant: self.gateway.tenant(), item_id: item_id.clone() };
+            let command = self.delete_command(&item_id);
             self.gateway.admit(Operation::DeleteItem, self.write_and_wait_for_replicas(&item_id, command)).await
         })
+    }
+
+    /// Builds a deletion, which keeps the item's labels once the upgrade is finalized.
+    fn delete_command(self, item_id: &ItemId) -> ItemCommand {
+        let schema = self.gateway.current_schema();
+        let user_attributes = schema.attributes.items.iter().filter(|(_, kind)| **kind == AttributeType::User);
+        let retention = LabelRetention {
+            deleted_ms: self.gateway.clock().now_ms(),
+            dropped_attributes: user_attributes.map(|(name, _)| name.clone()).collect(),
+        };
+        let is_supported = self.gateway.routing_metadata().format() >= codec::NUMBERED_FIELDS_FORMAT;
+        ItemCommand::Delete {
+            tenant: self.gateway.tenant(),
+            item_id: item_id.clone(),
+            keep_labels: is_supported.then_some(retention),
+        }
     }
 
     /// Takes an item down or restores it. Once this returns, the change applies on every node.

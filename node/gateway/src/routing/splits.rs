@@ -173,7 +173,7 @@ fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<S
             (tenant, updates.iter().map(|update| &update.item_id).collect())
         }
         ItemCommand::SetTakenDown { tenant, item_id, .. }
-        | ItemCommand::Delete { tenant, item_id }
+        | ItemCommand::Delete { tenant, item_id, .. }
         | ItemCommand::IfRevision { tenant, item_id, .. } => (tenant, vec![item_id]),
         ItemCommand::Idempotent { command, .. } => return owner_of_item_command(view, command),
         ItemCommand::Digest

@@ -433,6 +433,10 @@ impl Retriever for ProductRetriever {
         }
     }
 
+    fn set_deleted_labels(&self, labels: &Item, is_recent: bool) {
+        self.products.set_deleted_labels(labels, is_recent);
+    }
+
     fn delete_item(&self, id: &str) {
         self.hide_item(id);
         let emptied_product = self.table.write().remove(fingerprint(id));

@@ -144,7 +144,7 @@ fn an_undo_deletes_created_items_and_only_a_real_deletion_keeps_them_out() {
     assert_eq!(shard.state(), None);
     assert!(shard.import(2, MERGE, &["a=2"]).skipped.is_empty());
 
-    shard.apply(ItemCommand::Delete { tenant: tenant(), item_id: item_id(1) });
+    shard.apply(ItemCommand::Delete { tenant: tenant(), item_id: item_id(1), keep_labels: None });
     assert_eq!(shard.undo(2), [0, 0, 0, 0]);
     assert_eq!(shard.import(3, MERGE, &["a=3"]).skipped, [0]);
     shard.import(4, UpdateOptions { restore_deleted: true, ..MERGE }, &["a=4"]);

@@ -110,7 +110,7 @@ fn any_command() -> impl Strategy<Value = ItemCommand> {
             is_taken_down,
             taken_down_ms: None
         }),
-        id().prop_map(|item_id| ItemCommand::Delete { tenant: tenant(), item_id }),
+        id().prop_map(|item_id| ItemCommand::Delete { tenant: tenant(), item_id, keep_labels: None }),
         proptest::collection::vec((id(), proptest::option::of(proptest::option::of("[ab]{1,2}"))), 0..4).prop_map(
             |changes| {
                 let change = |title| ItemChange { title, ..ItemChange::default() };
@@ -194,7 +194,7 @@ fn take_down() -> ItemCommand {
 }
 
 fn delete() -> ItemCommand {
-    ItemCommand::Delete { tenant: tenant(), item_id: item_id(1) }
+    ItemCommand::Delete { tenant: tenant(), item_id: item_id(1), keep_labels: None }
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn pages_cover_a_tenants_items_once_by_slot_and_id_and_read_little_else() {
         ItemCommand::CreateStubs { tenant: tenant(), item_ids: item_ids.clone() },
         ItemCommand::CreateStubs { tenant: TenantId::new("a").unwrap(), item_ids: numbered_item_ids(50) },
         ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down: true, taken_down_ms: None },
-        ItemCommand::Delete { tenant: tenant(), item_id: item_id(2) },
+        ItemCommand::Delete { tenant: tenant(), item_id: item_id(2), keep_labels: None },
     ];
     apply_items(&mut state, &commands, 1);
     let view = CountingView { state, visited: AtomicUsize::new(0) };

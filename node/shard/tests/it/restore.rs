@@ -248,7 +248,7 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
     let commands = [
         ItemCommand::Put { tenant: tenant(), items: (0..7).map(titled_item).collect() },
         ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(2), is_taken_down: true, taken_down_ms: None },
-        ItemCommand::Delete { tenant: tenant(), item_id: item_id(6) },
+        ItemCommand::Delete { tenant: tenant(), item_id: item_id(6), keep_labels: None },
         // This leaves an undo log, which is part of a backup.
         ItemCommand::ImportUpdates {
             tenant: tenant(),

@@ -65,6 +65,13 @@ pub(super) fn visit_trained_items(
             visit(item);
         }
     })?;
+    if !unvisited.is_empty() {
+        input.visit_deleted_items(virtual_worker, &mut |labels| {
+            if unvisited.remove(labels.item_id.as_str()) {
+                visit(labels);
+            }
+        })?;
+    }
     for id in items.iter().filter(|id| unvisited.contains(**id)) {
         visit(&Item::stub(ItemId::new(*id)?));
     }

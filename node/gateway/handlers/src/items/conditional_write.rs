@@ -48,7 +48,7 @@ impl<'a> ItemHandlers<'a> {
                     check_attributes(&schema.attributes.items, assigned_attributes(&change.attributes))?;
                     ItemCommand::Change { tenant: tenant.clone(), changes: vec![(item_id.clone(), change)] }
                 }
-                ItemWrite::Delete => ItemCommand::Delete { tenant: tenant.clone(), item_id: item_id.clone() },
+                ItemWrite::Delete => self.delete_command(&item_id),
             };
             let is_deletion = matches!(command, ItemCommand::Delete { .. });
             let shard = self.gateway.metadata_view()?.item_shard(&tenant, &item_id)?;

@@ -17,6 +17,7 @@
 //! | [`content`], [`embedding`] | TF-IDF vectors, and external embeddings as terms |
 //! | [`category_means`] | mean rows of categories, for items added after training |
 //! | [`priors`] | the lift of items given a user's attributes or a request's context |
+//! | [`term_priors`] | the terms that go with a user's attributes, and those that their first likes share |
 //! | [`blend`] | a weighted combination of several models' scores, and the search for its weights |
 //! | [`trend`] | decayed counts of likes, and how an item's recent likes compare with its earlier ones |
 //! | [`ranker`] | learning to rank with a listwise loss: linear weights and boosted trees |

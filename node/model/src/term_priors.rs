@@ -41,8 +41,8 @@ pub struct LikedTerms {
     pub terms: SparseVector,
 }
 
-fn present_terms(vector: &SparseVector) -> impl Iterator<Item = u32> {
-    vector.iter().filter(|(_, weight)| *weight > 0.0).map(|(term, _)| *term)
+fn present_terms(vector: &SparseVector, term_count: u32) -> impl Iterator<Item = u32> {
+    vector.iter().filter(move |(term, weight)| *term < term_count && *weight > 0.0).map(|(term, _)| *term)
 }
 
 /// The likes of some items, summed by term. The sums are integers, so their order does not matter.
@@ -53,9 +53,9 @@ struct TermLikes {
 }
 
 impl TermLikes {
-    fn add(&mut self, item: &LikedTerms, likes: u32) {
+    fn add(&mut self, item: &LikedTerms, likes: u32, term_count: u32) {
         self.total += u64::from(likes);
-        for term in present_terms(&item.terms) {
+        for term in present_terms(&item.terms, term_count) {
             *self.by_term.entry(term).or_default() += u64::from(likes);
         }
     }
@@ -68,6 +68,8 @@ impl TermLikes {
 /// How much each term is liked, by all users and by those with each attribute.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TermPriors {
+    /// Only terms with a lower number are used.
+    term_count: u32,
     /// The share of all likes whose item has the term, if it is above [`MIN_LIKE_SHARE`].
     like_shares: BTreeMap<u32, f32>,
     /// The terms that the users with a feature prefer, with their log odds ratios.
@@ -75,11 +77,16 @@ pub struct TermPriors {
 }
 
 impl TermPriors {
-    /// Fits the priors to the likes of a `sample` of the items. Features with fewer than `min_users` are left out.
-    pub fn fit(counts: &ContextLikeCounts, sample: &[LikedTerms], min_users: u32) -> TermPriors {
+    /// Fits the priors of the first `term_count` terms to the likes of a `sample` of the items. Features with fewer than
+    /// `min_users` are left out.
+    pub fn fit(counts: &ContextLikeCounts, sample: &[LikedTerms], term_count: u32, min_users: u32) -> TermPriors {
         let mut all_likes = TermLikes::default();
         for item in sample {
-            all_likes.add(item, item.positives);
+            all_likes.add(item, item.positives, term_count);
+        }
+        if all_likes.total == 0 {
+            // Without likes, the most common word would pass for a rare taste.
+            return TermPriors::default();
         }
         let shares = all_likes.by_term.keys().map(|term| (*term, all_likes.share(*term) as f32));
         let like_shares = shares.filter(|(_, share)| *share > MIN_LIKE_SHARE).collect();
@@ -90,7 +97,7 @@ impl TermPriors {
             let mut feature_likes = TermLikes::default();
             for (fingerprint, count) in likes {
                 if let Some(item) = items.get(fingerprint) {
-                    feature_likes.add(item, *count);
+                    feature_likes.add(item, *count, term_count);
                 }
             }
             let terms = significant_terms(&feature_likes, user_count, &all_likes);
@@ -98,7 +105,7 @@ impl TermPriors {
                 preferred_terms.insert(feature, terms);
             }
         }
-        TermPriors { like_shares, preferred_terms }
+        TermPriors { term_count, like_shares, preferred_terms }
     }
 
     /// Returns the number of features that go with any term.
@@ -118,7 +125,7 @@ impl TermPriors {
     /// Returns the terms that a few `liked` items have in common, each with the probability that the user chose the
     /// items for it. Three dramas are a likely coincidence, whereas three westerns are not.
     pub fn shared_terms(&self, liked: &[&SparseVector]) -> SparseVector {
-        let mut occurrences: Vec<u32> = liked.iter().copied().flat_map(present_terms).collect();
+        let mut occurrences: Vec<u32> = liked.iter().flat_map(|item| present_terms(item, self.term_count)).collect();
         occurrences.sort_unstable();
         let terms_per_item = (occurrences.len() as f64 / liked.len().max(1) as f64).max(1.0);
 
@@ -205,7 +212,7 @@ mod tests {
             sample.push(LikedTerms { fingerprint: user.into(), positives: 1, terms: offer(user % 10) });
         }
         let fingerprints: Vec<u64> = (0..300).collect();
-        TermPriors::fit(&counter.finish(&fingerprints), &sample, min_users)
+        TermPriors::fit(&counter.finish(&fingerprints), &sample, UNIVERSAL_TERM + 1, min_users)
     }
 
     #[test]

@@ -21,7 +21,9 @@ const ESTABLISHED_HISTORY_LEN: usize = 16;
 /// The number of likes up to which a shared term has its full weight.
 const NEW_HISTORY_LEN: usize = 5;
 /// The log odds for an item with a term for which the user has certainly chosen their first likes.
-const SHARED_TERM_LOG_ODDS: f32 = 1.5;
+const SHARED_TERM_LOG_ODDS: f32 = 1.2;
+/// The factor of those log odds at the start of a visit, where the ranker leans towards best sellers.
+const VISIT_START_FACTOR: f32 = 1.5;
 
 /// The terms that a new user is expected to want, with their log odds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -97,9 +99,10 @@ impl<'a> UserPriors<'a> {
 
     fn named_log_odds(&self, item: &ItemEntry) -> [(&'static str, f32); 3] {
         let PreferredTerms { by_attribute, shared } = &self.query.preferred_terms;
+        let visit_factor = if self.query.is_visit_start() { VISIT_START_FACTOR } else { 1.0 };
         [
             ("prior.attributes", by_attribute.iter().map(|terms| strongest_match(terms, &item.terms)).sum()),
-            ("prior.shared_term", strongest_match(shared, &item.terms)),
+            ("prior.shared_term", visit_factor * strongest_match(shared, &item.terms)),
             ("prior.distance", self.distance_log_odds(item).unwrap_or(0.0)),
         ]
     }

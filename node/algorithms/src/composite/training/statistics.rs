@@ -12,6 +12,7 @@ use crate::ranker::learned::LearnedRankerOptions;
 use docent_model::content::{SampledItem, TermCounts, TermFrequencies, Vocabulary, popularity_factor};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::{ContextLikeCounter, ContextLikeCounts};
+use docent_model::term_priors::{LikedTerms, TermPriors};
 use docent_placement::hash::fingerprint;
 use docent_train::user_side::UserSide;
 use docent_train::{ItemInput, TrainError};
@@ -167,19 +168,21 @@ impl ContextLikes {
     }
 }
 
-/// Fits the statistics. Also returns metrics that say what the limits left out.
+/// Fits the statistics and the term priors. Also returns metrics that say what the limits left out.
 pub(super) fn fit_statistics(
     summaries: Vec<ItemSummary>,
     context_likes: ContextLikes,
     schema: &Schema,
     options: &LearnedRankerOptions,
     limits: SearchLimits,
-) -> (CatalogStatistics, BTreeMap<String, f64>) {
+) -> (CatalogStatistics, TermPriors, BTreeMap<String, f64>) {
     let mut term_counts = Vec::new();
     let mut sample = Vec::new();
     let mut positives = Vec::new();
     let mut last_day = None;
+    let mut sampled_positives = Vec::new();
     for summary in summaries {
+        sampled_positives.extend(summary.positives.iter().take(summary.sample.len()).copied());
         term_counts.push(summary.term_counts);
         sample.extend(summary.sample);
         positives.extend(summary.positives);
@@ -205,9 +208,17 @@ pub(super) fn fit_statistics(
     let term_counts = TermCounts::merge(term_counts.into_iter());
     let vocabulary = Vocabulary::fit(term_counts, positives.len(), &sample, limits.max_champions());
 
+    let mut liked_terms = Vec::with_capacity(sample.len());
+    for (item, (fingerprint, positives)) in sample.iter().zip(sampled_positives) {
+        liked_terms.push(LikedTerms { fingerprint, positives, terms: vocabulary.vector(item.terms) });
+    }
+    let term_count = vocabulary.term_count() as u32;
+    let term_priors = TermPriors::fit(&context_likes.counts, &liked_terms, term_count, schema.anonymity_threshold);
+
     let metrics = [
         ("vocabulary.terms", vocabulary.term_count() as f64),
         ("vocabulary.dropped_terms", vocabulary.dropped_term_count() as f64),
+        ("context.features_with_terms", term_priors.feature_count() as f64),
         ("context.pairs", context_likes.counted_pairs as f64),
         ("context.dropped_pairs", context_likes.dropped_pairs as f64),
     ];
@@ -221,5 +232,5 @@ pub(super) fn fit_statistics(
         has_anonymity_threshold: schema.anonymity_threshold > NO_ANONYMITY_THRESHOLD,
         windows: FeatureWindows { features: schema.features.clone(), end_day: last_day.unwrap_or(0) },
     };
-    (statistics, metrics.map(|(name, value)| (name.to_owned(), value)).into())
+    (statistics, term_priors, metrics.map(|(name, value)| (name.to_owned(), value)).into())
 }

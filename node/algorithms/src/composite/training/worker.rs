@@ -14,6 +14,7 @@ use super::retained::{RetainedParts, RetainingPartSink};
 use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::channels::nearby::TravelRange;
+use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
 use crate::channels::vectors::VectorChannel;
 use crate::channels::{Channel, EventTypeTable};
@@ -336,7 +337,7 @@ impl CompositeWorker {
     /// Fits the catalog statistics and encodes the global part.
     async fn build_global_part(
         &self,
-        sections: ChannelSections,
+        mut sections: ChannelSections,
         ranker: Option<ModelRanker>,
         item_count: u64,
     ) -> Result<TrainResponse, TrainError> {
@@ -356,7 +357,9 @@ impl CompositeWorker {
             let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
             let schema = session.item_input()?.schema();
             let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
-            (statistics, metrics) = session.compute(fit).await?;
+            let term_priors;
+            (statistics, term_priors, metrics) = session.compute(fit).await?;
+            sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
         }
         let preset = self.preset;
         let format = session.request.cluster_format;

@@ -59,6 +59,7 @@ mod metrics;
 mod migration;
 mod moves;
 mod narrow_lists;
+mod new_users;
 mod object_storage;
 mod operations;
 mod permissions;

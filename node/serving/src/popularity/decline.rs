@@ -6,8 +6,9 @@
 use super::day_number;
 use docent_shard::popularity_counts::BucketCounts;
 
-/// The lengths of the windows in days. Each also includes today.
-const WINDOW_DAYS: [i32; 5] = [2, 7, 14, 28, 56];
+/// The lengths of the windows in days. Each also includes today. A shorter pause, such as a week out of stock, must not
+/// cost a best seller its place.
+const WINDOW_DAYS: [i32; 3] = [14, 28, 56];
 /// The baseline precedes its window, and is this many times as long.
 const BASELINE_WINDOWS: i32 = 4;
 /// With fewer likes than this in a baseline, an item is not judged.
@@ -93,6 +94,7 @@ mod tests {
         assert!(steady.decline_factor(&daily(3, 21..50), NOW) < 0.05);
         assert_eq!(steady.decline_factor(&daily(3, 0..300), NOW), 1.0);
         assert_eq!(steady.decline_factor(&daily(1, 21..30), NOW), 1.0, "nine likes say too little");
+        assert_eq!(steady.decline_factor(&daily(5, 8..20), NOW), 1.0, "a pause of a week is no collapse");
 
         let stopped = TrafficRatios::new(&daily(100, 21..300), NOW);
         assert_eq!(stopped.decline_factor(&daily(3, 21..300), NOW), 1.0);

@@ -8,6 +8,12 @@
 //! direction of all items. An item without likes gets the weighted sum of its terms' centroids as its row. The
 //! exponents were tuned on citeulike's `cold_item_val` split.
 //!
+//! # Term numbers
+//!
+//! *Whole terms* (words, labels and the axes of embeddings) come first, and then *fragments* of words. A term that is not
+//! in the vocabulary is *unknown*, and gets a large number from its hash, so that words which first appear after the
+//! training match each other. The models of 0.1.0 have only whole terms.
+//!
 //! # Champion lists
 //!
 //! In a large catalog a common term has very many items. Retrieval then reads only the term's *champions*: the items
@@ -18,6 +24,7 @@
 use crate::arithmetic::{add_scaled, dot, inverse_norm, ln, power, with_norm};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::ops::Range;
 
 /// The vocabulary keeps this many terms, or as many as there are items if that is more.
 const MIN_TERM_LIMIT: usize = 1 << 18;
@@ -27,6 +34,30 @@ const MAX_TERM_LIMIT: usize = 1 << 24;
 const MAX_ITEM_TERMS: usize = 128;
 /// The limit on the values of all centroids together. It allows 16,384 centroids of 64 dimensions.
 const MAX_CENTROID_VALUES: usize = 1 << 20;
+/// The bit of a term's hash that marks a fragment of a word.
+pub const FRAGMENT_BIT: u64 = 1 << 63;
+/// The numbers of unknown terms. They are the bit patterns of negative, normal `f32` values; see [`term_to_float`].
+const UNKNOWN_TERM_NUMBERS: Range<u32> = 0x8080_0000..0xff00_0000;
+/// An item's vector has at most this many unknown terms in addition to the others.
+const MAX_UNKNOWN_ITEM_TERMS: usize = 64;
+/// The limit on the norm of an item's unknown terms, relative to that of its other terms or of an average item. A new
+/// word can outweigh a known one, but unique values such as addresses and serial numbers cannot drown the rest.
+const MAX_UNKNOWN_NORM_RATIO: f32 = 1.25;
+
+/// Returns true if the term with this number is not in the vocabulary.
+pub fn is_unknown_term(term: u32) -> bool {
+    term >= UNKNOWN_TERM_NUMBERS.start
+}
+
+/// Represents a term's number exactly as a finite `f32`.
+pub fn term_to_float(term: u32) -> f32 {
+    if is_unknown_term(term) { f32::from_bits(term) } else { term as f32 }
+}
+
+/// Reverses [`term_to_float`].
+pub fn term_from_float(value: f32) -> u32 {
+    if value < 0.0 { value.to_bits() } else { value as u32 }
+}
 
 /// The hash and frequency of each distinct term of an item. Terms from an [embedding](crate::embedding) may have
 /// negative frequencies.
@@ -73,6 +104,22 @@ pub struct SampledItem<'a> {
     pub popularity_factor: f32,
 }
 
+/// The items of a catalog that have no trained row.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct UntrainedItems<'a> {
+    pub count: usize,
+    /// The terms of a random sample of them.
+    pub sample: &'a [TermFrequencies],
+}
+
+/// What a [`Vocabulary`] needs for fragments and unknown terms.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VocabularyExtension {
+    whole_term_count: u32,
+    /// The inverse document frequency that is assumed for an unknown term.
+    unknown_idf: f32,
+}
+
 /// Returns the factor by which an item's term weights are multiplied to give their impacts. It grows with the logarithm
 /// of the item's positives, and the fingerprint breaks ties.
 pub fn popularity_factor(positives: u32, fingerprint: u64) -> f32 {
@@ -80,7 +127,7 @@ pub fn popularity_factor(positives: u32, fingerprint: u64) -> f32 {
     ln(2.0 + f64::from(positives) + tie_break) as f32
 }
 
-/// The terms that occur in at least two items, numbered in order of decreasing frequency.
+/// The terms that occur in at least two items. Each kind is numbered in order of decreasing frequency.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Vocabulary {
     /// The hash, number and inverse document frequency of each term, sorted by hash.
@@ -99,39 +146,76 @@ pub struct Vocabulary {
     centroids: Vec<Vec<f32>>,
     /// The mean norm of the trained rows, to which cold-start vectors are scaled.
     row_norm: f32,
+    /// `None` in a model of 0.1.0. The layout of this struct is released, so the caller stores the extension separately.
+    #[serde(skip)]
+    pub extension: Option<VocabularyExtension>,
+}
+
+/// An item's TF-IDF weights before normalization.
+struct ItemWeights {
+    known: SparseVector,
+    unknown: SparseVector,
 }
 
 impl Vocabulary {
-    /// Builds the vocabulary of a catalog of `item_count` items from the `counts` of all their terms and from a random
-    /// `sample` of them. Each term gets about `max_champions` champions at most.
-    pub fn fit(counts: TermCounts, item_count: usize, sample: &[SampledItem<'_>], max_champions: u32) -> Vocabulary {
+    /// Builds the vocabulary of a catalog from the `counts` of all its terms and from a random `sample` of its
+    /// `trained_count` trained items. Each term gets about `max_champions` champions at most. If `untrained` is `None`,
+    /// the vocabulary is that of 0.1.0, without an extension.
+    pub fn fit(
+        counts: TermCounts,
+        trained_count: usize,
+        sample: &[SampledItem<'_>],
+        untrained: Option<UntrainedItems<'_>>,
+        max_champions: u32,
+    ) -> Vocabulary {
+        let is_extended = untrained.is_some();
+        let untrained = untrained.unwrap_or_default();
+        let item_count = trained_count + untrained.count;
+        // The larger exponent suits content that complements other channels. Alone, it does better with the usual one.
+        let idf_exponent = if trained_count == 0 { 1.0 } else { 1.5 };
+        let idf = |count: f64| power(ln((item_count + 1) as f64 / count), idf_exponent) as f32;
+
         let TermCounts(mut counts) = counts;
         counts.retain(|(_, count)| *count > 1);
         counts.sort_by_key(|(_, count)| Reverse(*count));
         let term_limit = item_count.clamp(MIN_TERM_LIMIT, MAX_TERM_LIMIT);
         let dropped_term_count = counts.len().saturating_sub(term_limit) as u64;
         counts.truncate(term_limit);
+        let mut extension = None;
+        if is_extended {
+            counts.sort_by_key(|(hash, _)| hash & FRAGMENT_BIT);
+            extension = Some(VocabularyExtension {
+                whole_term_count: counts.partition_point(|(hash, _)| hash & FRAGMENT_BIT == 0) as u32,
+                unknown_idf: idf(power((item_count + 1) as f64, 1.0 / 3.0)),
+            });
+        }
 
         let mut terms = Vec::with_capacity(counts.len());
         for (number, (hash, count)) in (0..).zip(&counts) {
-            let idf = power(ln((item_count + 1) as f64 / f64::from(*count)), 1.5) as f32;
-            terms.push((*hash, number, idf));
+            terms.push((*hash, number, idf(f64::from(*count))));
         }
         terms.sort_unstable_by_key(|(hash, ..)| *hash);
 
         let row_norm = mean_nonzero_norm(sample.iter().map(|item| dot(item.row, item.row).sqrt()));
         let champion_counts = counts.iter().map(|(_, count)| max_champions.min(*count)).collect();
         let mut vocabulary =
-            Vocabulary { terms, champion_counts, dropped_term_count, row_norm, ..Vocabulary::default() };
-        vocabulary.pivot = mean_nonzero_norm(sample.iter().map(|item| norm(&vocabulary.tf_idf(item.terms))));
+            Vocabulary { terms, champion_counts, dropped_term_count, row_norm, extension, ..Vocabulary::default() };
+        let sampled_terms = sample.iter().map(|item| item.terms).chain(untrained.sample);
+        vocabulary.pivot = mean_nonzero_norm(sampled_terms.map(|terms| norm(&vocabulary.tf_idf(terms).known)));
         vocabulary.centroids = vocabulary.centroids(sample);
-        let common_term_count = counts.partition_point(|(_, count)| *count > max_champions);
-        let sampled_champions = (max_champions as usize * sample.len()).div_ceil(item_count.max(1));
+        let common_term_count = counts.iter().rposition(|(_, count)| *count > max_champions).map_or(0, |last| last + 1);
+        let sampled_champions = (max_champions as usize * sample.len()).div_ceil(trained_count.max(1));
         vocabulary.min_impacts = vocabulary.min_impacts(sample, common_term_count, sampled_champions);
+        // The rare whole terms lie between the common ones and the common fragments.
+        for (min_impact, (_, count)) in vocabulary.min_impacts.iter_mut().zip(&counts) {
+            if *count <= max_champions {
+                *min_impact = 0.0;
+            }
+        }
         vocabulary
     }
 
-    /// Returns, for each of the `term_count` most frequent terms, the impact that `champion_count` items of the sample
+    /// Returns, for each of the first `term_count` terms, the impact that `champion_count` items of the sample
     /// reach.
     fn min_impacts(&self, sample: &[SampledItem<'_>], term_count: usize, champion_count: usize) -> Vec<f32> {
         if term_count == 0 {
@@ -169,24 +253,42 @@ impl Vocabulary {
         self.terms.len()
     }
 
+    /// Returns the number of whole terms. Fragments and unknown terms have this number or a higher one.
+    pub fn whole_term_count(&self) -> u32 {
+        self.extension.map_or(self.terms.len() as u32, |extension| extension.whole_term_count)
+    }
+
+    /// Returns true if the term with this hash is in the vocabulary.
+    pub fn contains(&self, hash: u64) -> bool {
+        self.look_up(hash).is_some()
+    }
+
+    /// Returns a term's number and inverse document frequency.
+    fn look_up(&self, hash: u64) -> Option<(u32, f32)> {
+        let (_, number, idf) = self.terms[self.terms.binary_search_by_key(&hash, |(hash, ..)| *hash).ok()?];
+        Some((number, idf))
+    }
+
     /// Returns the number of terms that were left out because the vocabulary was full. They are the rarest ones.
     pub fn dropped_term_count(&self) -> u64 {
         self.dropped_term_count
     }
 
     fn centroids(&self, items: &[SampledItem<'_>]) -> Vec<Vec<f32>> {
-        let dim = items.first().map_or(1, |item| item.row.len().max(1));
+        let Some(first) = items.first() else { return Vec::new() };
+        let dim = first.row.len().max(1);
         let mut center = vec![0.0; dim];
         for SampledItem { row, .. } in items {
             add_scaled(&mut center, inverse_norm(row) / items.len() as f32, row);
         }
 
         // Each count starts at 2, as if two items lay at the center. This shrinks the centroids of rare terms.
-        let mut sums = vec![(vec![0.0; dim], 2.0f32); self.terms.len().min(MAX_CENTROID_VALUES / dim)];
+        let mut sums =
+            vec![(vec![0.0; dim], 2.0f32); (self.whole_term_count() as usize).min(MAX_CENTROID_VALUES / dim)];
         for SampledItem { terms, row, .. } in items {
             let mut direction = with_norm(row.to_vec(), 1.0);
             add_scaled(&mut direction, -1.0, &center);
-            for (term, weight) in self.tf_idf(terms) {
+            for (term, weight) in self.tf_idf(terms).known {
                 let Some((sum, count)) = sums.get_mut(term as usize) else { break };
                 add_scaled(sum, weight.signum(), &direction);
                 *count += 1.0;
@@ -195,24 +297,37 @@ impl Vocabulary {
         sums.into_iter().map(|(sum, count)| sum.into_iter().map(|value| value / count).collect()).collect()
     }
 
-    fn tf_idf(&self, terms: &TermFrequencies) -> SparseVector {
-        let weights = terms.iter().filter_map(|(hash, frequency)| {
-            let (_, number, idf) = self.terms[self.terms.binary_search_by_key(hash, |(hash, ..)| *hash).ok()?];
-            Some((number, frequency * idf))
-        });
-        top_terms(weights.collect(), MAX_ITEM_TERMS)
+    fn tf_idf(&self, terms: &TermFrequencies) -> ItemWeights {
+        let mut known = SparseVector::new();
+        let mut unknown = SparseVector::new();
+        for &(hash, frequency) in terms {
+            if let Some((number, idf)) = self.look_up(hash) {
+                known.push((number, frequency * idf));
+            } else if let Some(extension) = self.extension {
+                let offset = hash % UNKNOWN_TERM_NUMBERS.len() as u64;
+                unknown.push((UNKNOWN_TERM_NUMBERS.start + offset as u32, frequency * extension.unknown_idf));
+            }
+        }
+        ItemWeights { known: top_terms(known, MAX_ITEM_TERMS), unknown: top_terms(unknown, MAX_UNKNOWN_ITEM_TERMS) }
     }
 
     /// Returns an item's TF-IDF vector. Its norm is 1 if the item has an average amount of content, and grows with the
     /// fourth root of the amount.
     pub fn vector(&self, terms: &TermFrequencies) -> SparseVector {
-        let vector = self.tf_idf(terms);
+        let ItemWeights { known, mut unknown } = self.tf_idf(terms);
+        unknown.dedup_by_key(|(term, _)| *term);
+        let max_unknown_norm = MAX_UNKNOWN_NORM_RATIO * norm(&known).max(self.pivot);
+        let unknown_factor = max_unknown_norm / norm(&unknown).max(max_unknown_norm);
+        let vector = [known, scaled(unknown, unknown_factor)].concat();
         let length = norm(&vector);
         scaled(vector, (length / self.pivot).sqrt().sqrt() / length)
     }
 
-    /// Returns a row for an untrained item with this TF-IDF vector, or `None` if none of its terms has a centroid.
+    /// Returns a row for an untrained item with this TF-IDF vector, or `None` if its terms give no direction.
     pub fn cold_start_vector(&self, vector: &SparseVector) -> Option<Vec<f32>> {
+        if self.extension.is_some() && self.has_mostly_untrained_terms(vector) {
+            return None;
+        }
         let mut row = vec![0.0; self.centroids.first()?.len()];
         for (term, weight) in vector {
             if let Some(centroid) = self.centroids.get(*term as usize) {
@@ -222,10 +337,26 @@ impl Vocabulary {
         (inverse_norm(&row) > 0.0).then(|| with_norm(row, self.row_norm))
     }
 
+    /// Returns true if most of the weight of an item's frequent terms is on those that no trained item has. The rest would
+    /// mislead: in a shop that has sold only lamps, a "small tent" would get the row of the small lamps.
+    fn has_mostly_untrained_terms(&self, vector: &SparseVector) -> bool {
+        let mut total = 0.0;
+        let mut untrained = 0.0;
+        for (term, weight) in vector {
+            let Some(centroid) = self.centroids.get(*term as usize) else { break };
+            total += weight * weight;
+            if centroid.iter().all(|value| *value == 0.0) {
+                untrained += weight * weight;
+            }
+        }
+        untrained > total / 2.0
+    }
+
     /// Returns true if every number is finite and every centroid has `dim` values.
     pub fn is_valid(&self, dim: usize) -> bool {
         let weights = self.terms.iter().map(|(.., idf)| idf).chain([&self.pivot, &self.row_norm]);
         self.centroids.iter().all(|centroid| centroid.len() == dim)
+            && self.extension.is_none_or(|extension| extension.unknown_idf.is_finite())
             && weights.chain(&self.min_impacts).chain(self.centroids.iter().flatten()).all(|value| value.is_finite())
     }
 }
@@ -297,7 +428,22 @@ mod tests {
             let popularity_factor = popularity_factor(item as u32, 0);
             sample.push(SampledItem { terms, row: rows[item % 2], popularity_factor });
         }
-        Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), terms.len(), &sample, max_champions)
+        Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), terms.len(), &sample, None, max_champions)
+    }
+
+    #[test]
+    fn unknown_terms_match_each_other_and_do_not_drown_the_known_ones() {
+        let terms: Vec<TermFrequencies> = (0..20).map(|item| vec![(item % 4, 1.0), (FRAGMENT_BIT, 1.0)]).collect();
+        let untrained = UntrainedItems { count: terms.len(), sample: &terms };
+        let vocabulary = Vocabulary::fit(TermCounts::from_items(terms.iter(), 1.0), 0, &[], Some(untrained), u32::MAX);
+        assert!(vocabulary.is_valid(64));
+        assert_eq!((vocabulary.whole_term_count(), vocabulary.term_count()), (4, 5));
+
+        let new = vocabulary.vector(&vec![(0, 1.0), (100, 1.0)]);
+        let same_new_term = vocabulary.vector(&vec![(1, 1.0), (100, 1.0)]);
+        let many_unique_terms = vocabulary.vector(&(200..240).chain([0]).map(|hash| (hash, 1.0)).collect());
+        assert!((0.3..similarity(&new, &same_new_term)).contains(&similarity(&new, &many_unique_terms)));
+        assert!(new.iter().all(|(term, _)| term_from_float(term_to_float(*term)) == *term));
     }
 
     #[test]
@@ -319,8 +465,8 @@ mod tests {
     #[test]
     fn terms_beyond_the_limit_are_counted() {
         let counts = TermCounts((0..MIN_TERM_LIMIT as u64 + 5).map(|hash| (hash, 2)).collect());
-        assert_eq!(Vocabulary::fit(counts.clone(), 10, &[], u32::MAX).dropped_term_count(), 5);
-        assert_eq!(Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], u32::MAX).dropped_term_count(), 0);
+        assert_eq!(Vocabulary::fit(counts.clone(), 10, &[], None, u32::MAX).dropped_term_count(), 5);
+        assert_eq!(Vocabulary::fit(counts, 2 * MIN_TERM_LIMIT, &[], None, u32::MAX).dropped_term_count(), 0);
     }
 
     #[test]

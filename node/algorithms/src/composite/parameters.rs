@@ -3,7 +3,7 @@
 use super::CompositePreset;
 use super::query_encoding::QueryLayout;
 use crate::channels::Channel;
-use crate::channels::content::{ItemAttributeTypes, extract_terms};
+use crate::channels::content::{ContentChannel, ItemAttributeTypes, TextAnalysis, extract_terms, own_id_term};
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
 use crate::channels::nearby::{NearbyChannel, TravelRange};
@@ -20,6 +20,7 @@ use docent_model::content::{SparseVector, Vocabulary};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::ContextPrior;
 use docent_model::term_priors::TermPriors;
+use docent_train::wire;
 use docent_types::context::ContextFeature;
 use docent_types::item::Item;
 use serde::de::DeserializeOwned;
@@ -51,11 +52,22 @@ pub(crate) struct CatalogStatistics {
 impl CatalogStatistics {
     /// Extracts the features that the model uses from an item's metadata.
     pub(crate) fn extract_content(&self, item: &Item) -> ItemContent {
-        if self.has_content {
-            extract_terms(item, &self.attribute_types, &self.windows.features)
-        } else {
-            ItemContent::default()
+        if !self.has_content {
+            return ItemContent::default();
         }
+        let analysis = self.text_analysis();
+        let mut content = extract_terms(item, &self.attribute_types, &self.windows.features, analysis);
+        // An id that no tag refers to is not content, and would give every item an unknown term.
+        let own_id = own_id_term(item, analysis);
+        if !self.vocabulary.contains(own_id) {
+            content.terms.retain(|(term, _)| *term != own_id);
+        }
+        content
+    }
+
+    /// Returns the analysis that produced the vocabulary's terms.
+    pub(crate) fn text_analysis(&self) -> TextAnalysis {
+        if self.vocabulary.extension.is_some() { TextAnalysis::Subwords } else { TextAnalysis::FirstRelease }
     }
 
     /// Returns the priors of those `features` that have one.
@@ -84,6 +96,11 @@ impl SearchLimits {
 
     pub(crate) fn new(max_items: u32, item_count: usize) -> SearchLimits {
         SearchLimits { max_items: max_items as usize, is_pruned: item_count > max_items as usize }
+    }
+
+    /// Returns the limits for a catalog of `item_count` items, which includes those that are not trained.
+    pub(crate) fn for_catalog(self, item_count: usize) -> SearchLimits {
+        SearchLimits { is_pruned: item_count > self.max_items, ..self }
     }
 
     /// Returns the number of content postings that a query reads in a large catalog, across all shards.
@@ -144,6 +161,9 @@ impl CompositeGlobal {
         for name in preset.channel_names(cluster_format) {
             channels.insert(name, Bytes::new());
         }
+        if let Some(extension) = &statistics.vocabulary.extension {
+            channels.insert(ContentChannel.name(), wire::encode(extension).into());
+        }
         channels.update(trained_sections);
         if channels.get(FreshChannel.name()).is_some() {
             channels.insert(FreshChannel.name(), ranker.freshness_section().into());
@@ -171,10 +191,14 @@ impl CompositeGlobal {
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
     pub fn decode_any_format(bytes: &[u8]) -> Result<CompositeGlobal, PartFormatError> {
-        if algorithm_code(bytes)? != PositionalGlobal::CODE {
-            return CompositeGlobal::decode(bytes);
+        let mut global = if algorithm_code(bytes)? == PositionalGlobal::CODE {
+            PositionalGlobal::decode(bytes)?.into_named()
+        } else {
+            CompositeGlobal::decode(bytes)?
+        };
+        if let Some(section) = global.channels.non_empty(ContentChannel.name()) {
+            global.statistics.vocabulary.extension = Some(decode_exact(section)?);
         }
-        let global = PositionalGlobal::decode(bytes)?.into_named();
         global.validate()?;
         Ok(global)
     }

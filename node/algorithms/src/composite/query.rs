@@ -8,7 +8,7 @@ use crate::channels::graph::GraphQuery;
 use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
-use docent_model::content::{SparseVector, content_profile};
+use docent_model::content::{SparseVector, content_profile, term_from_float, term_to_float};
 use docent_model::ranker::QueryFeatures;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
@@ -37,6 +37,9 @@ const MAX_PROFILE_TERMS: usize = 384;
 const MAX_RECENT_PROFILE_TERMS: usize = 96;
 /// The number of recent likes whose content is used. It is bounded because queries are built on the serving thread.
 const MAX_PROFILE_ITEMS: usize = 256;
+/// The number of recent likes whose fragments and unknown terms are used even if they are trained. Those of a whole
+/// history would crowd its words out of the profile.
+const MAX_LIKES_WITH_ALL_TERMS: usize = 3;
 /// The number of recent locations in a history that are used.
 const MAX_LOCATIONS: usize = 16;
 /// The number of the latest visit's items whose orders are used.
@@ -67,7 +70,7 @@ impl<'a> ContentPayload<'a> {
         packed.extend(location.unwrap_or([f32::INFINITY; 2]));
         packed.push(groups.len() as f32);
         packed.extend(groups.iter().map(|group| *group as f32));
-        packed.extend(terms.iter().flat_map(|(term, weight)| [*term as f32, *weight]));
+        packed.extend(terms.iter().flat_map(|(term, weight)| [term_to_float(*term), *weight]));
         packed
     }
 
@@ -77,7 +80,7 @@ impl<'a> ContentPayload<'a> {
         let (&[trained, lat, lon, groups], rest) = rest.split_first_chunk()?;
         let (groups, terms) = rest.split_at_checked(groups as usize)?;
         let groups = groups.iter().map(|group| *group as GroupHash).collect();
-        let terms = terms.as_chunks().0.iter().map(|[term, weight]| (*term as u32, *weight)).collect();
+        let terms = terms.as_chunks().0.iter().map(|[term, weight]| (term_from_float(*term), *weight)).collect();
         Some(ContentPayload {
             row,
             is_trained: trained != 0.0,
@@ -231,7 +234,11 @@ impl CompositeQuery {
     /// Builds the query for a user. `rows` holds the [packed](ContentPayload::pack) payloads of the history's items.
     pub(super) fn new(model: &ModelParameters, feedback: &UserFeedback, rows: &RowsByItem) -> Result<CompositeQuery> {
         let dim = model.vectors.encoder.dim();
-        let liked = LikedItem::from_feedback(feedback, rows, dim);
+        let mut liked = LikedItem::from_feedback(feedback, rows, dim);
+        let whole_term_count = model.statistics.vocabulary.whole_term_count();
+        for like in liked.iter_mut().skip(MAX_LIKES_WITH_ALL_TERMS).filter(|like| like.content.is_trained) {
+            like.content.terms.retain(|(term, _)| *term < whole_term_count);
+        }
 
         let profile_items = liked.iter().take(MAX_PROFILE_ITEMS);
         let all_terms: Vec<_> = profile_items.clone().map(|like| (&like.content.terms, like.weight)).collect();

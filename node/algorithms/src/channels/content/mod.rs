@@ -5,16 +5,20 @@
 //! only its champions. The scores that the ranker sees are always exact.
 
 mod term_extraction;
+mod text;
+mod unknown_terms;
 
-pub(crate) use term_extraction::{ItemAttributeTypes, extract_terms};
+pub(crate) use term_extraction::{ItemAttributeTypes, extract_terms, own_id_term};
+pub(crate) use text::TextAnalysis;
 
 use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
 use docent_index::{SparseScores, prefetch};
-use docent_model::content::{SparseVector, popularity_factor};
+use docent_model::content::{SparseVector, is_unknown_term, popularity_factor};
 use docent_types::Result;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use unknown_terms::UnknownTermPostings;
 
 /// The number of postings that a query reads across all shards if the catalog is small enough to be searched
 /// exhaustively. It only limits the cost of a flood of new items.
@@ -39,6 +43,8 @@ impl Channel for ContentChannel {
             model: input.model.clone(),
             champions: HashMap::new(),
             cold_start_postings: HashMap::new(),
+            trained_unknown_terms: UnknownTermPostings::default(),
+            cold_start_unknown_terms: UnknownTermPostings::default(),
             max_postings,
             max_cold_start_postings: (max_postings as f64 * input.catalog_share) as usize,
             catalog_share: input.catalog_share,
@@ -77,6 +83,8 @@ struct ContentIndex {
     champions: HashMap<u32, Vec<(u32, f32)>>,
     /// The cold-start items of each term.
     cold_start_postings: HashMap<u32, BTreeSet<ColdStartPosting>>,
+    trained_unknown_terms: UnknownTermPostings,
+    cold_start_unknown_terms: UnknownTermPostings,
     /// The number of champions that a query reads across all shards.
     max_postings: usize,
     /// The number of cold-start postings that a query reads on this shard.
@@ -93,10 +101,16 @@ fn strongest_first(mut profile: SparseVector) -> SparseVector {
     profile
 }
 
+/// Iterates over those of an item's terms that are in the vocabulary, with their weights.
+fn known_terms(entry: &ItemEntry) -> impl Iterator<Item = (u32, f32)> {
+    entry.terms.iter().copied().filter(|(term, _)| !is_unknown_term(*term))
+}
+
 impl ContentIndex {
     /// Scores the champions of the strongest terms of `profile`. The choice of terms uses the vocabulary's counts and
     /// not this shard's, so that every shard uses the same terms.
     fn score_champions(&self, profile: SparseVector, item_count: usize) -> SparseScores {
+        let unknown_products = self.trained_unknown_terms.products(&profile);
         let mut lists = Vec::new();
         let mut catalog_postings = 0;
         for (term, factor) in strongest_first(profile) {
@@ -110,7 +124,9 @@ impl ContentIndex {
             }
         }
 
-        let mut scores = SparseScores::new(lists.iter().map(|(postings, _)| postings.len()).sum(), item_count);
+        let posting_count: usize = lists.iter().map(|(postings, _)| postings.len()).sum();
+        let mut scores = SparseScores::new(posting_count + unknown_products.len(), item_count);
+        scores.add_all(&unknown_products, 1.0);
         for (postings, factor) in lists {
             scores.add_all(postings, factor);
         }
@@ -135,7 +151,7 @@ impl ContentIndex {
             per_term = per_term.min(2 * self.cold_start_depth(request));
         }
         let per_term = per_term.max(MIN_COLD_START_POSTINGS);
-        let mut products = Vec::new();
+        let mut products = self.cold_start_unknown_terms.products(&profile);
         for (term, factor) in profile {
             let Some(postings) = self.cold_start_postings.get(&term) else { continue };
             let postings = postings.iter().map(|posting| (posting.number, factor * posting.weight()));
@@ -162,7 +178,7 @@ impl ContentIndex {
     fn champion_terms<'a>(model: &'a ModelParameters, entry: &'a ItemEntry) -> impl Iterator<Item = (u32, f32)> {
         let factor = popularity_factor(entry.positives, entry.fingerprint);
         let vocabulary = &model.statistics.vocabulary;
-        entry.terms.iter().copied().filter(move |(term, weight)| vocabulary.is_champion(*term, *weight, factor))
+        known_terms(entry).filter(move |(term, weight)| vocabulary.is_champion(*term, *weight, factor))
     }
 }
 
@@ -179,11 +195,13 @@ impl ChannelIndex for ContentIndex {
 
     fn insert(&mut self, number: u32, entry: &ItemEntry) {
         if entry.is_trained() {
+            self.trained_unknown_terms.insert(number, entry);
             for (term, weight) in Self::champion_terms(&self.model, entry) {
                 self.champions.entry(term).or_default().push((number, weight));
             }
         } else if self.lists_cold_start_items {
-            for &(term, weight) in &entry.terms {
+            self.cold_start_unknown_terms.insert(number, entry);
+            for (term, weight) in known_terms(entry) {
                 self.cold_start_postings.entry(term).or_default().insert(ColdStartPosting::new(number, entry, weight));
             }
         }
@@ -191,13 +209,15 @@ impl ChannelIndex for ContentIndex {
 
     fn remove(&mut self, number: u32, entry: &ItemEntry) {
         if entry.is_trained() {
+            self.trained_unknown_terms.remove(number, entry);
             for (term, _) in Self::champion_terms(&self.model, entry) {
                 if let Some(postings) = self.champions.get_mut(&term) {
                     postings.retain(|(other, _)| *other != number);
                 }
             }
         } else {
-            for &(term, weight) in &entry.terms {
+            self.cold_start_unknown_terms.remove(number, entry);
+            for (term, weight) in known_terms(entry) {
                 if let Some(postings) = self.cold_start_postings.get_mut(&term) {
                     postings.remove(&ColdStartPosting::new(number, entry, weight));
                 }
@@ -222,10 +242,15 @@ struct ContentSearch<'a> {
 }
 
 impl ContentSearch<'_> {
-    /// Returns the sum of the two profiles.
+    /// Returns the sum of the two profiles, by which trained items are retrieved.
     fn combined_profile(&self) -> SparseVector {
         let mut terms: Vec<u32> =
             self.query.profile.iter().chain(&self.query.recent_profile).map(|(term, _)| *term).collect();
+        // Fragments have long lists, and other channels find the trained items that go with a user's trained items.
+        if self.query.has_trained_item && self.query.similarity_evidence.is_none() {
+            let whole_term_count = self.index.model.statistics.vocabulary.whole_term_count();
+            terms.retain(|term| *term < whole_term_count || is_unknown_term(*term));
+        }
         terms.sort_unstable();
         terms.dedup();
         terms.into_iter().map(|term| (term, self.profile.get(term) + self.recent_profile.get(term))).collect()

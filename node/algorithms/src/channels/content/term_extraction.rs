@@ -1,8 +1,10 @@
 //! Converts an item's metadata into terms, according to the declared types of its attributes. It needs no dictionary
 //! and is independent of the language.
 
+use super::text::{TextAnalysis, fold, fragments};
 use crate::part::ItemContent;
 use crate::ranker::features::windows;
+use docent_model::content::FRAGMENT_BIT;
 use docent_model::embedding::quantize_embedding;
 use docent_placement::hash::fingerprint;
 use docent_types::item::Item;
@@ -15,33 +17,90 @@ use unicode_segmentation::UnicodeSegmentation;
 const MAX_TERMS_PER_ITEM: usize = 384;
 /// A text attribute that is longer than this is treated as prose and split into words.
 const MAX_LABEL_BYTES: usize = 64;
+/// The words of a longer text get no fragments. Long texts on one subject share enough whole words.
+const MAX_FRAGMENTED_TEXT_CHARS: usize = 200;
+const MAX_FRAGMENTS_PER_ITEM: usize = 96;
+
+/// What an occurrence of a word counts, if a category or another label counts 1. A label is chosen to classify the item,
+/// whereas many words are incidental.
+const WORD_WEIGHT: f32 = 0.36;
+/// What all fragments of a word count together, in addition to the word.
+const FRAGMENTS_WEIGHT: f32 = 0.25;
+/// What a number in a text counts. Items of the same year or pack size have little in common.
+const NUMBER_WEIGHT: f32 = 0.06;
 
 /// The types of item attributes by name. An undeclared attribute is text.
 pub(crate) type ItemAttributeTypes = BTreeMap<String, AttributeType>;
 
-/// The number of occurrences of each hashed term. The term frequency is its square root.
-#[derive(Default)]
-struct TermBag(BTreeMap<u64, f32>);
+/// Returns the hash of a word or a label of some `kind`.
+fn whole_term(kind: &str, text: &str, analysis: TextAnalysis) -> u64 {
+    match analysis {
+        TextAnalysis::FirstRelease => term_hash(kind, text),
+        TextAnalysis::Subwords => term_hash(kind, &fold(text)) & !FRAGMENT_BIT,
+    }
+}
+
+fn term_hash(kind: &str, text: &str) -> u64 {
+    fingerprint(kind).rotate_left(1) ^ fingerprint(text)
+}
+
+/// Returns the term of the item's own id as a tag, which relates it to the items whose tags refer to it.
+pub(crate) fn own_id_term(item: &Item, analysis: TextAnalysis) -> u64 {
+    whole_term("#tag", &item.item_id.as_str().to_lowercase(), analysis)
+}
+
+/// Collects the terms of one item.
+struct TermBag {
+    analysis: TextAnalysis,
+    /// The weighted number of occurrences of each hashed term. The term frequency is its square root.
+    counts: BTreeMap<u64, f32>,
+    fragment_count: usize,
+}
 
 impl TermBag {
-    fn add(&mut self, kind: &str, text: &str) {
-        if self.0.len() < MAX_TERMS_PER_ITEM {
-            *self.0.entry(fingerprint(kind).rotate_left(1) ^ fingerprint(text)).or_default() += 1.0;
+    fn add(&mut self, term: u64, count: f32) {
+        if self.counts.len() < MAX_TERMS_PER_ITEM {
+            *self.counts.entry(term).or_default() += count;
+        }
+    }
+
+    fn add_word(&mut self, word: &str) {
+        let count = match self.analysis {
+            TextAnalysis::FirstRelease => 1.0,
+            TextAnalysis::Subwords if word.chars().any(char::is_alphabetic) => WORD_WEIGHT,
+            TextAnalysis::Subwords => NUMBER_WEIGHT,
+        };
+        self.add(whole_term("#word", word, self.analysis), count);
+    }
+
+    fn add_fragments(&mut self, word: &str) {
+        let fragments = fragments(word);
+        for fragment in fragments.iter().take(MAX_FRAGMENTS_PER_ITEM - self.fragment_count) {
+            self.add(term_hash("#fragment", fragment) | FRAGMENT_BIT, FRAGMENTS_WEIGHT / fragments.len() as f32);
+            self.fragment_count += 1;
         }
     }
 
     /// Adds the words of a text. Scripts without spaces are segmented into single characters, so adjacent segments are
     /// also added as a bigram.
     fn add_words(&mut self, text: &str) {
-        let text = text.to_lowercase();
+        let has_fragments =
+            self.analysis == TextAnalysis::Subwords && text.chars().count() <= MAX_FRAGMENTED_TEXT_CHARS;
+        let text = match self.analysis {
+            TextAnalysis::FirstRelease => text.to_lowercase(),
+            TextAnalysis::Subwords => fold(text),
+        };
         let mut previous = None;
         for (start, word) in text.unicode_word_indices() {
             let end = start + word.len();
-            self.add("#word", word);
+            self.add_word(word);
+            if has_fragments {
+                self.add_fragments(word);
+            }
             if let Some((previous_start, previous_end)) = previous
                 && previous_end == start
             {
-                self.add("#word", &text[previous_start..end]);
+                self.add_word(&text[previous_start..end]);
             }
             previous = Some((start, end));
         }
@@ -49,16 +108,20 @@ impl TermBag {
 
     fn add_all(&mut self, kind: &str, texts: &[String]) {
         for text in texts {
-            self.add(kind, text);
+            self.add(whole_term(kind, text, self.analysis), 1.0);
         }
     }
 }
 
 /// Extracts an item's terms, embedding, location and window-feature groups.
-pub(crate) fn extract_terms(item: &Item, declared: &ItemAttributeTypes, features: &WindowFeatures) -> ItemContent {
-    let mut bag = TermBag::default();
-    // The item's own id is a tag, which relates it to the items whose tags refer to it.
-    bag.add("#tag", &item.item_id.as_str().to_lowercase());
+pub(crate) fn extract_terms(
+    item: &Item,
+    declared: &ItemAttributeTypes,
+    features: &WindowFeatures,
+    analysis: TextAnalysis,
+) -> ItemContent {
+    let mut bag = TermBag { analysis, counts: BTreeMap::new(), fragment_count: 0 };
+    bag.add(own_id_term(item, analysis), 1.0);
     bag.add_all("#category", &item.categories);
     if let Some(title) = &item.title {
         bag.add_words(title);
@@ -87,7 +150,7 @@ pub(crate) fn extract_terms(item: &Item, declared: &ItemAttributeTypes, features
     }
     ItemContent {
         embedding: quantize_embedding(&vectors),
-        terms: bag.0.into_iter().map(|(term, count)| (term, count.sqrt())).collect(),
+        terms: bag.counts.into_iter().map(|(term, count)| (term, count.sqrt())).collect(),
         location: location.map(|degrees| degrees.map(|degree| degree as f32)),
         groups: windows::item_groups(item, features, declared),
     }
@@ -99,11 +162,20 @@ mod tests {
     use docent_types::ItemId;
 
     #[test]
+    fn a_number_in_a_title_counts_far_less_than_a_word() {
+        let mut bag = TermBag { analysis: TextAnalysis::Subwords, counts: BTreeMap::new(), fragment_count: 0 };
+        bag.add_words("Alligator (1980)");
+        let [word, year] = ["alligator", "1980"].map(|word| bag.counts[&whole_term("#word", word, bag.analysis)]);
+        assert!(4.0 * year < word);
+    }
+
+    #[test]
     fn the_attribute_type_decides_which_terms_two_values_share() {
         for (kind, a, b, shared) in [
             ("title", "Green TEA, loose", "tea (green)", 2),
             ("title", "緑茶の葉", "高級緑茶", 3),
             ("text", "Acme Ltd", "acme ltd", 1),
+            ("text", "Nestlé", "NESTLE", 1),
             ("text", "Acme Ltd", "Other Ltd", 0),
             ("tags", "red|b", "Red|blue", 2),
             ("number", "9.5", "11", 1),
@@ -117,10 +189,12 @@ mod tests {
                     &Item { title, attributes, ..Item::stub(ItemId::new(id).unwrap()) },
                     &declared,
                     &WindowFeatures::new(),
+                    TextAnalysis::Subwords,
                 )
                 .terms
             });
-            assert_eq!(a.iter().filter(|a| b.iter().any(|b| a.0 == b.0)).count(), shared, "{kind}");
+            let whole_terms = a.iter().filter(|(term, _)| term & FRAGMENT_BIT == 0);
+            assert_eq!(whole_terms.filter(|a| b.iter().any(|b| a.0 == b.0)).count(), shared, "{kind}");
             assert!(a.iter().chain(&b).all(|(_, frequency)| frequency.is_finite()));
         }
     }

@@ -32,6 +32,7 @@ mod retained;
 mod shown_lists;
 mod statistics;
 mod timeline;
+mod untrained_items;
 mod worker;
 
 pub(super) use driver::run_job;

@@ -4,12 +4,13 @@
 //! and fits everything else on a sample of the items.
 
 use super::timeline::TimelineView;
-use crate::channels::content::extract_terms;
+use super::untrained_items::UntrainedSummary;
+use crate::channels::content::{TextAnalysis, extract_terms};
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
 use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::learned::LearnedRankerOptions;
-use docent_model::content::{SampledItem, TermCounts, TermFrequencies, Vocabulary, popularity_factor};
+use docent_model::content::{SampledItem, TermCounts, TermFrequencies, UntrainedItems, Vocabulary, popularity_factor};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::{ContextLikeCounter, ContextLikeCounts};
 use docent_model::term_priors::{LikedTerms, TermPriors};
@@ -23,6 +24,8 @@ use docent_types::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+/// The metric with the number of items from which the vocabulary was built.
+pub(super) const VOCABULARY_ITEMS_METRIC: &str = "vocabulary.items";
 /// The number of items that each virtual worker contributes to the sample, 65,536 in total.
 const SAMPLE_ITEMS_PER_VIRTUAL_WORKER: usize = 1_024;
 /// The maximum number of (context feature, like) pairs that a virtual worker counts, about two million in total.
@@ -41,6 +44,8 @@ pub(super) struct ItemSummary {
     positives: Vec<(u64, u32)>,
     /// The last day on which any of the items was liked.
     last_day: Option<u32>,
+    /// The other fields describe only trained items.
+    untrained: UntrainedSummary,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,13 +91,15 @@ impl ItemSummary {
         virtual_worker: u16,
         rows: &VectorPart,
         activity: &[ItemActivity],
+        analysis: TextAnalysis,
     ) -> Result<ItemSummary, TrainError> {
         let schema = input.schema();
         let ids: Vec<&str> = rows.items.iter().map(|item| &*item.id).collect();
         let indexes: HashMap<&str, usize> = ids.iter().copied().zip(0..).collect();
         let mut contents = vec![ItemContent::default(); ids.len()];
         visit_trained_items(input, virtual_worker, &ids, &mut |item| {
-            contents[indexes[item.item_id.as_str()]] = extract_terms(item, &schema.attributes.items, &schema.features);
+            contents[indexes[item.item_id.as_str()]] =
+                extract_terms(item, &schema.attributes.items, &schema.features, analysis);
         })?;
         let term_counts = TermCounts::from_items(contents.iter().map(|content| &content.terms), 1.0);
 
@@ -108,7 +115,14 @@ impl ItemSummary {
             sample.push(SummarizedItem { content, row: row.to_vec(), popularity_factor });
         }
         let last_day = activity.iter().filter_map(|days| days.last()).map(|(day, _)| *day).max();
-        Ok(ItemSummary { term_counts, sample, positives, last_day })
+        let free_sample_size = SAMPLE_ITEMS_PER_VIRTUAL_WORKER - sample.len();
+        let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size, analysis)?;
+        Ok(ItemSummary { term_counts, sample, positives, last_day, untrained })
+    }
+
+    /// Returns the number of trained and untrained items.
+    pub(super) fn item_count(&self) -> usize {
+        self.positives.len() + self.untrained.item_count
     }
 }
 
@@ -175,13 +189,18 @@ pub(super) fn fit_statistics(
     schema: &Schema,
     options: &LearnedRankerOptions,
     limits: SearchLimits,
+    analysis: TextAnalysis,
 ) -> (CatalogStatistics, TermPriors, BTreeMap<String, f64>) {
     let mut term_counts = Vec::new();
     let mut sample = Vec::new();
     let mut positives = Vec::new();
     let mut last_day = None;
     let mut sampled_positives = Vec::new();
+    let mut untrained_sample = Vec::new();
+    let item_count: usize = summaries.iter().map(ItemSummary::item_count).sum();
     for summary in summaries {
+        untrained_sample.extend(summary.untrained.sample);
+        term_counts.push(summary.untrained.term_counts);
         sampled_positives.extend(summary.positives.iter().take(summary.sample.len()).copied());
         term_counts.push(summary.term_counts);
         sample.extend(summary.sample);
@@ -189,13 +208,15 @@ pub(super) fn fit_statistics(
         last_day = last_day.max(summary.last_day);
     }
 
-    let projection = PcaProjection::fit(sample.iter().map(|item| &item.content.embedding));
+    let mut contents: Vec<&mut ItemContent> =
+        sample.iter_mut().map(|item| &mut item.content).chain(&mut untrained_sample).collect();
+    let projection = PcaProjection::fit(contents.iter().map(|content| &content.embedding));
     let embedding_terms: Vec<TermFrequencies> =
-        sample.iter().map(|item| projection.terms(&item.content.embedding)).collect();
-    let items_per_sampled_item = positives.len() as f64 / sample.len().max(1) as f64;
+        contents.iter().map(|content| projection.terms(&content.embedding)).collect();
+    let items_per_sampled_item = item_count as f64 / contents.len().max(1) as f64;
     term_counts.push(TermCounts::from_items(embedding_terms.iter(), items_per_sampled_item));
-    for (item, terms) in sample.iter_mut().zip(embedding_terms) {
-        item.content.terms.extend(terms);
+    for (content, terms) in contents.iter_mut().zip(embedding_terms) {
+        content.terms.extend(terms);
     }
     let sample: Vec<SampledItem<'_>> = sample
         .iter()
@@ -206,16 +227,20 @@ pub(super) fn fit_statistics(
         })
         .collect();
     let term_counts = TermCounts::merge(term_counts.into_iter());
-    let vocabulary = Vocabulary::fit(term_counts, positives.len(), &sample, limits.max_champions());
+    let untrained_terms: Vec<TermFrequencies> = untrained_sample.into_iter().map(|content| content.terms).collect();
+    let untrained = UntrainedItems { count: item_count - positives.len(), sample: &untrained_terms };
+    let untrained = (analysis != TextAnalysis::FirstRelease).then_some(untrained);
+    let vocabulary = Vocabulary::fit(term_counts, positives.len(), &sample, untrained, limits.max_champions());
 
     let mut liked_terms = Vec::with_capacity(sample.len());
     for (item, (fingerprint, positives)) in sample.iter().zip(sampled_positives) {
         liked_terms.push(LikedTerms { fingerprint, positives, terms: vocabulary.vector(item.terms) });
     }
-    let term_count = vocabulary.term_count() as u32;
+    let term_count = vocabulary.whole_term_count();
     let term_priors = TermPriors::fit(&context_likes.counts, &liked_terms, term_count, schema.anonymity_threshold);
 
     let metrics = [
+        (VOCABULARY_ITEMS_METRIC, item_count as f64),
         ("vocabulary.terms", vocabulary.term_count() as f64),
         ("vocabulary.dropped_terms", vocabulary.dropped_term_count() as f64),
         ("context.features_with_terms", term_priors.feature_count() as f64),

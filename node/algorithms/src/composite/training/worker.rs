@@ -13,6 +13,7 @@ use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{RetainedParts, RetainingPartSink};
 use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
+use crate::channels::content::TextAnalysis;
 use crate::channels::nearby::TravelRange;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
@@ -295,6 +296,7 @@ impl CompositeWorker {
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
         let has_statistics = self.options.is_some() && !is_incremental;
+        let analysis = TextAnalysis::for_format(self.session.request.cluster_format);
         let retained = self.retained.clone();
         let threads = self.session.threads();
 
@@ -320,7 +322,7 @@ impl CompositeWorker {
                 let mut summary = Vec::new();
                 if has_statistics {
                     let rows = VectorPart::decode(channels.require(VectorChannel.name())?)?;
-                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
+                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity, analysis)?);
                 }
                 Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity, repeaters }, summary))
             })
@@ -343,7 +345,8 @@ impl CompositeWorker {
     ) -> Result<TrainResponse, TrainError> {
         let session = &self.session;
         let settings = &session.request.algorithm;
-        let search_limits = SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
+        let mut search_limits =
+            SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
@@ -353,10 +356,13 @@ impl CompositeWorker {
         let mut statistics = CatalogStatistics::default();
         let mut metrics = BTreeMap::new();
         if let Some(options) = self.options.clone() {
-            let summaries = self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
+            let summaries: Vec<ItemSummary> =
+                self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
+            search_limits = search_limits.for_catalog(summaries.iter().map(ItemSummary::item_count).sum());
+            let analysis = TextAnalysis::for_format(session.request.cluster_format);
             let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
             let schema = session.item_input()?.schema();
-            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
+            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits, analysis);
             let term_priors;
             (statistics, term_priors, metrics) = session.compute(fit).await?;
             sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());

@@ -118,6 +118,11 @@ impl ModelComparison {
 }
 
 impl RegisteredModel {
+    /// Returns true if the version was trained without any likes, from the items' metadata alone.
+    pub fn is_content_only(&self) -> bool {
+        self.metric("positives") == Some(0.0)
+    }
+
     /// Returns [`COMPARISON_METRIC`] and its 95 % interval, or `None` if nothing was held out.
     pub fn ndcg_with_interval(&self) -> Option<(f64, [f64; 2])> {
         let low = self.metric(&format!("{COMPARISON_METRIC}.low"))?;
@@ -146,6 +151,9 @@ impl RegisteredModel {
     pub fn describe_quality(&self) -> Option<String> {
         let AlgorithmSettings { title, values, data_dependent_keys, .. } = &self.settings.algorithm;
 
+        if self.is_content_only() {
+            return Some(format!("{title}: there were no likes, so it ranks by content; train again once there are"));
+        }
         let mut text = title.clone();
         let derived_settings: Vec<String> =
             data_dependent_keys.iter().filter_map(|key| Some(format!("{key} {}", values.get(key)?))).collect();
@@ -311,6 +319,9 @@ fn compare_by_own_metrics(model: &RegisteredModel, baseline: &RegisteredModel) -
     let version = baseline.version;
     let inconclusive =
         |reason: &str| QualityVerdict::Inconclusive(format!("not compared with version {version}: {reason}"));
+    if model.is_content_only() && baseline.positives() > 0.0 {
+        return QualityVerdict::Worse(format!("it was trained without any likes, unlike version {version}"));
+    }
     if model.is_incremental() || baseline.is_incremental() {
         return inconclusive(&format!(
             "fewer than {MIN_COMPARED_USERS} users have held-out events that are newer than that version"

@@ -48,6 +48,12 @@ pub trait TrainableAlgorithm: AlgorithmSpec {
         false
     }
 
+    /// Returns true if the algorithm can build a model from the items' metadata alone in a cluster of this format. Its
+    /// runs must then work without any users and items.
+    fn can_train_without_likes(&self, _cluster_format: u8) -> bool {
+        false
+    }
+
     /// Returns the number of models in one version. With `n` models, runs `0..n` are the evaluation runs and runs
     /// `n..2n` are the final runs on all data.
     fn model_count(&self) -> u8 {

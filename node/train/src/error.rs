@@ -77,6 +77,13 @@ impl TrainError {
         matches!(self, Self::Peer { .. } | Self::Overloaded)
     }
 
+    /// Returns the error for a job that has nothing to learn from.
+    pub fn no_training_data() -> Self {
+        let reason = "the training data has no positive interactions; import events that count as likes, or import \
+                      items with titles or categories and train the default algorithm";
+        Self::Diverged(reason.to_owned())
+    }
+
     /// Creates a [`TrainError::OutOfOrder`].
     pub fn out_of_order(request: &str, reason: &str) -> Self {
         Self::OutOfOrder { request: request.to_owned(), reason: reason.to_owned() }

@@ -166,6 +166,9 @@ impl RegisteredModel {
         now_ms: i64,
     ) -> Option<String> {
         let version = self.version;
+        if self.is_content_only() {
+            return Some(format!("version {version} was trained without any likes"));
+        }
         let algorithm = &settings.algorithm;
         if algorithm.is_incremental() {
             if let Some(difference) = self.difference_from(settings, schema_revision) {

@@ -279,6 +279,10 @@ impl TrainableAlgorithm for CompositePreset {
         !request.is_incremental() && options.is_some_and(|options| options.cold_start_holdout)
     }
 
+    fn can_train_without_likes(&self, cluster_format: u8) -> bool {
+        self.ranker == RankerKind::Learned && !first_release::is_required(cluster_format)
+    }
+
     fn model_count(&self) -> u8 {
         self.trainers().count() as u8
     }

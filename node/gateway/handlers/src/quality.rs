@@ -190,7 +190,7 @@ impl DataSample<'_> {
     }
 
     fn no_events(&self) -> Option<DataQualityWarning> {
-        let message = "there are no events, so no model can be trained".to_owned();
+        let message = "there are no events, so a model can use only the items' content".to_owned();
         let fix = "import a file with `docent import csv`, or send events to `POST /v1/events`";
         self.events.is_empty().then(|| warning("no_events", message, fix))
     }

@@ -113,7 +113,7 @@ impl IalsDriver {
     /// weight 1. Owners use unnormalized weights, because only the driver knows the mean.
     fn item_scale(&self, input: &ShuffledInput) -> f64 {
         let DatasetCounts { positives, items, .. } = input.counts;
-        1.0 / popularity_weight(positives as f64 / items.max(1) as f64, self.run.popularity_exponent)
+        1.0 / popularity_weight(positives.max(1) as f64 / items.max(1) as f64, self.run.popularity_exponent)
     }
 
     /// Solves all rows of `side`, given the Gramian of the other side.

@@ -3,8 +3,11 @@
 //!
 //! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker
 //! and sequence model.
+//!
+//! Without likes the trained channels are empty, the ranker keeps its default weights, and content decides alone.
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
 use crate::channels::nearby::{NearbyChannel, TravelRange};
 use crate::channels::sequence::{EventCounts, SequenceChannel};
@@ -54,7 +57,11 @@ pub(in crate::composite) async fn run_job(
         }
     } else {
         let mut trained = train_channels(preset, job, 0, &mut saved).await?;
-        fit_and_evaluate(job, &mut trained, should_retrain).await?;
+        if trained.last.input.counts.items == 0 {
+            job.evaluation_results.learned_parameters = wire::encode(&ModelRanker::Learned(Box::default()));
+        } else {
+            fit_and_evaluate(job, &mut trained, should_retrain).await?;
+        }
         evaluated = Some(trained);
     }
 
@@ -65,6 +72,9 @@ pub(in crate::composite) async fn run_job(
     job.report_progress(TrainingPhase::Publish, trained.last.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
     let StatisticsReport(metrics) = build_global_part(job, &trained, Some(ranker)).await?;
+    if metrics.get(VOCABULARY_ITEMS_METRIC) == Some(&0.0) {
+        return Err(TrainError::no_training_data());
+    }
     job.evaluation_results.metrics.extend(metrics);
     publish(job, trained.last).await
 }
@@ -81,7 +91,7 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { sections }).await?;
     job.evaluation_results.metrics.extend(metrics);
 
-    if trained.input.counts.held_out > 0 {
+    if trained.input.counts.held_out > 0 && trained.input.counts.items > 0 {
         let load = CompositeRequest::LoadVersion { item_counts: trained.input.item_counts.clone(), keeps_parts: true };
         job.exchange(&assignment.nodes(), &load.to_request(key)).await?;
         job.exchange(&assignment.user_nodes(), &CompositeRequest::UseParentRanker.to_request(key)).await?;

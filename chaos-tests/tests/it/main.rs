@@ -24,6 +24,7 @@ mod collector_sdks;
 mod concurrent_updates;
 mod console_api;
 mod containers;
+mod content;
 mod default_model;
 mod deletions;
 mod drills;

@@ -24,6 +24,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[tokio::test]
+async fn a_model_without_likes_loads_and_has_the_same_bytes_on_one_and_on_three_workers() {
+    let data = TestDataset::planted(0, 240);
+    let one = train_on_one_node(&data, hybrid_plan).await;
+    HYBRID.load(&one.global).unwrap();
+    assert!(one.metrics["vocabulary.terms"] > 0.0 && one.metrics.values().all(|value| value.is_finite()));
+    let three = TrainingFixture::healthy(3, &data).run(hybrid_plan(random_assignment(3, 3))).await.unwrap();
+    assert_eq!(hashes(&one), hashes(&three));
+}
+
+#[tokio::test]
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     let data = TestDataset::planted(1_500, 240).cyclic().with_shown_lists();
     let one = train_on_one_node(&data, time_split_plan).await;

@@ -21,7 +21,7 @@ mod search;
 
 use crate::dataset_dir;
 use acceptance::{
-    complete_order, generated, later_visit, new_items, next_click, next_days, next_order, only_ids, sequence,
+    complete_order, generated, later_visit, new_items, next_click, next_days, next_order, no_events, only_ids, sequence,
 };
 use anyhow::{Result, ensure};
 use datasets::{
@@ -46,6 +46,7 @@ enum QualitySection {
     Sequence,
     SequenceAlone,
     NewItems,
+    NoEvents,
     OnlyIds,
     ClosedLoop,
     Next,
@@ -82,6 +83,7 @@ const DEFAULT_STEPS: &[DatasetMeasurement] = &[
     step(QualitySection::LaterVisit, MOVIELENS, later_visit::movielens),
     step(QualitySection::Clicks, MOVIELENS, later_visit::movielens_clicks),
     step(QualitySection::NewItems, CITEULIKE, new_items::citeulike),
+    step(QualitySection::NoEvents, CITEULIKE, no_events::citeulike),
     step(QualitySection::OnlyIds, CITEULIKE, only_ids::citeulike),
     step(QualitySection::OnlyIds, FOURSQUARE, only_ids::foursquare),
     step(QualitySection::OnlyIds, GENERATED, only_ids::mostly_popularity),

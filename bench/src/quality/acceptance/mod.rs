@@ -10,6 +10,7 @@
 //! | [`complete_order`] | the item that completes an order |
 //! | [`sequence`] | the next item of a sequence, also by the sequence model alone |
 //! | [`new_items`] | items that were added after training |
+//! | [`no_events`] | similar items in a catalog without events |
 //! | [`only_ids`] | data without times or metadata |
 //!
 //! Each module builds a [`protocol::EvaluationProtocol`] with pure functions, and runs it on a cluster of its own.
@@ -22,6 +23,7 @@ pub(super) mod new_items;
 pub(super) mod next_click;
 pub(super) mod next_days;
 pub(super) mod next_order;
+pub(super) mod no_events;
 pub(super) mod only_ids;
 mod protocol;
 pub(super) mod sequence;

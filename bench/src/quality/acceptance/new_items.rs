@@ -14,26 +14,43 @@ use std::collections::BTreeSet;
 
 const K: usize = 20;
 
+/// The articles of citeulike.
+pub(super) struct TaggedArticles {
+    /// The numbers of each article's tags.
+    pub(super) tags: Vec<Vec<usize>>,
+    pub(super) tag_count: usize,
+    pub(super) metadata: CorpusMetadata,
+}
+
+impl TaggedArticles {
+    /// Reads the articles. Those in `cold` get the flag `cold`.
+    pub(super) fn read(cold: &BTreeSet<u32>) -> Result<TaggedArticles> {
+        // Use the tags' names, because numeric tags would be mistaken for ids of related items.
+        let names = datasets::parse_lines(CITEULIKE, "tags.dat", |line| Some(line.replace('|', "_")))?;
+        let tags: Vec<Vec<usize>> = datasets::parse_lines(CITEULIKE, "item-tag.dat", |line| {
+            let (_tag_count, tags) = datasets::parse_numbers(line)?;
+            let tags: Vec<usize> = tags.into_iter().map(|tag| tag as usize).collect();
+            tags.iter().all(|tag| *tag < names.len()).then_some(tags)
+        })?;
+        let item_attributes = &[("tags", "tags"), ("cold", "flag")];
+        let mut metadata = CorpusMetadata { item_attributes, ..CorpusMetadata::default() };
+        for (item, item_tags) in (0..).zip(&tags) {
+            let mut attributes =
+                json!({ "tags": datasets::join_tags(item_tags.iter().map(|tag| names[*tag].as_str())) });
+            if cold.contains(&item) {
+                attributes["cold"] = json!("true");
+            }
+            metadata.items.insert(item, json!({ "attributes": attributes }));
+        }
+        Ok(TaggedArticles { tags, tag_count: names.len(), metadata })
+    }
+}
+
 pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Result<()> {
     let test =
         datasets::read_pairs(CITEULIKE, if args.validation { "cold_item_val.csv" } else { "cold_item_test.csv" })?;
     let cold: BTreeSet<u32> = test.iter().map(|event| event.item).collect();
-    // Use the tags' names, because numeric tags would be mistaken for ids of related items.
-    let names = datasets::parse_lines(CITEULIKE, "tags.dat", |line| Some(line.replace('|', "_")))?;
-    let tags: Vec<Vec<usize>> = datasets::parse_lines(CITEULIKE, "item-tag.dat", |line| {
-        let (_tag_count, tags) = datasets::parse_numbers(line)?;
-        let tags: Vec<usize> = tags.into_iter().map(|tag| tag as usize).collect();
-        tags.iter().all(|tag| *tag < names.len()).then_some(tags)
-    })?;
-    let item_attributes = &[("tags", "tags"), ("cold", "flag")];
-    let mut metadata = CorpusMetadata { item_attributes, ..CorpusMetadata::default() };
-    for (item, item_tags) in (0..).zip(&tags) {
-        let mut attributes = json!({ "tags": datasets::join_tags(item_tags.iter().map(|tag| names[*tag].as_str())) });
-        if cold.contains(&item) {
-            attributes["cold"] = json!("true");
-        }
-        metadata.items.insert(item, json!({ "attributes": attributes }));
-    }
+    let TaggedArticles { tags, tag_count, metadata } = TaggedArticles::read(&cold)?;
     let train = datasets::read_pairs(CITEULIKE, "warm_emb.csv")?;
     let cases = TestCase::for_known_users(&items_by_user(&train), &items_by_user(&test));
     let mut protocol = EvaluationProtocol { metadata, ..EvaluationProtocol::ending_with_last_event(train, cases, K) };
@@ -49,7 +66,7 @@ pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Resul
         "an item with training events passed the filter for new items"
     );
     let scores = protocol.score(&lists);
-    let content_knn = ContentKnn::new(&tags, names.len());
+    let content_knn = ContentKnn::new(&tags, tag_count);
     let baseline = protocol.score_baseline(|history| content_knn.recommend(history, &cold));
     report.print_title("New items", scores.len());
     for (metric, recorded) in [(RECALL_20, 0.487), (NDCG_20, 0.366)] {
@@ -60,14 +77,14 @@ pub(crate) fn citeulike(args: &QualityArgs, report: &mut QualityReport) -> Resul
 }
 
 /// The baseline: ranks items by the sum of their TF-IDF cosines with a user's items.
-struct ContentKnn {
+pub(super) struct ContentKnn {
     /// Each item's tags with their weights, indexed by item.
     unit_vectors: Vec<Vec<(usize, f64)>>,
     vocabulary_size: usize,
 }
 
 impl ContentKnn {
-    fn new(tags_by_item: &[Vec<usize>], vocabulary_size: usize) -> ContentKnn {
+    pub(super) fn new(tags_by_item: &[Vec<usize>], vocabulary_size: usize) -> ContentKnn {
         let mut counts = vec![0.0_f64; vocabulary_size];
         for tag in tags_by_item.iter().flatten() {
             counts[*tag] += 1.0;
@@ -86,7 +103,7 @@ impl ContentKnn {
         self.unit_vectors.get(item as usize).map_or(&[], Vec::as_slice)
     }
 
-    fn recommend(&self, history: &[u32], candidates: &BTreeSet<u32>) -> Vec<u32> {
+    pub(super) fn recommend(&self, history: &[u32], candidates: &BTreeSet<u32>) -> Vec<u32> {
         let mut profile = vec![0.0_f64; self.vocabulary_size];
         for (tag, weight) in history.iter().flat_map(|item| self.unit_vector(*item)) {
             profile[*tag] += weight;

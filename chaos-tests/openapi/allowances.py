@@ -54,7 +54,7 @@ ALLOWANCES = [
     Allowance(COMPARISON, r"^data$", r"^data has \d+ bytes, but this chunk of the file must have"),
     Allowance(
         PARAMETERS,
-        r"^(at|explain|context|profile|session|exclude_own|include_seen)$",
+        r"^(at|context|profile|session|exclude_own|include_seen)$",
         r"is for recommendations to a user$",
     ),
     Allowance(PARAMETERS, r"^(item_id|user_id)$", r"does not match the path$"),

@@ -547,7 +547,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
         "why",
         &[
             "recommended: it is in position",
-            "because of",
+            "reason: ",
             "filtered: it fails in_stock",
             "seen:",
             "capped:",

@@ -71,6 +71,7 @@ mod purge;
 mod python_client;
 mod quorum;
 mod readme;
+mod reasons;
 mod recovery;
 mod released_data;
 mod reported_problems;

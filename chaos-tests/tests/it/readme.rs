@@ -34,7 +34,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
         &[
             "version 1 is live",
             "1 ┆ foundation ┆ Foundation ┆ science fiction",
-            "┆ model ┆ Dune; Solaris",
+            "┆ model ┆ Because of Dune and Solaris",
             "4 of 4 item shards",
         ],
     ),
@@ -61,7 +61,7 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
             "events.jsonl ┆ events ┆ 0 ┆ 17",
         ],
     ),
-    ("python", &["['accepted', 'accepted']", "foundation 0.", "'Solaris'"]),
+    ("python", &["['accepted', 'accepted']", "foundation 0.", "Because of "]),
     (
         "protect",
         &[

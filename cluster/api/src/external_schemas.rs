@@ -5,7 +5,7 @@
 
 use crate::serde_names;
 use docent_types::training::{ALGORITHM_KEY, AlgorithmRegistry, COMMON_SETTINGS, SettingRange};
-use docent_types::{experiment, health, list_kind, metadata, placement, query, schema, shard, split};
+use docent_types::{experiment, health, list_kind, metadata, placement, query, reason, schema, shard, split};
 use utoipa::openapi::schema::{AdditionalProperties, AnyOfBuilder, ArrayBuilder, ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -38,6 +38,8 @@ enumerations! {
     /// Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own
     /// purchases, a pin, or exploration.
     ItemSource: query::ItemSource;
+    /// Kind of an item's main reason. More kinds may be added, so show `text` for an unknown one.
+    ReasonKind: reason::ReasonKind;
     /// Why an item is or is not in a list. The first reason that applies is given.
     ExplainVerdict: query::ExplainVerdict;
     /// A quantity that is measured for each user. `clicks`: recommended items that received a positive event.

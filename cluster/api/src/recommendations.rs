@@ -13,6 +13,7 @@ use crate::time::Timestamp;
 use docent_types::ItemId;
 use docent_types::list_kind::ListKind;
 use docent_types::query::{self, ExplainVerdict, ItemSource};
+use docent_types::reason::{self, ReasonKind};
 use docent_types::schema::AttributeTypes;
 use docent_types::with_request_options;
 use serde::de::IgnoredAny;
@@ -76,7 +77,7 @@ with_request_options! {
         #[serde(default, deserialize_with = "ids::list", skip_serializing_if = "Vec::is_empty")]
         #[schema(value_type = Vec<ids::Id>)]
         pub exclude_ids: Vec<String>,
-        /// Adds the reasons for each item: the items of the user's history that contributed most to its score.
+        /// Adds `main_reason` to each item, and in `reasons` the items that contributed most to its score.
         #[serde(default)]
         pub explain: bool,
         /// Adds the milliseconds that each stage took.
@@ -198,12 +199,33 @@ pub struct RecommendedItem {
     pub source: ItemSource,
     /// Reasons, strongest first. Empty unless the request set `explain`.
     pub reasons: Vec<Reason>,
+    /// Why the item is in the list. Present if the request set `explain`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub main_reason: Option<MainReason>,
     /// With `exploration`: the probability of this item in this position, given the items above it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probability: Option<f32>,
     /// The item's metadata, if its shard responded in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<Item>,
+}
+
+/// Why an item is in a list, in a form that a page can show.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MainReason {
+    /// Kind of the reason.
+    #[schema(value_type = external_schemas::ReasonKind)]
+    pub kind: ReasonKind,
+    /// An English phrase, such as `Same author as Solaris`. It is plain text, and must be escaped in HTML.
+    pub text: String,
+    /// Ids of the items that the text names. Their titles are in `reasons`.
+    pub item_ids: Vec<String>,
+    /// For `same_attribute`: the name of the attribute.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attribute: Option<String>,
+    /// For `same_attribute` and `same_category`: what the two items share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
 }
 
 /// The contribution of an item in the user's history to a recommended item's score.
@@ -431,6 +453,13 @@ impl From<query::RecommendationReason> for Reason {
     }
 }
 
+impl From<reason::MainReason> for MainReason {
+    fn from(reason: reason::MainReason) -> MainReason {
+        let reason::MainReason { kind, text, item_ids, attribute, value } = reason;
+        MainReason { kind, text, item_ids: item_ids.into_iter().map(Into::into).collect(), attribute, value }
+    }
+}
+
 impl RecommendedItem {
     fn new(item: query::RecommendedItem, types: &AttributeTypes) -> RecommendedItem {
         RecommendedItem {
@@ -439,6 +468,7 @@ impl RecommendedItem {
             source: item.source,
             probability: item.probability,
             reasons: item.reasons.into_iter().map(Into::into).collect(),
+            main_reason: item.main_reason.map(|reason| (*reason).into()),
             item: item.item.map(|metadata| Item::from_metadata(metadata, types)),
         }
     }

@@ -15,6 +15,7 @@
 //! | [`ancillary`] | postage, bags and fees, which lists leave out |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`reason`] | the main reason for an item's place in a list |
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
@@ -81,6 +82,7 @@ pub mod pseudonym;
 pub mod purge;
 pub mod quality;
 pub mod query;
+pub mod reason;
 pub mod recommendation_store;
 pub mod request_options;
 pub mod retention;

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::experiment::ExperimentRef;
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
+use crate::reason::MainReason;
 use crate::rules::{BusinessRules, validate_list};
 use crate::shard::ShardId;
 use crate::{event, limits};
@@ -30,7 +31,7 @@ pub struct RecommendRequest {
     pub exclude_ids: Vec<ItemId>,
     /// The cursor from the previous page.
     pub cursor: Option<String>,
-    /// Whether to name the history items that contributed most.
+    /// Whether to give the reasons for each item.
     pub explain: bool,
     /// Whether to report the time of each stage.
     pub profile: bool,
@@ -283,6 +284,8 @@ pub struct RecommendedItem {
     pub item: Option<Item>,
     /// Explanations, strongest first; empty unless requested.
     pub reasons: Vec<RecommendationReason>,
+    /// `None` unless requested. It is boxed so that the candidates of other requests stay small.
+    pub main_reason: Option<Box<MainReason>>,
     /// The probability that exploration chose this item for this position, given the items above it. It is `None`
     /// without exploration.
     pub probability: Option<f32>,

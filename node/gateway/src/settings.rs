@@ -48,7 +48,7 @@ pub struct GatewaySettings {
     /// Number of item ids that are cached as existing or deleted, so that their events need not create a stub. Each
     /// takes 9 to 18 bytes.
     pub known_items_max: usize,
-    /// Number of reasons that are given for each item when a request sets `explain`.
+    /// Largest number of `reasons` that are given for each item when a request sets `explain`.
     pub reasons_per_item: u32,
     /// Number of users whose recommendations an export computes concurrently.
     pub export_concurrency: usize,

@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// A smaller `at` is before 1974, and was probably meant in seconds.
 const MIN_PLAUSIBLE_TIME_MS: i64 = 100_000_000_000;
+/// The number of further history items that are read for each row, because some may not be named or fail their test.
+const SPARE_REASONS: u32 = 3;
 
 /// The amount of data that a response includes for each item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,7 +232,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     /// Returns which reasons model `version` is to give for each item.
     pub(crate) fn reason_options(&self, version: u64) -> ReasonOptions {
         let evidence = self.backend.metadata().similarity_evidence(version);
-        ReasonOptions { max_per_item: self.backend.reasons_per_item(), evidence }
+        ReasonOptions { max_per_item: self.backend.reasons_per_item().saturating_add(SPARE_REASONS), evidence }
     }
 
     pub(crate) fn schema(&self) -> &Schema {

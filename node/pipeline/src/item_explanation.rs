@@ -1,7 +1,7 @@
 //! Explains why one item is or is not in a list. It computes the list with the pipeline's own stages, so an explanation
 //! cannot disagree with a response.
 
-use crate::backend::{PipelineBackend, read_one_shard};
+use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
 use crate::pipeline::fill_page;
@@ -9,13 +9,10 @@ use crate::report::QueryReport;
 use crate::rerankers;
 use crate::stages::assign::load_user_in_arm;
 use crate::stages::build_query::{PreparedQuery, build_query};
-use crate::stages::explain::add_reasons;
-
+use crate::stages::explain::{add_reasons, reads};
 use crate::stages::retrieve::{ScanRequest, repeats, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
-use docent_proto::internal::shard::{
-    ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest, ShardResponse,
-};
+use docent_proto::internal::shard::{PopularitySearch, RetrievalSource};
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::page::PageBuilder;
 use docent_rules::rules::CompiledRules;
@@ -23,9 +20,7 @@ use docent_runtime::traces::InSpan;
 use docent_types::item::{Item, ItemState};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
 use docent_types::product::product_id;
-use docent_types::query::{
-    ExplainVerdict, FeatureContribution, ItemExplanation, ItemSource, ModelRef, RecommendedItem,
-};
+use docent_types::query::{ExplainVerdict, ItemExplanation, ItemSource, ModelRef, RecommendedItem};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 
 /// The reason why the item is or is not in the list.
@@ -72,11 +67,14 @@ pub async fn explain_item(
         finding.message.extend(reserve_note(query.rules(context), &state.item, popularity));
         finding.message.extend(rerank_note(context, item_id));
     }
-    add_reasons(context, &query, finding.scored.as_mut_slice()).in_span("reasons").await;
-    let mut features = fetch_feature_contributions(context, &query, item_id).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "could not read an item's ranking features; the explanation has none");
-        Vec::new()
-    });
+    add_reasons(context, &query, finding.scored.as_mut_slice(), &mut report).in_span("reasons").await;
+    let mut features = match reads::features(context, &query, std::slice::from_ref(item_id)).await {
+        Ok(mut by_item) => by_item.remove(item_id).unwrap_or_default(),
+        Err(error) => {
+            tracing::debug!(%error, "could not read an item's ranking features; the explanation has none");
+            Vec::new()
+        }
+    };
 
     report.exposure.explain(item_id, &mut features);
     Ok(ItemExplanation {
@@ -342,30 +340,4 @@ fn rerank_note(context: &QueryContext<'_, impl PipelineBackend>, item_id: &ItemI
     }
     let randomness_note = if context.is_randomized() { ", and each request is a new draw" } else { "" };
     Some(format!("; the page is chosen for {} too{randomness_note}", names.join(" and ")))
-}
-
-/// Returns the ranking features behind the item's score, whether or not the item is eligible. There are none unless a
-/// model ranks the list.
-async fn fetch_feature_contributions(
-    context: &QueryContext<'_, impl PipelineBackend>,
-    query: &PreparedQuery,
-    item_id: &ItemId,
-) -> Result<Vec<FeatureContribution>> {
-    let main_source = query.channels.first().map(|channel| channel.retrieval_source.clone());
-    let Some(RetrievalSource::Model { version, query: model_query }) = main_source else { return Ok(Vec::new()) };
-
-    let backend = context.backend;
-    let shard = backend.item_shard(item_id)?;
-    let request = ShardRequest::ReadItems(ItemReadRequest {
-        tenant: backend.tenant(),
-        kind: ReadKind::Features { version, query: model_query },
-        shards: vec![(shard, vec![item_id.clone()])],
-    });
-    let extract_results = |response| match response {
-        ShardResponse::Features(results) => Some(results),
-        _ => None,
-    };
-    let deadline = context.partial_deadline(60);
-    let features_by_item = read_one_shard(backend, shard, version, &request, extract_results, deadline).await?;
-    Ok(features_by_item.concat())
 }

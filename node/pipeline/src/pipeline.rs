@@ -37,7 +37,8 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
     let mut page = fill_page(context, &query, &mut report).await?.finish(context)?;
 
     if context.request.explain {
-        explain::add_reasons(context, &query, &mut page.items).in_span("reasons").await;
+        // The future is boxed so that the future of a request without reasons stays small.
+        Box::pin(explain::add_reasons(context, &query, &mut page.items, &mut report)).in_span("reasons").await;
         report.record_stage_time(context, "reasons");
     }
     let recommendation_id = record::record_recommendation(context, &query, &page.items, &mut report);

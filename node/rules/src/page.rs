@@ -383,7 +383,15 @@ mod tests {
         let item_id = ItemId::new(rank.to_string()).unwrap();
         let attributes = FIELDS.iter().zip(values).map(|(name, value)| (name.to_string(), value.to_string())).collect();
         let item = Some(Item { attributes, ..Item::stub(item_id.clone()) });
-        RecommendedItem { item_id, score: 0.0, source: ItemSource::Model, item, reasons: Vec::new(), probability: None }
+        RecommendedItem {
+            item_id,
+            score: 0.0,
+            source: ItemSource::Model,
+            item,
+            reasons: Vec::new(),
+            main_reason: None,
+            probability: None,
+        }
     }
 
     /// The reference implementation. Returns the ranks of the listed items: item 0 at the position `pin`, and at every

@@ -29,7 +29,7 @@ pub trait ServableAlgorithm: AlgorithmSpec {
 
 /// A user's most recent likes and dislikes, up to `history_max`, sorted by item id so that every node computes the same
 /// query.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct UserFeedback {
     /// Items that the user likes.
     pub liked: Vec<Interaction>,
@@ -111,6 +111,17 @@ pub trait ServingModel: Debug + Send + Sync {
         payloads: &[RowsByItem],
         evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>>;
+
+    /// Returns true if [`Self::contributions`] are only estimates. The retriever must then supply
+    /// [`ItemPayloadKind::Score`] and [`ItemPayloadKind::OrderStrengths`], with which reasons are measured.
+    fn has_learned_ranker(&self) -> bool {
+        false
+    }
+
+    /// Returns the id under which the model knows an item, which for a variant is that of its product.
+    fn model_item_id(&self, item_id: &ItemId) -> ItemId {
+        item_id.clone()
+    }
 
     /// Returns a user's vector for an export, or `None` if the model can infer nothing from the feedback.
     ///
@@ -270,6 +281,11 @@ pub enum ItemPayloadKind {
     Weights(Vec<u64>),
     /// The item's row together with features of its metadata, in a layout that the algorithm defines.
     Content,
+    /// The item's score for a personal query, as a single value. Since format 34.
+    Score(EncodedQuery),
+    /// How often the item was in one order with each of the items with these fingerprints, on the ranker's scale. Since
+    /// format 34.
+    OrderStrengths(Vec<u64>),
 }
 
 /// The contribution of each history item to a candidate's score.

@@ -27,6 +27,7 @@ use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
 use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::{
     ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest,
     ShardExclusions, ShardHits, ShardRequest, ShardResponse,
@@ -221,6 +222,7 @@ impl ShardService {
                     .await?;
                 Ok(ShardResponse::Contributions(contributions))
             }
+            ShardRequest::MeasureReasons(request) => Box::pin(self.measure_reasons(&request, deadline)).await,
             ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
@@ -361,6 +363,23 @@ impl ShardService {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
             }
         }
+    }
+
+    async fn measure_reasons(&self, request: &MeasureReasonsRequest, deadline: Deadline) -> Result<ShardResponse> {
+        let result = match &request.history {
+            ExplainedHistory::User(user_id) => {
+                // An error fails the whole request, so that the gateway looks for the leader.
+                let (replica, users) = self.readable_user_replica(request.shard)?;
+                let measured =
+                    self.user_queries.measure_user_reasons(&replica, &users, user_id, request, deadline).await?;
+                Ok(measured)
+            }
+            ExplainedHistory::Basket(signals) | ExplainedHistory::Cart(signals) => {
+                let basket = docent_shard::UserHistoryView::from_signals(signals)?;
+                self.user_queries.measure_basket_reasons(basket, request, deadline).await
+            }
+        };
+        Ok(ShardResponse::MeasuredReasons(vec![(request.shard, result)]))
     }
 
     fn audience_reader(&self) -> AudienceReader<'_> {

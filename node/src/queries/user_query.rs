@@ -2,11 +2,13 @@
 
 use crate::models::item_rows::ItemRowFetcher;
 use crate::queries::histories::{HistoryReader, HistorySummary, UserRestrictions};
+use crate::queries::reasons::ReasonMeasurement;
 use crate::queries::user_exposure::{ExposureCache, ExposureRead};
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
 use crate::replicas::service_state::ServiceState;
 use docent_proto::internal::audience::AudienceCandidate;
 use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_runtime::Deadline;
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
@@ -289,6 +291,53 @@ impl UserQueryService {
         let mut query = self.build_query(&feedback, &tenant, version, deadline).await?;
         let ignored_context_keys = self.apply_context(&mut query, version, &context, at_ms)?;
         Ok(FoldInResponse { query, ignored_context_keys, reasons })
+    }
+
+    /// Measures which of a user's likes raised the rows of a list, unless the user is unknown or has opted out.
+    pub async fn measure_user_reasons(
+        &self,
+        replica: &LocalReplica,
+        users: &Arc<UserReplicaState>,
+        user_id: &UserId,
+        request: &MeasureReasonsRequest,
+        deadline: Deadline,
+    ) -> Result<MeasuredReasons> {
+        let schema = self.histories.schema();
+        let (user, _) = self.histories.read(replica, users, &request.tenant, user_id, &schema, deadline).await?;
+        let Some(user) = user.filter(|user| user.restrictions.consent.recommend) else {
+            return Ok(MeasuredReasons::default());
+        };
+        self.measure_reasons(&user.history?.feedback, request, deadline).await
+    }
+
+    /// Measures which items of a basket or a cart raised the rows of a list.
+    pub async fn measure_basket_reasons(
+        &self,
+        basket: UserHistoryView,
+        request: &MeasureReasonsRequest,
+        deadline: Deadline,
+    ) -> Result<MeasuredReasons> {
+        let feedback = self.histories.build_feedback(basket.positives, basket.negatives);
+        self.measure_reasons(&feedback, request, deadline).await
+    }
+
+    async fn measure_reasons(
+        &self,
+        feedback: &UserFeedback,
+        request: &MeasureReasonsRequest,
+        deadline: Deadline,
+    ) -> Result<MeasuredReasons> {
+        let loaded = self.models.get(request.version)?;
+        let history_rows = self.fetch_history_rows(feedback, &request.tenant, &loaded, deadline).await?;
+        let measurement = ReasonMeasurement {
+            request,
+            feedback,
+            history_rows: &history_rows,
+            model: &*loaded.model,
+            item_rows: &self.item_rows,
+            deadline,
+        };
+        measurement.run().await
     }
 
     async fn compute_reasons(

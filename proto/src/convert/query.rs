@@ -11,6 +11,7 @@ use docent_types::query::{
     PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RecommendationReason, RecommendedItem,
     RowsRequest,
 };
+use docent_types::reason::MainReason;
 use docent_types::schema::attribute::parse_time_ms;
 use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 
@@ -164,6 +165,7 @@ impl TryFrom<v1::SimilarRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            explain: request.explain,
             viewer: parse_user_or_visitor(request.user_id, request.session_id)?,
             ..RecommendRequest::new(QuerySubject::Similar(ItemId::new(request.item_id)?))
         })
@@ -189,6 +191,7 @@ impl TryFrom<v1::PopularRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            explain: request.explain,
             viewer: parse_user_or_visitor(request.user_id, request.session_id)?,
             ..RecommendRequest::new(QuerySubject::Popular(PopularityScope { category, is_trending: false }))
         })
@@ -206,6 +209,7 @@ impl TryFrom<v1::TrendingRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            explain: request.explain,
             viewer: parse_user_or_visitor(request.user_id, request.session_id)?,
             ..RecommendRequest::new(QuerySubject::Popular(PopularityScope { category, is_trending: true }))
         })
@@ -222,6 +226,7 @@ impl TryFrom<v1::OnboardingRequest> for RecommendRequest {
             cursor: absent_if_empty(request.cursor),
             exclude_ids: parse_exclude_ids(request.exclude_ids)?,
             deadline_ms: request.deadline_ms,
+            explain: request.explain,
             ..RecommendRequest::new(QuerySubject::Onboarding(parse_optional_user_id(request.user_id)?))
         })
     }
@@ -249,7 +254,20 @@ impl From<RecommendedItem> for v1::RecommendedItem {
             probability: item.probability,
             source: source_name(item.source).to_owned(),
             reasons: item.reasons.into_iter().map(Into::into).collect(),
+            main_reason: item.main_reason.map(|reason| (*reason).into()),
             item: item.item.map(Into::into),
+        }
+    }
+}
+
+impl From<MainReason> for v1::MainReason {
+    fn from(reason: MainReason) -> v1::MainReason {
+        v1::MainReason {
+            kind: reason.kind.name().to_owned(),
+            text: reason.text,
+            item_ids: reason.item_ids.into_iter().map(Into::into).collect(),
+            attribute: reason.attribute.unwrap_or_default(),
+            value: reason.value.unwrap_or_default(),
         }
     }
 }

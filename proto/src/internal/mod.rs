@@ -10,6 +10,7 @@
 //! | [`products`] | the parts of shard requests that concern products and variants |
 //! | [`clicks`] | the parts of a search that concern the click model |
 //! | [`query`] | opaque model queries |
+//! | [`reasons`] | measuring which likes raised the rows of a list |
 //! | [`statistics`] | a node's traffic and shard sizes |
 //! | [`collector`] | what a node's collector has not used |
 //! | [`exposure`] | how often a shard's items were shown |
@@ -25,6 +26,7 @@ pub mod fingerprints;
 pub mod parts;
 pub mod products;
 pub mod query;
+pub mod reasons;
 pub mod shard;
 pub mod statistics;
 

@@ -7,6 +7,7 @@ use super::exposure::ExposureSummary;
 use super::fingerprints::Fingerprints;
 use super::products::{ProductBucket, ProductGrouping, TrainingItemPosition, TrainingVariants};
 use super::query::EncodedQuery;
+use super::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
@@ -196,6 +197,8 @@ pub enum ShardRequest {
     SummarizeExposure { shard: ShardId, with_bursts: bool },
     /// Reads the items of a user's history that filters name; leader only, linearizable. Requires format 34.
     ReadHistoryItems(HistoryItemsRequest),
+    /// Measures which likes raised the rows of a list. Requires `MEASURED_REASONS_FORMAT`.
+    MeasureReasons(MeasureReasonsRequest),
 }
 
 impl ShardRequest {
@@ -483,6 +486,8 @@ pub enum ShardResponse {
     ExposureSummary(ExposureSummary),
     /// Reply to `ReadHistoryItems`, with one entry for each selector.
     HistoryItems(Vec<HistoryItems>),
+    /// Reply to `MeasureReasons`.
+    MeasuredReasons(PerShard<MeasuredReasons>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

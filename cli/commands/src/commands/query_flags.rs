@@ -64,6 +64,14 @@ pub(super) struct PersonalQueryFlags {
     options: OptionFlags<UserLists>,
 }
 
+/// Flags of the commands that can print the reasons for a list.
+#[derive(Debug, clap::Args)]
+pub(super) struct ReasonFlags {
+    /// Show why each item is in the list
+    #[arg(long)]
+    pub(super) explain: bool,
+}
+
 /// Flags of the commands that list popular or trending items.
 #[derive(Debug, clap::Args)]
 pub struct PopularQueryFlags {

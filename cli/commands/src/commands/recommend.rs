@@ -1,6 +1,6 @@
 //! `docent recommend`, `bought-together`, `buy-again`, `similar`, `popular`, `trending`, `onboarding`, `explain`.
 
-use super::query_flags::{PersonalQueryFlags, PopularQueryFlags, QueryFlags, UserQueryFlags};
+use super::query_flags::{PersonalQueryFlags, PopularQueryFlags, QueryFlags, ReasonFlags, UserQueryFlags};
 use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
@@ -17,9 +17,8 @@ pub struct RecommendArgs {
     user: Option<String>,
     #[command(flatten)]
     list: UserQueryFlags,
-    /// Show which items in the user's history contributed most
-    #[arg(long)]
-    explain: bool,
+    #[command(flatten)]
+    reasons: ReasonFlags,
     /// Show the milliseconds that each stage took
     #[arg(long)]
     timings: bool,
@@ -36,6 +35,8 @@ pub struct SimilarArgs {
     user: Option<String>,
     #[command(flatten)]
     list: PersonalQueryFlags,
+    #[command(flatten)]
+    reasons: ReasonFlags,
 }
 
 /// Flags of `docent bought-together`.
@@ -49,6 +50,8 @@ pub struct BoughtTogetherArgs {
     user: Option<String>,
     #[command(flatten)]
     list: PersonalQueryFlags,
+    #[command(flatten)]
+    reasons: ReasonFlags,
 }
 
 /// Flags of `docent buy-again`.
@@ -62,6 +65,8 @@ pub struct BuyAgainArgs {
     event_types: Vec<String>,
     #[command(flatten)]
     list: PersonalQueryFlags,
+    #[command(flatten)]
+    reasons: ReasonFlags,
 }
 
 /// Flags of `docent popular` and `docent trending`.
@@ -69,6 +74,8 @@ pub struct BuyAgainArgs {
 pub struct PopularArgs {
     #[command(flatten)]
     list: PopularQueryFlags,
+    #[command(flatten)]
+    reasons: ReasonFlags,
 }
 
 /// Flags of `docent onboarding`.
@@ -79,6 +86,8 @@ pub struct OnboardingArgs {
     user: Option<String>,
     #[command(flatten)]
     list: QueryFlags,
+    #[command(flatten)]
+    reasons: ReasonFlags,
 }
 
 /// Flags of `docent explain`.
@@ -107,13 +116,10 @@ pub async fn run_explain(flags: &GlobalFlags, args: &ExplainArgs) -> Result<()> 
     }
     output::print_line(format!("{}: {}", explanation.verdict, explanation.message));
     if let Some(scored) = &explanation.scored {
-        let because = if scored.reasons.is_empty() { "" } else { ", because of " };
-        output::print_line(format!(
-            "score {:.4} ({}){because}{}",
-            scored.score,
-            scored.source,
-            format_reasons(&scored.reasons)
-        ));
+        output::print_line(format!("score {:.4} ({})", scored.score, scored.source));
+        if let Some(reason) = format_reason(scored) {
+            output::print_line(format!("reason: {reason}"));
+        }
     }
     for degraded in explanation.coverage.iter().flat_map(|coverage| &coverage.degraded) {
         output::print_line(format!("degraded: {} {}", degraded.kind, degraded.shard));
@@ -124,7 +130,7 @@ pub async fn run_explain(flags: &GlobalFlags, args: &ExplainArgs) -> Result<()> 
 /// Recommends items to a user or a basket.
 pub async fn run_recommend(flags: &GlobalFlags, args: &RecommendArgs) -> Result<()> {
     let request = v1::RecommendRequest {
-        explain: args.explain,
+        explain: args.reasons.explain,
         profile: args.timings,
         ..args.list.to_request(args.user.clone().unwrap_or_default())
     };
@@ -144,7 +150,7 @@ pub async fn request_recommendations(
 /// Shows the items that are bought together with some items.
 pub async fn run_bought_together(flags: &GlobalFlags, args: &BoughtTogetherArgs) -> Result<()> {
     let options = args.list.to_request(args.user.clone().unwrap_or_default());
-    let request = v1::RecommendRequest { item_ids: args.items.clone(), ..options };
+    let request = v1::RecommendRequest { item_ids: args.items.clone(), explain: args.reasons.explain, ..options };
     let cluster = flags.cluster_client()?;
     let response = cluster.call_idempotent(GrpcClient::bought_together, request).await?;
     print_response(flags, &cluster, &response, "no items: nothing eligible is known to be bought with these").await
@@ -152,8 +158,11 @@ pub async fn run_bought_together(flags: &GlobalFlags, args: &BoughtTogetherArgs)
 
 /// Shows the items that a user may buy again.
 pub async fn run_buy_again(flags: &GlobalFlags, args: &BuyAgainArgs) -> Result<()> {
-    let request =
-        v1::RecommendRequest { event_types: args.event_types.clone(), ..args.list.to_request(args.user.clone()) };
+    let request = v1::RecommendRequest {
+        event_types: args.event_types.clone(),
+        explain: args.reasons.explain,
+        ..args.list.to_request(args.user.clone())
+    };
     let cluster = flags.cluster_client()?;
     let response = cluster.call_idempotent(GrpcClient::buy_again, request).await?;
     let empty_message = "no items: the user has bought nothing that is eligible, or has opted out";
@@ -163,7 +172,12 @@ pub async fn run_buy_again(flags: &GlobalFlags, args: &BuyAgainArgs) -> Result<(
 /// Shows the items that are similar to an item.
 pub async fn run_similar(flags: &GlobalFlags, args: &SimilarArgs) -> Result<()> {
     let options = args.list.to_request(args.user.clone().unwrap_or_default());
-    let request = v1::RecommendRequest { list: "similar".to_owned(), item_ids: vec![args.item.clone()], ..options };
+    let request = v1::RecommendRequest {
+        list: "similar".to_owned(),
+        item_ids: vec![args.item.clone()],
+        explain: args.reasons.explain,
+        ..options
+    };
     let cluster = flags.cluster_client()?;
     let response = request_recommendations(&cluster, request).await?;
     print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
@@ -176,6 +190,7 @@ pub async fn run_popular(flags: &GlobalFlags, args: &PopularArgs) -> Result<()> 
     let has_window = ranking_options.as_ref().is_some_and(|options| !options.window.is_empty());
     let is_restricted = has_window || args.list.category.is_some();
     let request = v1::PopularRequest {
+        explain: args.reasons.explain,
         category: args.list.category.clone().unwrap_or_default(),
         n,
         scenario,
@@ -200,6 +215,7 @@ pub async fn run_trending(flags: &GlobalFlags, args: &PopularArgs) -> Result<()>
         args.list.to_request();
     let category = args.list.category.clone().unwrap_or_default();
     let request = v1::TrendingRequest {
+        explain: args.reasons.explain,
         category,
         n,
         scenario,
@@ -221,8 +237,17 @@ pub async fn run_onboarding(flags: &GlobalFlags, args: &OnboardingArgs) -> Resul
     let v1::RecommendRequest { n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms, .. } =
         args.list.to_request();
     let user_id = args.user.clone().unwrap_or_default();
-    let request =
-        v1::OnboardingRequest { user_id, n, scenario, filter, ranking_options, exclude_ids, cursor, deadline_ms };
+    let request = v1::OnboardingRequest {
+        explain: args.reasons.explain,
+        user_id,
+        n,
+        scenario,
+        filter,
+        ranking_options,
+        exclude_ids,
+        cursor,
+        deadline_ms,
+    };
     let cluster = flags.cluster_client()?;
     let response = cluster.call_idempotent(GrpcClient::onboarding, request).await?;
     print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
@@ -263,13 +288,13 @@ pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_messa
 
 /// Builds the table of a response's items. The columns for probabilities and reasons appear only if they have content.
 pub fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
-    let has_reasons = response.items.iter().any(|item| !item.reasons.is_empty());
+    let has_reasons = response.items.iter().any(|item| format_reason(item).is_some());
     let mut header = vec!["", "item", "title", "categories", "score", "source"];
     if response.items.iter().any(|item| item.probability.is_some()) {
         header.push("probability");
     }
     if has_reasons {
-        header.push("because of");
+        header.push("reason");
     }
 
     let rows = response.items.iter().enumerate().map(|(index, recommended)| {
@@ -284,21 +309,21 @@ pub fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
         ];
         row.extend(recommended.probability.map(|probability| format!("{probability:.4}")));
         if has_reasons {
-            row.push(format_reasons(&recommended.reasons));
+            row.push(format_reason(recommended).unwrap_or_default());
         }
         row
     });
     output::build_table(&header, &["", "score"], rows)
 }
 
-/// Names the two history items that contributed most, by title if they have one and otherwise by id.
-fn format_reasons(reasons: &[v1::Reason]) -> String {
-    let mut names = Vec::new();
-    for reason in reasons.iter().take(2) {
-        let name = if reason.title.is_empty() { &reason.item_id } else { &reason.title };
-        names.push(name.as_str());
+/// Returns the text of an item's main reason. A node of 0.1.0 sends none, so its strongest history item is named.
+fn format_reason(item: &v1::RecommendedItem) -> Option<String> {
+    if let Some(main_reason) = &item.main_reason {
+        return Some(main_reason.text.clone());
     }
-    names.join("; ")
+    let strongest = item.reasons.first()?;
+    let name = if strongest.title.is_empty() { &strongest.item_id } else { &strongest.title };
+    Some(format!("Because of {name}"))
 }
 
 /// Summarizes a response's model version, coverage and latency in one line. Each warning adds another line.

@@ -1,6 +1,6 @@
 //! `docent rows`, which requests several lists for one page.
 
-use super::query_flags::PersonalQueryFlags;
+use super::query_flags::{PersonalQueryFlags, ReasonFlags};
 use super::recommend::{NO_ITEMS_MESSAGE, print_response_table};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
@@ -26,6 +26,8 @@ pub struct RowsArgs {
     user: Option<String>,
     #[command(flatten)]
     list: PersonalQueryFlags,
+    #[command(flatten)]
+    reasons: ReasonFlags,
 }
 
 /// One row of the command line.
@@ -72,6 +74,7 @@ pub async fn run(flags: &GlobalFlags, args: &RowsArgs) -> Result<()> {
         list: row.list,
         item_ids: row.item_ids,
         event_types: row.event_types,
+        explain: args.reasons.explain,
         ranking_options: Some(v1::RankingOptions { window: row.window, ..ranking_options.clone() }),
         ..options.clone()
     });

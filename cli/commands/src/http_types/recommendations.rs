@@ -6,8 +6,8 @@ use crate::error::Result;
 use docent_api::experiments::ExperimentRef;
 use docent_api::recommendation_store::{AttributedEvent, Impression, RecommendationHistory, StoredRecommendation};
 use docent_api::recommendations::{
-    Coverage, Degradation, Explanation, Feature, ModelRef, Reason, RecommendResponse, RecommendedItem, ScenarioRef,
-    StageTime,
+    Coverage, Degradation, Explanation, Feature, MainReason, ModelRef, Reason, RecommendResponse, RecommendedItem,
+    ScenarioRef, StageTime,
 };
 use docent_proto::v1;
 use docent_types::schema::AttributeTypes;
@@ -50,8 +50,19 @@ fn recommended_item(item: &v1::RecommendedItem, types: &AttributeTypes) -> Resul
         score: item.score,
         source: parse_variant(&item.source)?,
         reasons: item.reasons.iter().map(reason).collect(),
+        main_reason: item.main_reason.as_ref().map(main_reason).transpose()?,
         probability: item.probability,
         item: item.item.as_ref().map(|metadata| item_metadata(metadata, types)),
+    })
+}
+
+fn main_reason(reason: &v1::MainReason) -> Result<MainReason> {
+    Ok(MainReason {
+        kind: parse_variant(&reason.kind)?,
+        text: reason.text.clone(),
+        item_ids: reason.item_ids.clone(),
+        attribute: non_empty(&reason.attribute),
+        value: non_empty(&reason.value),
     })
 }
 

@@ -59,6 +59,7 @@ class Recommendation:
         title, categories, attributes: Its metadata. They are empty if it has none, or if its shard was too slow.
         reasons: With `explain=True`, the items of the user's history that contributed most.
         probability: With `exploration`, the probability of this item in this position.
+        main_reason: With `explain=True`, why the item is in the list. Its `text` can be shown as it is.
     """
 
     id: str
@@ -70,6 +71,7 @@ class Recommendation:
     attributes: Mapping[str, Any]
     reasons: Sequence[types.Reason]
     probability: float | None
+    main_reason: types.MainReason | None = None
 
 
 def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommendation:
@@ -84,6 +86,7 @@ def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommend
         attributes=metadata.get("attributes", {}),
         reasons=entry["reasons"],
         probability=entry.get("probability"),
+        main_reason=entry.get("main_reason"),
     )
 
 
@@ -169,6 +172,8 @@ class Recommendations(Sequence[Recommendation]):
             columns["probability"] = [item.probability for item in self]
         if any(item.reasons for item in self):
             columns["reasons"] = [[reason["item_id"] for reason in item.reasons] for item in self]
+        if any(item.main_reason for item in self):
+            columns["main_reason"] = [item.main_reason["text"] if item.main_reason else None for item in self]
         add_attribute_columns(columns, [item.attributes for item in self])
         return columns
 

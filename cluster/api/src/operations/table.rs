@@ -1280,6 +1280,7 @@ impl RouteSpec {
             )
             .query::<String>("cursor", "`cursor` from the previous page")
             .query::<u32>("deadline_ms", "Time limit in milliseconds")
+            .query::<bool>("explain", "Adds the reasons for each item. Default: false")
     }
 
     /// Adds the query parameters that apply only to popular and trending items.
@@ -1295,7 +1296,6 @@ impl RouteSpec {
         self.with_request_options(OptionScope::UserLists)
             .query::<String>("context.place", "Latitude and longitude. Any other key of the context is `context.KEY`")
             .query::<Timestamp>("at", "Time for which the model ranks, no more than 366 days ahead. Default: now")
-            .query::<bool>("explain", "Adds the reasons for each item. Default: false")
             .query::<bool>("profile", "Adds the milliseconds that each stage took. Default: false")
             .query::<String>("session", "`session` of an earlier response; this response is then at least as fresh")
             .error(Conflict, LIST_NEEDS_OTHER_STATE)

@@ -1,6 +1,8 @@
 //! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
 //! ranker orders them.
 
+mod reasons;
+
 use super::items::{IndexedItems, ItemEntry};
 use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
@@ -470,6 +472,8 @@ impl Retriever for CompositeIndex {
             ItemPayloadKind::Row => ids.iter().map(|id| self.vectors.row(id)).collect(),
             ItemPayloadKind::Content => self.lock().look_up(ids).into_iter().map(|found| Some(found?.1)).collect(),
             ItemPayloadKind::Weights(sources) => ids.iter().map(|id| self.edge_weights(id, sources)).collect(),
+            ItemPayloadKind::Score(encoded) => self.score_payloads(ids, &decode_query(encoded)?),
+            ItemPayloadKind::OrderStrengths(sources) => self.order_strengths(ids, sources),
         })
     }
 

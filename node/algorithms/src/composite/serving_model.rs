@@ -105,6 +105,10 @@ impl ServingModel for CompositeModel {
         Ok(CompositeQuery { counts_time_ms: None, ..query }.encode(&self.parameters))
     }
 
+    fn has_learned_ranker(&self) -> bool {
+        self.preset.ranker == RankerKind::Learned
+    }
+
     fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
         vec![weights_payload(feedback), ItemPayloadKind::Content]
     }
@@ -178,7 +182,7 @@ struct CandidateEvidence<'a> {
 }
 
 impl CandidateEvidence<'_> {
-    /// A tree's output cannot be attributed to history items, so the reasons are based on the channels instead. Each
+    /// A tree's output cannot be attributed to history items, so this only estimates which are worth testing. Each
     /// channel's score, on a logarithmic scale, is divided among the likes in proportion to their part in that score.
     fn history_contributions(&self, liked: &[LikedItem<'_>]) -> Contributions {
         let mut parts_by_like = Vec::with_capacity(liked.len());

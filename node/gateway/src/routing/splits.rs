@@ -7,6 +7,7 @@
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::ShardRouter;
 use docent_proto::internal::audience::AudienceScanRequest;
+use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand};
@@ -95,6 +96,12 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         | ShardRequest::ExportUser { shard, tenant, user_id, .. }
         | ShardRequest::UserState { shard, tenant, user_id, .. }
         | ShardRequest::Explain { shard, tenant, user_id, .. }
+        | ShardRequest::MeasureReasons(MeasureReasonsRequest {
+            shard,
+            tenant,
+            history: ExplainedHistory::User(user_id),
+            ..
+        })
         | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
         | ShardRequest::MergeState { shard, tenant, user_id } => (shard, view.user_shard(tenant, user_id).ok()?),
         ShardRequest::ListPurchases(purchases) => {

@@ -23,6 +23,7 @@ fn candidates_in(categories: &str) -> (Vec<RecommendedItem>, ItemSimilarity) {
             source: ItemSource::Model,
             item: Some(Item { categories: vec![category.into()], ..Item::stub(id(rank)) }),
             reasons: Vec::new(),
+            main_reason: None,
             probability: None,
         })
         .collect();

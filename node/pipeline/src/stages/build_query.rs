@@ -214,9 +214,6 @@ pub(crate) async fn build_query(
     if request.rules.exclude_own.is_some() && user.exclude_own_filter.is_empty() {
         report.warn("exclude_own has no effect without a user");
     }
-    if request.explain && item_source != ItemSource::Model {
-        report.warn("explain has no effect: only items that the model ranks for a user or a basket have reasons");
-    }
 
     let click_search = channels.first().and_then(|first| exposure::click_search(context, first, history.exposure));
     let mut query =

@@ -1,79 +1,183 @@
-//! Stage: gives each item that the model chose its reasons, which are the history items that contributed most to its
-//! score. It runs only if the request sets `explain`.
+//! Stage: gives each item its main reason, and the history items that raised its score (decision 0108). It runs only if
+//! the request sets `explain`.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `reads` | the reads from shards |
+//! | `choice` | chooses and words the reasons of one row |
+//! | `shared_label` | finds what two items have in common and most others lack |
+
+mod choice;
+pub(crate) mod reads;
+mod shared_label;
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
-use crate::stages::build_query::{PreparedQuery, fold_in_basket};
+use crate::report::QueryReport;
+use crate::stages::build_query::PreparedQuery;
 use crate::stages::hydrate::is_visible;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
-use docent_types::query::{ItemSource, QuerySubject, RecommendationReason, RecommendedItem};
+use choice::{ListEvidence, RowEvidence};
+use docent_proto::internal::reasons::MAX_TESTED_LIKES;
+use docent_types::item::{Item, ItemState};
+use docent_types::query::{ItemSource, QuerySubject, RecommendedItem};
+use docent_types::reason::ReasonKind;
 use docent_types::{ItemId, Result};
-use std::collections::BTreeSet;
+use shared_label::LabelCounts;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Adds reasons to `items`. A failure leaves them without reasons and does not fail the request.
-///
-/// A reason shows an item to the user, so it names only items that are known to be visible and not blocked.
+/// The number of likes on the shortlist beyond one for each row.
+const EXTRA_SHORTLISTED_LIKES: usize = 5;
+/// The number of a list's first rows whose ranking features are read. Each costs about as much as a search.
+const MAX_ROWS_WITH_FEATURES: usize = 50;
+const INCOMPLETE_WARNING: &str = "some reasons are missing or unverified, because they could not be computed in time";
+
+/// Adds reasons to `items`. A failure makes them less specific and adds a warning, but does not fail the request.
 pub(crate) async fn add_reasons(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
     items: &mut [RecommendedItem],
+    report: &mut QueryReport,
 ) {
-    let model_items: Vec<&mut RecommendedItem> =
-        items.iter_mut().filter(|item| item.source == ItemSource::Model).collect();
-    let candidates = model_items.iter().map(|item| item.item_id.clone()).collect();
-    let contributions = match fetch_contributions(context, query, candidates).await {
-        Ok(contributions) => contributions,
-        Err(error) => {
-            tracing::debug!(%error, "could not read score contributions; the response has no reasons");
-            return;
-        }
-    };
+    if items.is_empty() {
+        return;
+    }
+    let subject = &context.request.subject;
+    let mut rows = read_row_evidence(context, query, items, report).await;
+    let list = read_list_evidence(context, query, items, &rows, report).await;
 
-    let reason_ids: BTreeSet<ItemId> = contributions
-        .iter()
-        .flatten()
-        .map(|(item_id, _)| item_id.clone())
-        .filter(|item_id| !query.user.is_blocked(item_id))
-        .collect();
-    let Ok(fetched) = context.backend.fetch_items(&reason_ids, context.deadline).await else { return };
-
-    for (item, item_contributions) in model_items.into_iter().zip(contributions) {
-        for (item_id, contribution) in item_contributions {
-            if let Some(Some(state)) = fetched.states.get(&item_id)
-                && is_visible(state, context.now_ms)
-                && !context.is_ancillary(&state.item)
-            {
-                item.reasons.push(RecommendationReason { item_id, title: state.item.title.clone(), contribution });
-            }
-        }
+    let mut has_specific_reason = false;
+    for item in items {
+        let mut row = rows.remove(&item.item_id).unwrap_or_default();
+        row.is_backfilled = report.backfilled_items.contains(&item.item_id);
+        item.reasons = list.named_items(item, &row);
+        let main_reason = list.main_reason(item, &row);
+        has_specific_reason |= match main_reason.kind {
+            ReasonKind::Unspecific => false,
+            ReasonKind::Popular => matches!(subject, QuerySubject::Popular(_) | QuerySubject::Onboarding(_)),
+            _ => true,
+        };
+        item.main_reason = Some(Box::new(main_reason));
+    }
+    if !has_specific_reason {
+        report.warn("no item of this list has a specific reason");
     }
 }
 
-/// Returns, for each candidate in order, the history or basket items that add most to its score, with the amounts.
-async fn fetch_contributions(
+/// Returns true if a reason may show an item to the user.
+fn may_name(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery, state: &ItemState) -> bool {
+    is_visible(state, context.now_ms)
+        && !query.user.is_blocked(&state.item.item_id)
+        && !context.is_ancillary(&state.item)
+}
+
+/// Reads the evidence for the items that the model ranked for a history or a cart.
+async fn read_row_evidence(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
-    candidates: Vec<ItemId>,
-) -> Result<Vec<Vec<(ItemId, f32)>>> {
+    items: &[RecommendedItem],
+    report: &mut QueryReport,
+) -> BTreeMap<ItemId, RowEvidence> {
+    let is_cart = matches!(context.request.subject, QuerySubject::BoughtTogether(_));
+    let candidates = ids_from_source(items, if is_cart { ItemSource::BoughtTogether } else { ItemSource::Model });
     if candidates.is_empty() {
-        return Ok(Vec::new());
+        return BTreeMap::new();
     }
-    let version = query.user.model_version;
-    if let QuerySubject::Basket(events, _) = &context.request.subject {
-        return Ok(fold_in_basket(context, version, events, candidates).await?.reasons);
+    let mut estimates = Vec::new();
+    let mut features = BTreeMap::new();
+    if !is_cart {
+        estimates = or_warn(reads::estimates(context, query, &candidates).await, report);
+        let first_rows = &candidates[..candidates.len().min(MAX_ROWS_WITH_FEATURES)];
+        features = or_warn(reads::features(context, query, first_rows).await, report);
+    }
+    let measured = or_warn(reads::measure(context, query, &candidates, shortlist(&estimates)).await, report);
+    if measured.is_partial {
+        report.warn_once(INCOMPLETE_WARNING);
     }
 
-    let Some(user) = &query.user.resolved else { return Ok(Vec::new()) };
-    let request = ShardRequest::Explain {
-        shard: user.shard,
-        tenant: context.backend.tenant(),
-        user_id: user.id.clone(),
-        version,
-        candidates,
-        reasons: context.reason_options(version),
-    };
-    match context.backend.read_from_leader(user.shard, &request, context.partial_deadline(60)).await? {
-        ShardResponse::Contributions(contributions) => Ok(contributions),
-        _ => Err(unexpected_shard_response(user.shard)),
+    let mut estimates = estimates.into_iter();
+    let mut measured_rows = measured.rows.into_iter();
+    let mut rows = BTreeMap::new();
+    for item_id in candidates {
+        let row = RowEvidence {
+            estimates: estimates.next().unwrap_or_default(),
+            measured: measured_rows.next().unwrap_or_default(),
+            features: features.remove(&item_id).unwrap_or_default(),
+            is_backfilled: false,
+        };
+        rows.insert(item_id, row);
     }
+    rows
+}
+
+/// Returns the likes to test: the best estimate of every row, then the second best of every row, and so on.
+fn shortlist(estimates: &[Vec<(ItemId, f32)>]) -> Vec<ItemId> {
+    let limit = (estimates.len() + EXTRA_SHORTLISTED_LIKES).min(MAX_TESTED_LIKES);
+    let depth = estimates.iter().map(Vec::len).max().unwrap_or(0);
+    let mut shortlist = Vec::new();
+    for rank in 0..depth {
+        for (item_id, _) in estimates.iter().filter_map(|row| row.get(rank)) {
+            if shortlist.len() < limit && !shortlist.contains(item_id) {
+                shortlist.push(item_id.clone());
+            }
+        }
+    }
+    shortlist
+}
+
+/// Reads what all rows share: the items that they may name, and what is popular and common in the catalog.
+async fn read_list_evidence<'a>(
+    context: &'a QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    items: &[RecommendedItem],
+    rows: &BTreeMap<ItemId, RowEvidence>,
+    report: &mut QueryReport,
+) -> ListEvidence<'a> {
+    let subject = &context.request.subject;
+    let mut wanted_ids = BTreeSet::new();
+    for row in rows.values() {
+        wanted_ids.extend(row.estimates.iter().map(|(item_id, _)| item_id.clone()));
+        wanted_ids.extend(row.measured.effects.iter().map(|effect| effect.item_id.clone()));
+    }
+    if let QuerySubject::Similar(item_id) = subject {
+        wanted_ids.insert(item_id.clone());
+    }
+    let mut sample = reads::CatalogSample::default();
+    if !rows.is_empty() || !wanted_ids.is_empty() {
+        sample = reads::catalog_sample(context).await;
+    }
+    wanted_ids.extend(sample.item_ids.iter().cloned());
+    let mut popular_ids = reads::liked_items(context, &ids_from_source(items, ItemSource::Popular)).await;
+    popular_ids.extend(sample.best_seller_ids);
+
+    let fetched = context.backend.fetch_items(&wanted_ids, context.partial_deadline(80)).await;
+    let states = or_warn(fetched.map(|fetched| fetched.states), report);
+    if states.len() < wanted_ids.len() {
+        report.warn_once(INCOMPLETE_WARNING);
+    }
+    let nameable = states.into_values().flatten().filter(|state| may_name(context, query, state));
+    let nameable: BTreeMap<ItemId, Item> = nameable.map(|state| (state.item.item_id.clone(), state.item)).collect();
+    let sampled_items = sample.item_ids.iter().filter_map(|item_id| nameable.get(item_id));
+    let label_counts = LabelCounts::new(sampled_items, &context.schema().attributes.items);
+    ListEvidence {
+        subject,
+        now_ms: context.now_ms,
+        max_named: context.backend.reasons_per_item() as usize,
+        evidence: context.backend.metadata().similarity_evidence(query.user.model_version),
+        nameable,
+        popular_ids,
+        label_counts,
+    }
+}
+
+fn ids_from_source(items: &[RecommendedItem], source: ItemSource) -> Vec<ItemId> {
+    items.iter().filter(|item| item.source == source).map(|item| item.item_id.clone()).collect()
+}
+
+/// Returns the result of a read, or nothing with a warning if it has failed.
+fn or_warn<T: Default>(result: Result<T>, report: &mut QueryReport) -> T {
+    result.unwrap_or_else(|error| {
+        tracing::debug!(%error, "could not read the evidence for a list's reasons");
+        report.warn_once(INCOMPLETE_WARNING);
+        T::default()
+    })
 }

@@ -171,6 +171,7 @@ pub(crate) fn to_candidate(hit: ScoredItem, source: ItemSource) -> RecommendedIt
         source,
         item: None,
         reasons: Vec::new(),
+        main_reason: None,
         probability: None,
     }
 }

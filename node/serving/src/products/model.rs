@@ -174,6 +174,18 @@ impl ServingModel for ProductModel {
         Ok(by_variant)
     }
 
+    fn has_learned_ranker(&self) -> bool {
+        self.model.has_learned_ranker()
+    }
+
+    fn model_item_id(&self, item_id: &ItemId) -> ItemId {
+        match self.directories.get(&self.attribute) {
+            Ok(directory) => directory.product_id(item_id),
+            // The methods that build queries report the error.
+            Err(_) => item_id.clone(),
+        }
+    }
+
     fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
         let history = self.history(feedback)?;
         self.model.user_vector(&history.feedback, &history.rows(rows))

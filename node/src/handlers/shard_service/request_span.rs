@@ -17,6 +17,7 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::UserState { shard, .. } => record("user_state", &[*shard]),
         ShardRequest::ReplicaBlocks { shard, .. } => record("replica_blocks", &[*shard]),
         ShardRequest::Explain { shard, .. } => record("explain", &[*shard]),
+        ShardRequest::MeasureReasons(measure) => record("measure_reasons", &[measure.shard]),
         ShardRequest::FoldIn { shard, .. } => record("fold_in", &[*shard]),
         ShardRequest::MergeState { shard, .. } => record("merge_state", &[*shard]),
         ShardRequest::GetReceipt { shard, .. } => record("get_receipt", &[*shard]),

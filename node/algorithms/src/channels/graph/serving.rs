@@ -181,7 +181,7 @@ impl<Q: NeighbourQuery> Retriever for NeighbourRetriever<Q> {
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
         match kind {
             ItemPayloadKind::Weights(sources) => Ok(self.index.weights(ids, sources)),
-            ItemPayloadKind::Row | ItemPayloadKind::Content => Err(unsupported_payload_error()),
+            _ => Err(unsupported_payload_error()),
         }
     }
 

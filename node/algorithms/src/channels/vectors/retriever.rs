@@ -184,7 +184,7 @@ impl Retriever for VectorRetriever {
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
         match kind {
             ItemPayloadKind::Row => Ok(ids.iter().map(|id| self.index.row(id)).collect()),
-            ItemPayloadKind::Weights(_) | ItemPayloadKind::Content => Err(unsupported_payload_error()),
+            _ => Err(unsupported_payload_error()),
         }
     }
 

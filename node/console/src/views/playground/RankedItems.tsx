@@ -5,10 +5,9 @@ import { ArrowDown, ArrowUp } from "lucide-react";
 import { ItemLink } from "@/catalog/ItemLink";
 import { ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
-import { formatList, pluralize } from "@/lib/format";
+import { pluralize } from "@/lib/format";
 
-const MAX_SHOWN_REASONS = 2;
-
+/** For callers whose role does not allow reasons. */
 const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
   model: "Ranked by the model",
   popular: "Popular",
@@ -17,6 +16,7 @@ const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
   history: "Bought before",
   pinned: "Pinned by a rule",
   explored: "Drawn for exploration",
+  trial: "Shown as a trial",
 };
 
 interface RankedItemsProps {
@@ -37,7 +37,6 @@ export function RankedItems({ listName, items, otherListName, otherItems, onWhyN
         const otherIndex = otherItems === undefined ? index : otherItems.findIndex(({ id }) => id === ranked.id);
         const isOnlyHere = otherIndex === -1;
         const categories = ranked.item?.categories?.join(", ");
-        const reason = describeReason(ranked);
         return (
           <li key={ranked.id} data-only-here={isOnlyHere}>
             <span className="rank">{index + 1}</span>
@@ -47,9 +46,7 @@ export function RankedItems({ listName, items, otherListName, otherItems, onWhyN
                 <ItemLink id={ranked.id} title={ranked.item?.title} />
                 {categories && <span className="muted small truncate">{categories}</span>}
               </div>
-              <p className="muted small truncate" title={reason}>
-                {reason}
-              </p>
+              <p className="muted small">{describeReason(ranked)}</p>
             </div>
             {isOnlyHere ? (
               <OnlyHereMark otherListName={otherListName} onWhyNot={onWhyNot && (() => onWhyNot(ranked.id))} />
@@ -63,10 +60,8 @@ export function RankedItems({ listName, items, otherListName, otherItems, onWhyN
   );
 }
 
-export function describeReason({ reasons, source }: RecommendedItem): string {
-  const names = reasons.slice(0, MAX_SHOWN_REASONS).map((reason) => reason.title || reason.item_id);
-  const isChosenByScore = source !== "pinned" && source !== "explored" && source !== "trial";
-  return isChosenByScore && names.length > 0 ? `Because of ${formatList(names)}` : SOURCE_DESCRIPTIONS[source];
+export function describeReason(item: RecommendedItem): string {
+  return item.main_reason?.text ?? SOURCE_DESCRIPTIONS[item.source];
 }
 
 function OnlyHereMark({ otherListName, onWhyNot }: { otherListName: string; onWhyNot?(): void }) {

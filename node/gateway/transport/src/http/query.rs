@@ -182,7 +182,6 @@ impl RecommendParams {
         if !is_ranked_for_user_or_cart {
             let mut user_parameters = vec![
                 ("at", plain.at.is_some()),
-                ("explain", plain.explain.is_some()),
                 ("context", !context.is_empty()),
                 ("profile", plain.profile.is_some()),
                 ("session", plain.session.is_some()),

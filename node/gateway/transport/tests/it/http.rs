@@ -90,7 +90,7 @@ const CASES: &[HttpTestCase] = &[
     ("GET", "/v1/trending?window=30m", "", 400, "invalid", "window"),
     ("GET", "/v1/trending?window=0h", "", 400, "invalid", "window"),
     ("POST", "/v1/recommend", r#"{"user_id":"ann","window":"1h"}"#, 400, "invalid", "window"),
-    ("GET", "/v1/popular?explain=true", "", 400, "invalid", "explain"),
+    ("GET", "/v1/popular?profile=true", "", 400, "invalid", "profile"),
     ("GET", "/v1/users/nobody", "", 404, "not_found", "user_id"),
     ("GET", "/v1/users/nobody/consent", "", 404, "not_found", "user_id"),
     ("GET", "/v1/receipts/forged", "", 404, "not_found", "receipt_id"),

@@ -84,6 +84,7 @@ mod served_lists;
 mod sharding;
 mod shop_feeds;
 mod shop_lists;
+mod similar_items;
 mod smoke;
 mod splits;
 mod stale_data_dirs;

@@ -10,6 +10,7 @@ use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
 use super::query_encoding::decode_query;
 use super::serving_model::CONTENT_UNIT;
+use super::similarity::{SimilarityScore, complement_discount};
 use super::user_priors::UserPriors;
 use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::{ItemVectors, VectorChannel};
@@ -24,15 +25,14 @@ use docent_model::ranker::FeatureVector;
 use docent_model::trend::DecayedLikes;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ShardItems, UserFeedback,
-    excluded_item_ids, to_index_exclusions,
+    ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
+    to_index_exclusions,
 };
-use docent_shard::Interaction;
 use docent_train::{SLOTS, wire};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
-use docent_types::{ItemId, Result, SlotRange};
+use docent_types::{Result, SlotRange};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
@@ -369,6 +369,9 @@ impl IndexSearch<'_> {
 
     /// Scores the items with these numbers by the ranker and the user priors.
     pub(super) fn scores(&self, numbers: &[u32]) -> Vec<f32> {
+        if let Some(scores) = self.similarity_scores(numbers) {
+            return scores.into_iter().map(SimilarityScore::total).collect();
+        }
         let model = &self.index.model;
         let mut scores = model.ranker.scores(&model.features, self.query, &self.features(numbers));
         if let Some(priors) = UserPriors::new(model, self.query) {
@@ -377,6 +380,21 @@ impl IndexSearch<'_> {
             }
         }
         scores
+    }
+
+    /// Scores the items with these numbers as similar items. Returns `None` for any other query, under an anonymity
+    /// threshold, and if the model leaves similar items to its ranker.
+    fn similarity_scores(&self, numbers: &[u32]) -> Option<Vec<SimilarityScore>> {
+        if self.query.similarity_evidence != Some(SimilarityEvidence::All) {
+            return None;
+        }
+        let scorer = self.index.model.similarity.as_ref()?;
+        let mut scores = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let channel_scores = self.channel_scores(number);
+            scores.push(scorer.score(self.query.viewed_positives, self.items.entry(number), &channel_scores));
+        }
+        Some(scores)
     }
 
     /// Computes the ranker's features of the items with these numbers.
@@ -412,7 +430,8 @@ impl IndexSearch<'_> {
 /// Scores a similar item under an anonymity threshold. The ranker is not used, because it also reads the item's vector
 /// and its number of likes, which a single user can change.
 fn anonymous_similarity(scores: &ChannelScores) -> f32 {
-    features::log_scale(scores.graph, features::graph::UNIT) + features::log_scale(scores.content, CONTENT_UNIT)
+    let pairs = complement_discount(scores) * features::log_scale(scores.graph, features::graph::UNIT);
+    pairs + features::log_scale(scores.content, CONTENT_UNIT)
 }
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
@@ -457,14 +476,10 @@ impl Retriever for CompositeIndex {
         Ok(self.model.ranker.score_scale(&decode_query(encoded)?))
     }
 
-    /// Returns the query of a user whose history is this one item.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
-        let item_id = ItemId::new(id).ok()?;
-        let (_, payload) = self.lock().look_up(&[id]).pop()??;
-        let rows = RowsByItem::from([(item_id.clone(), payload)]);
-        let liked = vec![Interaction::new(item_id, 1.0, 0)];
-        let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
-        query.into_similar_items_query(evidence).encode(&self.model)
+        let (number, payload) = self.lock().look_up(&[id]).pop()??;
+        let positives = self.state.read().items.entry(number).positives;
+        CompositeQuery::for_similar_items(&self.model, id, payload, positives, evidence).ok()?.encode(&self.model)
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
@@ -480,7 +495,12 @@ impl Retriever for CompositeIndex {
     fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<FeatureContribution>> {
         let query = decode_query(encoded)?;
         let Some((number, _)) = self.lock().look_up(&[id]).pop().flatten() else { return Ok(Vec::new()) };
-        let values = self.lock().search(&query).features(&[number])[0];
+        let locked = self.lock();
+        let search = locked.search(&query);
+        if let Some(scores) = search.similarity_scores(&[number]) {
+            return Ok(scores[0].contributions());
+        }
+        let values = search.features(&[number])[0];
         let Some(contributions) = self.model.ranker.contributions(&query, &values) else { return Ok(Vec::new()) };
         let named = self.model.features.named_indexes().map(|(name, index)| FeatureContribution {
             name: name.to_owned(),
@@ -489,7 +509,7 @@ impl Retriever for CompositeIndex {
         });
         let mut named: Vec<FeatureContribution> = named.collect();
         if let Some(priors) = UserPriors::new(&self.model, &query) {
-            named.extend(priors.contributions(self.state.read().items.entry(number)));
+            named.extend(priors.contributions(search.items.entry(number)));
         }
         Ok(named)
     }

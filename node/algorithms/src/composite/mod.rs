@@ -15,6 +15,7 @@
 //! | `like_counts` | the items' decayed likes, live or as they were during a replay |
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index`, `items` | retrieval and ranking on one item shard |
+//! | `similarity` | the score of similar items |
 //! | `memory` | the estimate of the memory that training and serving need |
 //! | `training` | the distributed training job |
 
@@ -28,6 +29,7 @@ mod preset;
 mod query;
 pub(crate) mod query_encoding;
 mod serving_model;
+mod similarity;
 mod training;
 mod user_priors;
 

@@ -2,10 +2,13 @@
 
 use super::CompositePreset;
 use super::query_encoding::QueryLayout;
+use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::Channel;
 use crate::channels::content::{ContentChannel, ItemAttributeTypes, TextAnalysis, extract_terms, own_id_term};
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
+use crate::channels::graph::GraphChannel;
+use crate::channels::ials::IalsGlobal;
 use crate::channels::nearby::{NearbyChannel, TravelRange};
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
@@ -221,6 +224,16 @@ impl CompositeGlobal {
         VectorChannel::load_parameters(self.channels.require(VectorChannel.name())?)
     }
 
+    /// Returns `None` unless the vectors are those of iALS, for which the scorer's weights were chosen.
+    fn similarity_scorer(&self) -> Result<Option<SimilarityScorer>, PartFormatError> {
+        let vectors = self.channels.require(VectorChannel.name())?;
+        if algorithm_code(vectors)? != IalsGlobal::CODE {
+            return Ok(None);
+        }
+        let catalog = self.optional_section(GraphChannel.name(), CatalogAtTraining::is_valid)?.unwrap_or_default();
+        Ok(Some(SimilarityScorer { user_count: IalsGlobal::decode(vectors)?.users, catalog }))
+    }
+
     /// Returns `None` if the version has no sequence model.
     fn sequence_parameters(&self) -> Result<Option<SequenceGlobal>, PartFormatError> {
         self.channels.non_empty(SequenceChannel.name()).map(SequenceGlobal::decode).transpose()
@@ -241,6 +254,8 @@ pub struct ModelParameters {
     pub(super) term_priors: Option<TermPriors>,
     /// `None` unless users stay near the items that they liked before.
     pub(crate) travel_range: Option<TravelRange>,
+    /// `None` if the ranker scores similar items, as in 0.1.0.
+    pub(super) similarity: Option<SimilarityScorer>,
     pub(super) query_layout: QueryLayout,
 }
 
@@ -264,6 +279,7 @@ impl ModelParameters {
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
             travel_range: global.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
+            similarity: if is_positional { None } else { global.similarity_scorer()? },
             statistics: global.statistics,
             search_limits: global.search_limits,
             channels: global.channels,

@@ -183,6 +183,8 @@ pub struct CompositeQuery {
     pub(crate) history_len: u32,
     /// What a similar-items query may use. It is `None` for a user's recommendations.
     pub(crate) similarity_evidence: Option<SimilarityEvidence>,
+    /// The number of training positives of the item to which the response should be similar.
+    pub(crate) viewed_positives: u32,
     /// True if the response may have only items that were in an order with those of the history.
     pub(crate) is_bought_together: bool,
     /// False if the history has only cold-start items.
@@ -317,20 +319,33 @@ impl CompositeQuery {
         QueryFeatures { history_len: self.history_len, is_visit_start: self.is_visit_start() }
     }
 
-    /// Turns the query of a history of one item into the query for similar items, and drops what it may not use.
-    #[must_use]
-    pub(super) fn into_similar_items_query(self, evidence: SimilarityEvidence) -> CompositeQuery {
+    /// Builds the query for the items that are similar to one with this [packed](ContentPayload::pack) payload. It is that
+    /// of a history of this item, without what `evidence` does not allow.
+    pub(super) fn for_similar_items(
+        model: &ModelParameters,
+        id: &str,
+        payload: Vec<f32>,
+        viewed_positives: u32,
+        evidence: SimilarityEvidence,
+    ) -> Result<CompositeQuery> {
+        let item_id = ItemId::new(id)?;
+        let rows = RowsByItem::from([(item_id.clone(), payload)]);
+        let liked = vec![Interaction::new(item_id, 1.0, 0)];
+        let query = CompositeQuery::new(model, &UserFeedback { liked, ..UserFeedback::default() }, &rows)?;
+
         let similarity_evidence = Some(evidence);
         if evidence == SimilarityEvidence::All {
-            return CompositeQuery { similarity_evidence, sequence_vector: Vec::new(), ..self };
+            return Ok(CompositeQuery { similarity_evidence, viewed_positives, sequence_vector: Vec::new(), ..query });
         }
-        CompositeQuery {
-            history_len: self.history_len,
+        let uses_orders = evidence.includes_pairs() && model.similarity.is_some();
+        Ok(CompositeQuery {
+            history_len: query.history_len,
             similarity_evidence,
-            history: if evidence.includes_pairs() { self.history } else { GraphQuery::default() },
-            profile: self.profile,
+            history: if evidence.includes_pairs() { query.history } else { GraphQuery::default() },
+            last_visit: if uses_orders { query.last_visit } else { Vec::new() },
+            profile: query.profile,
             ..CompositeQuery::default()
-        }
+        })
     }
 
     /// Returns true for a similar-items query under an anonymity threshold.

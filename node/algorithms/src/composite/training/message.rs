@@ -94,6 +94,10 @@ pub enum CompositeBlob {
     ShownItems,
     /// Served by a user worker: the newest orders of some of a virtual worker's users, without their ids.
     OrderSample(u16),
+    /// Built by an owner on request: the hashes of a virtual worker's items that have no likes.
+    UnlikedItems(u16),
+    /// Built by a user worker on request: the time of its users' newest like.
+    LastLikeTime,
 }
 
 impl AlgorithmMessage for CompositeBlob {

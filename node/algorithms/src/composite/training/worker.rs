@@ -4,6 +4,7 @@
 mod incremental;
 mod order_sample;
 mod sequence;
+mod unliked_items;
 
 use super::evaluation::CompositeRanker;
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
@@ -14,6 +15,7 @@ use super::retained::{RetainedParts, RetainingPartSink};
 use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
 use crate::channels::content::TextAnalysis;
+use crate::channels::graph::GraphChannel;
 use crate::channels::nearby::TravelRange;
 use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
@@ -22,6 +24,7 @@ use crate::channels::{Channel, EventTypeTable};
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
+use crate::first_release;
 use crate::part::{ChannelSections, CompositePart, ItemActivity, PartFormatError, VectorPart, decode_exact};
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::features::windows::{self, DailyLikes};
@@ -347,6 +350,7 @@ impl CompositeWorker {
         let settings = &session.request.algorithm;
         let mut search_limits =
             SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
+        let will_be_published = ranker.is_some();
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
@@ -366,6 +370,10 @@ impl CompositeWorker {
             let term_priors;
             (statistics, term_priors, metrics) = session.compute(fit).await?;
             sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
+            if will_be_published && !first_release::is_required(session.request.cluster_format) {
+                let catalog = self.encode_catalog_at_training(&mut metrics).await?;
+                sections.insert(GraphChannel.name(), catalog.into());
+            }
         }
         let preset = self.preset;
         let format = session.request.cluster_format;
@@ -554,8 +562,13 @@ impl WorkerTrainer for CompositeWorker {
         if !blob.is::<CompositeBlob>() {
             return self.channel.serve_blob(blob).await;
         }
-        let bytes = self.results.lock().blobs.get(&blob.decode::<CompositeBlob>()?).cloned();
-        bytes.map(BlobContent::from).ok_or_else(too_early)
+        let blob: CompositeBlob = blob.decode()?;
+        let bytes: Bytes = match blob {
+            CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
+            CompositeBlob::LastLikeTime => self.find_last_like_time().await?.into(),
+            _ => self.results.lock().blobs.get(&blob).cloned().ok_or_else(too_early)?,
+        };
+        Ok(bytes.into())
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {

@@ -1,0 +1,206 @@
+//! Scores the alternatives to one item, by behavior and content together (decision 0106).
+//!
+//! The ranker predicts a user's next like, which is often a best seller or a complement, so it is not used. Behavior
+//! counts as far as both items have likes and are not bought in the same orders, and content decides the rest.
+//!
+//! The weights were chosen on held-out users of ml-latest-small, and those for orders on online-retail.
+
+use super::items::ItemEntry;
+use super::query::SHORT_TERM;
+use crate::channels::ChannelScores;
+use crate::ranker::features::log_scale;
+use docent_model::arithmetic::ln;
+use docent_types::query::FeatureContribution;
+use serde::{Deserialize, Serialize};
+
+/// The share of the fold-in's cosine that is subtracted from that of the two rows. Fold-in amplifies the directions in
+/// which few items vary, so the difference rests on the directions that many likes support.
+const FOLD_IN_WEIGHT: f32 = 0.55;
+const GRAPH_WEIGHT: f32 = 0.05;
+/// About a third of the edge to a close neighbour.
+const GRAPH_UNIT: f32 = 0.003;
+const TRANSITIONS_WEIGHT: f32 = 0.04;
+/// About the transition to a close neighbour.
+const TRANSITIONS_UNIT: f32 = 0.2;
+/// The penalty on the logarithm of how many times more likes a candidate has than the viewed item.
+const POPULARITY_PENALTY: f32 = 0.015;
+/// By how much identical content raises the score of behavior. It lifts a sequel above the hits that its fans also like.
+const AGREEMENT_WEIGHT: f32 = 0.5;
+/// The weight of the square root of the content similarity, however much is known about behavior.
+const CONTENT_WEIGHT: f32 = 0.1;
+/// The weight of the content similarity where it takes the place of behavior.
+const FALLBACK_CONTENT_WEIGHT: f32 = 0.35;
+/// The score of behavior that is assumed for a new item with identical content. The closest neighbours have about this.
+const NEW_ITEM_BEHAVIOR: f32 = 0.75;
+/// The edge in the orders channel at which behavior counts half.
+const ORDERS_UNIT: f32 = 0.08;
+/// The numbers of likes at which the behavior of the viewed item, and that of a candidate, counts half.
+const VIEWED_SHRINKAGE: f32 = 1.0;
+const CANDIDATE_SHRINKAGE: f32 = 4.0;
+/// What a cold-start vector is worth, in likes. It only orders the items that content does not tell apart.
+const COLD_START_LIKES: f32 = 0.01;
+/// Added to the number of users, because an item that all of a handful of users like is not yet a best seller.
+const PRIOR_USERS: f32 = 5.0;
+/// Spreads the scores about as widely as a ranker's logits, so that a boost moves an item as far as in other lists.
+const LOGIT_SCALE: f32 = 8.0;
+/// An item with a date is new until it has this age or this many likes.
+const MAX_NEW_ITEM_DAYS: f32 = 14.0;
+const MAX_NEW_ITEM_LIKES: u32 = 20;
+
+/// What tells a new item from an old one that nobody wanted. It is the graph channel's section of the global part.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct CatalogAtTraining {
+    /// The time of the newest like, in Unix milliseconds.
+    pub(super) last_like_ms: Option<i64>,
+    /// The ascending low halves of the fingerprints of the items without likes, or `None` if there were too many.
+    pub(super) unliked: Option<Vec<u32>>,
+}
+
+impl CatalogAtTraining {
+    pub(super) fn is_valid(&self) -> bool {
+        self.unliked.as_ref().is_none_or(|unliked| unliked.is_sorted())
+    }
+
+    /// Returns true if an item had no time to collect likes. One without a date must have arrived after the training.
+    fn is_new(&self, item: &ItemEntry) -> bool {
+        if let Some(age_days) = self.last_like_ms.and_then(|time_ms| item.age_days(time_ms)) {
+            return age_days < MAX_NEW_ITEM_DAYS && item.positives < MAX_NEW_ITEM_LIKES;
+        }
+        let Some(unliked) = &self.unliked else { return false };
+        !item.is_trained() && unliked.binary_search(&(item.fingerprint as u32)).is_err()
+    }
+}
+
+/// The two parts of a similar item's score.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SimilarityScore {
+    behavior: f32,
+    content: f32,
+}
+
+impl SimilarityScore {
+    pub(super) fn total(self) -> f32 {
+        LOGIT_SCALE * (self.behavior + self.content)
+    }
+
+    /// Returns the parts as an explanation shows them.
+    pub(super) fn contributions(self) -> Vec<FeatureContribution> {
+        [("similar.behavior", self.behavior), ("similar.content", self.content)]
+            .into_iter()
+            .map(|(name, value)| FeatureContribution {
+                name: name.to_owned(),
+                value,
+                contribution: LOGIT_SCALE * value,
+            })
+            .collect()
+    }
+}
+
+/// Scores similar items for one model version.
+#[derive(Debug)]
+pub(super) struct SimilarityScorer {
+    /// The number of users that the version was trained on.
+    pub(super) user_count: u64,
+    pub(super) catalog: CatalogAtTraining,
+}
+
+impl SimilarityScorer {
+    /// Scores a candidate, given its channels' scores for a history that consists of the viewed item.
+    pub(super) fn score(
+        &self,
+        viewed_positives: u32,
+        candidate: &ItemEntry,
+        scores: &ChannelScores,
+    ) -> SimilarityScore {
+        let content_similarity = scores.content.max(0.0);
+        let capped_similarity = content_similarity.min(1.0);
+
+        let popularity_ratio = (candidate.positives as f32 + 1.0) / (viewed_positives as f32 + 1.0);
+        let observed = behavior_similarity(scores, popularity_ratio)
+            * shrinkage_factor(candidate.positives, CANDIDATE_SHRINKAGE)
+            * self.best_seller_discount(candidate.positives);
+        let mut assumed = 0.0;
+        if self.catalog.is_new(candidate) {
+            assumed = (NEW_ITEM_BEHAVIOR * capped_similarity - observed).max(0.0);
+        }
+
+        let behavior_share = shrinkage_factor(viewed_positives, VIEWED_SHRINKAGE) * complement_discount(scores);
+        let behavior_weight = behavior_share * (1.0 + AGREEMENT_WEIGHT * capped_similarity * capped_similarity);
+        let fallback = (1.0 - behavior_share) * FALLBACK_CONTENT_WEIGHT * content_similarity;
+        SimilarityScore {
+            behavior: behavior_weight * observed,
+            content: CONTENT_WEIGHT * content_similarity.sqrt() + fallback + behavior_weight * assumed,
+        }
+    }
+
+    /// Returns about 1 for an item that up to half of the users like, and about 0 for one that all like. Such an item
+    /// shares its fans with every other.
+    fn best_seller_discount(&self, positives: u32) -> f32 {
+        let share = (positives as f32 / (self.user_count as f32 + PRIOR_USERS)).min(1.0);
+        let cubed = share * share * share;
+        1.0 - cubed * cubed
+    }
+}
+
+/// Returns how far the same people like two items, from about 0 to 1.
+fn behavior_similarity(scores: &ChannelScores, popularity_ratio: f32) -> f32 {
+    let vectors = scores.recent_cosines[SHORT_TERM] - FOLD_IN_WEIGHT * scores.cosine;
+    let graph = GRAPH_WEIGHT * log_scale(scores.graph, GRAPH_UNIT);
+    // A transition is normalized only by the likes of its source.
+    let normalized_transitions = scores.transitions[SHORT_TERM] / popularity_ratio.sqrt();
+    let transitions = TRANSITIONS_WEIGHT * log_scale(normalized_transitions, TRANSITIONS_UNIT);
+    let penalty = POPULARITY_PENALTY * ln(f64::from(popularity_ratio.max(1.0))) as f32;
+    vectors + graph + transitions - penalty
+}
+
+fn shrinkage_factor(positives: u32, shrinkage: f32) -> f32 {
+    (positives as f32 + COLD_START_LIKES) / (positives as f32 + shrinkage)
+}
+
+/// Returns 1 for two items that were never in one order, and less the more often they were. Complements have the same
+/// buyers too, so only content can show that such items are alternatives.
+pub(super) fn complement_discount(scores: &ChannelScores) -> f32 {
+    1.0 / (1.0 + scores.orders.max(0.0) / ORDERS_UNIT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::composite::IndexedItems;
+    use docent_placement::hash::fingerprint;
+
+    fn score(viewed_positives: u32, id: &str, positives: u32, scores: ChannelScores) -> f32 {
+        let catalog = CatalogAtTraining { last_like_ms: None, unliked: Some(vec![fingerprint("unwanted") as u32]) };
+        let mut items = IndexedItems::default();
+        let number = items.push(id.into(), positives, Vec::new());
+        SimilarityScorer { user_count: 300, catalog }.score(viewed_positives, items.entry(number), &scores).total()
+    }
+
+    fn same_fans() -> ChannelScores {
+        ChannelScores { recent_cosines: [0.55; 2], cosine: 0.3, graph: 0.01, ..ChannelScores::default() }
+    }
+
+    fn only_content(content: f32) -> ChannelScores {
+        ChannelScores { content, ..ChannelScores::default() }
+    }
+
+    #[test]
+    fn content_alone_lifts_a_new_item_but_not_an_unwanted_one() {
+        let neighbour = score(100, "neighbour", 100, same_fans());
+        assert!(score(100, "new", 0, only_content(0.8)) > neighbour);
+        assert!(score(100, "new", 0, only_content(0.2)) < neighbour);
+        assert!(score(100, "unwanted", 0, only_content(1.0)) < neighbour);
+    }
+
+    #[test]
+    fn complements_and_what_everybody_likes_lose_most_of_their_score() {
+        let neighbour = score(100, "neighbour", 100, same_fans());
+        assert!(score(100, "card", 100, ChannelScores { orders: 0.3, ..same_fans() }) < neighbour / 2.0);
+        assert!(score(100, "milk", 300, same_fans()) < neighbour / 2.0);
+    }
+
+    #[test]
+    fn even_weak_content_decides_for_a_viewed_item_without_likes() {
+        assert!(score(0, "unwanted", 0, only_content(0.03)) > score(0, "popular", 100, same_fans()));
+    }
+}

@@ -52,4 +52,10 @@ fn similar_items_are_alternatives_and_include_new_ones() {
     });
     must(client.put("/v1/items", &json!({ "items": [{ "item_id": "new", "title": "camera" }] })));
     eventually("the new camera is among them", || similar_to_a_camera(client).iter().any(|id| id == "new"));
+
+    let models = must(client.get("/v1/models"));
+    let metrics = &models["models"][0]["metrics"];
+    for name in ["similar.agreement", "similar.item_knn_agreement"] {
+        assert!(metrics[name].as_f64().is_some_and(|value| value > 0.1 && value <= 1.0), "{name}: {metrics}");
+    }
 }

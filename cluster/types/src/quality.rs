@@ -32,6 +32,9 @@ pub const BASELINE_METRICS: [&str; 3] = ["popularity.users", "popularity.ndcg@20
 /// The suffix of the metric that a component model reaches when it is used alone. It follows the name of the
 /// component's algorithm.
 pub const STANDALONE_SUFFIX: &str = ".standalone.ndcg@20";
+/// The number of items whose similar items were measured, the agreement of those lists with the held-out likes, and that
+/// of item-kNN.
+pub const SIMILARITY_METRICS: [&str; 3] = ["similar.items", "similar.agreement", "similar.item_knn_agreement"];
 
 /// The time from which a split by time held out all events, in Unix milliseconds.
 pub const HOLDOUT_START_METRIC: &str = "holdout.start_ms";

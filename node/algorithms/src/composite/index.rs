@@ -425,6 +425,11 @@ impl IndexSearch<'_> {
         }
         scores
     }
+
+    /// Returns the fingerprint of the item with this number.
+    pub(super) fn fingerprint(&self, number: u32) -> u64 {
+        self.items.entry(number).fingerprint
+    }
 }
 
 /// Scores a similar item under an anonymity threshold. The ranker is not used, because it also reads the item's vector

@@ -243,6 +243,10 @@ async fn fit_and_evaluate(
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
+    if !first_release::is_required(job.plan.cluster_format) {
+        let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
+        job.evaluation_results.metrics.extend(metrics);
+    }
     // The evaluation reads the position bias from these metrics.
     job.evaluation_results.metrics.extend(fitted.metrics);
     job.evaluate(trained).await?;

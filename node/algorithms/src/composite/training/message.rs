@@ -61,6 +61,8 @@ pub enum CompositeRequest {
     SampleOrders,
     /// Asks the chief worker to look for ancillary items in the samples. The response is a [`StatisticsReport`].
     FindAncillaryItems,
+    /// Asks the chief worker to measure similar items against item-kNN. The response is a [`StatisticsReport`].
+    EvaluateSimilarItems,
 }
 
 impl AlgorithmMessage for CompositeRequest {
@@ -98,6 +100,13 @@ pub enum CompositeBlob {
     UnlikedItems(u16),
     /// Built by a user worker on request: the time of its users' newest like.
     LastLikeTime,
+    /// Built by a user worker on request: some items whose lists of similar items are to be measured.
+    SimilaritySample,
+    /// Built by a user worker on request: how many of its users like each item, in training and in the holdout.
+    FanCounts {
+        /// The slot and the fingerprint of an item, if only the users who also like that item count.
+        shared_with: Option<(u16, u64)>,
+    },
 }
 
 impl AlgorithmMessage for CompositeBlob {

@@ -67,6 +67,8 @@ pub(super) enum OwnerCall {
     /// Combines the two calls above, for an owner that has all items. The response has an [`OwnedFeatures`] for each
     /// query.
     Retrieve { queries: Vec<ReplayQuery>, limit: usize },
+    /// Asks for the scores of items by number. The response has their fingerprints and scores for each query.
+    Score(Vec<(Arc<CompositeQuery>, Vec<u32>)>),
 }
 
 impl AlgorithmMessage for OwnerCall {
@@ -208,6 +210,12 @@ impl OwnerIndex {
                 });
                 Ok(wire::encode(&features))
             }
+            OwnerCall::Score(queries) => {
+                let scores = parallel::map(threads, queries, |(query, numbers)| {
+                    OwnerSearch::new(&segments, &query).scores(&numbers)
+                });
+                Ok(wire::encode(&scores))
+            }
             OwnerCall::Retrieve { queries, limit } => {
                 let retrieved = parallel::map(threads, queries, |query| {
                     let search = OwnerSearch::new(&segments, &query.query);
@@ -277,6 +285,16 @@ impl<'a> OwnerSearch<'a> {
             features.extend(search.features(&numbers));
         }
         OwnedFeatures { numbers: owned_numbers, features: wire::pack_floats(features.as_flattened()) }
+    }
+
+    fn scores(&self, model_numbers: &[u32]) -> Vec<(u64, f32)> {
+        let mut scored = Vec::new();
+        for (segment, search) in &self.segments {
+            let numbers: Vec<u32> =
+                model_numbers.iter().filter_map(|number| segment.number_in_index(*number)).collect();
+            scored.extend(numbers.iter().map(|number| search.fingerprint(*number)).zip(search.scores(&numbers)));
+        }
+        scored
     }
 }
 

@@ -86,6 +86,24 @@ impl RemoteOwners<'_> {
         self.compute_features(to_score.collect()).await
     }
 
+    /// Returns the fingerprints and scores of each query's candidates for a response of `limit` items, in any order.
+    pub(super) async fn score_candidates(
+        self,
+        queries: Vec<ReplayQuery>,
+        limit: usize,
+    ) -> Result<Vec<Vec<(u64, f32)>>, TrainError> {
+        let proposed = self.propose(queries.clone(), limit, false).await?;
+        let to_score: Vec<_> =
+            queries.into_iter().zip(&proposed).map(|(query, lists)| (query.query, candidate_numbers(lists))).collect();
+        let mut merged = vec![Vec::new(); to_score.len()];
+        for response in self.call::<Vec<(u64, f32)>>(OwnerCall::Score(to_score)).await? {
+            for (merged, mut scored) in merged.iter_mut().zip(response) {
+                merged.append(&mut scored);
+            }
+        }
+        Ok(merged)
+    }
+
     /// Computes the features of each query's items, whose numbers must be ascending.
     pub(super) async fn compute_features(
         self,

@@ -4,6 +4,7 @@
 mod incremental;
 mod order_sample;
 mod sequence;
+mod similarity_evaluation;
 mod unliked_items;
 
 use super::evaluation::CompositeRanker;
@@ -551,6 +552,9 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::DropSequenceParts => self.drop_sequence_parts(),
             CompositeRequest::SampleOrders => self.sample_orders().await?,
             CompositeRequest::FindAncillaryItems => return self.report_ancillary_items().await,
+            CompositeRequest::EvaluateSimilarItems => {
+                return Ok(TrainResponse::Algorithm(self.evaluate_similar_items().await?.to_encoded()));
+            }
         }
         Ok(self.session.exchanged_response())
     }
@@ -566,6 +570,8 @@ impl WorkerTrainer for CompositeWorker {
         let bytes: Bytes = match blob {
             CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
             CompositeBlob::LastLikeTime => self.find_last_like_time().await?.into(),
+            CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
+            CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
             _ => self.results.lock().blobs.get(&blob).cloned().ok_or_else(too_early)?,
         };
         Ok(bytes.into())

@@ -676,6 +676,9 @@ pub struct SimilarRequest {
     /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
     #[prost(string, tag = "10")]
     pub session_id: ::prost::alloc::string::String,
+    /// If true, each item has its reasons.
+    #[prost(bool, tag = "12")]
+    pub explain: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PopularRequest {
@@ -705,6 +708,9 @@ pub struct PopularRequest {
     /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
     #[prost(string, tag = "11")]
     pub session_id: ::prost::alloc::string::String,
+    /// If true, each item has its reasons.
+    #[prost(bool, tag = "12")]
+    pub explain: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrendingRequest {
@@ -732,6 +738,9 @@ pub struct TrendingRequest {
     /// Instead of `user_id`: the session of a visitor, who is the user `session:ID`.
     #[prost(string, tag = "11")]
     pub session_id: ::prost::alloc::string::String,
+    /// If true, each item has its reasons.
+    #[prost(bool, tag = "12")]
+    pub explain: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OnboardingRequest {
@@ -752,6 +761,9 @@ pub struct OnboardingRequest {
     pub filter: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "8")]
     pub ranking_options: ::core::option::Option<RankingOptions>,
+    /// If true, each item has its reasons.
+    #[prost(bool, tag = "12")]
+    pub explain: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StageTime {
@@ -808,6 +820,28 @@ pub struct RecommendedItem {
     pub probability: ::core::option::Option<f32>,
     #[prost(message, optional, tag = "5")]
     pub item: ::core::option::Option<Item>,
+    /// Present if the request set `explain`.
+    #[prost(message, optional, tag = "6")]
+    pub main_reason: ::core::option::Option<MainReason>,
+}
+/// Why an item is in a list, in a form that a page can show.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MainReason {
+    /// Such as `bought_before`, `same_attribute` or `none`; see docs/recommending.md. More kinds may be added.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// An English phrase, such as "Same author as Solaris".
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// The items that the text names. Their titles are in `reasons`.
+    #[prost(string, repeated, tag = "3")]
+    pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For `same_attribute`: the name of the attribute.
+    #[prost(string, tag = "4")]
+    pub attribute: ::prost::alloc::string::String,
+    /// For `same_attribute` and `same_category`: what the two items share.
+    #[prost(string, tag = "5")]
+    pub value: ::prost::alloc::string::String,
 }
 /// An item in the user's history that contributed to a recommended item's score.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2170,6 +2204,13 @@ pub struct Schema {
     pub collector: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         CollectorMapping,
+    >,
+    /// Corrects which items are ancillary, as postage is, by item id; at most 200. With `true`, an item is in no list and
+    /// in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
+    #[prost(btree_map = "string, bool", tag = "46")]
+    pub ancillary_items: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        bool,
     >,
 }
 /// How the collector turns one kind of tracked event into events.

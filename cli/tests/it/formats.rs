@@ -110,7 +110,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(FieldName, FieldValue, PriorState);
     inner!(docent_types::api_key::ApiKeyKind);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
-    inner!(docent_rules::filter::UserComparison);
+    inner!(docent_rules::filter::ReferenceComparison);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     let registry = tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}"));
@@ -254,6 +254,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<shard::ShardRequest>(),
         layout::<(User, shard::UserState, shard::ShardHits, ItemState, shard::ReplicaLog, shard::RestoreStatus)>(),
         layout::<docent_proto::internal::audience::AudienceScanPage>(),
+        layout::<docent_types::history_items::HistoryItems>(),
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),
         // Types that messages carry as opaque bytes.

@@ -12,8 +12,10 @@
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
 //! | [`user_export`] | the export of everything about one person |
+//! | [`ancillary`] | postage, bags and fees, which lists leave out |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`reason`] | the main reason for an item's place in a list |
 //! | [`list_kind`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |
@@ -27,6 +29,7 @@
 //! | [`shard`] | keyspaces, slots, shards and log positions |
 //! | [`command`] | the commands of the shards' logs, and their outcomes |
 //! | [`merge`] | the steps of merges and erasures that span shards |
+//! | [`history_items`] | the items of a user's history that a filter names |
 //! | [`import`] | the registry of imports, and the updates that they make |
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
 //! | [`api_key`] | API keys and their roles |
@@ -49,6 +52,7 @@
 //! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
 pub mod admission;
+pub mod ancillary;
 pub mod anonymity;
 pub mod api_key;
 pub mod audience;
@@ -63,6 +67,7 @@ pub mod error;
 pub mod event;
 pub mod experiment;
 pub mod health;
+pub mod history_items;
 pub mod id;
 pub mod import;
 pub mod item;
@@ -77,6 +82,7 @@ pub mod pseudonym;
 pub mod purge;
 pub mod quality;
 pub mod query;
+pub mod reason;
 pub mod recommendation_store;
 pub mod request_options;
 pub mod retention;

@@ -12,7 +12,9 @@ use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::Deadline;
 use docent_types::experiment::ExperimentState;
+use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
+use docent_types::product::product_id;
 use docent_types::query::{QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
@@ -22,6 +24,8 @@ use std::time::Duration;
 
 /// A smaller `at` is before 1974, and was probably meant in seconds.
 const MIN_PLAUSIBLE_TIME_MS: i64 = 100_000_000_000;
+/// The number of further history items that are read for each row, because some may not be named or fail their test.
+const SPARE_REASONS: u32 = 3;
 
 /// The amount of data that a response includes for each item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +51,7 @@ pub struct QueryContext<'a, B> {
     /// The user's arm, if the request takes part in an experiment.
     pub(crate) assignment: Option<ArmAssignment<'a>>,
     /// The request's rules merged with the scenario's. The filter also limits a list to the request's `candidates`.
-    /// To evaluate a filter, use `PreparedQuery::rules`, which has the values of the user's attributes.
+    /// To evaluate a filter, use `PreparedQuery::rules`, which has the values that the rules refer to.
     pub(crate) rules: CompiledRules,
     pub(crate) page_size: u32,
     /// The items and cap counts of earlier pages.
@@ -108,6 +112,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let scenarios = scenario_names.iter().map(|name| backend.find_scenario(name)).collect::<Result<Vec<_>>>()?;
         let scenario = scenario_names.first().zip(scenarios.first()).map(|(name, scenario)| (*name, scenario.revision));
         let mut rules = compile_rules(request, &scenarios, &metadata.collection.schema, now_ms)?;
+        rules.check_cluster_format(metadata)?;
         rules.replace_user_ids(&metadata.collection.schema.attributes.items, |named| {
             backend.pseudonymize_owner(named)
         })?;
@@ -227,11 +232,21 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
     /// Returns which reasons model `version` is to give for each item.
     pub(crate) fn reason_options(&self, version: u64) -> ReasonOptions {
         let evidence = self.backend.metadata().similarity_evidence(version);
-        ReasonOptions { max_per_item: self.backend.reasons_per_item(), evidence }
+        ReasonOptions { max_per_item: self.backend.reasons_per_item().saturating_add(SPARE_REASONS), evidence }
     }
 
     pub(crate) fn schema(&self) -> &Schema {
         &self.backend.metadata().collection.schema
+    }
+
+    /// Returns true if an item or its product is [ancillary](docent_types::ancillary).
+    pub(crate) fn is_ancillary(&self, item: &Item) -> bool {
+        let metadata = self.backend.metadata();
+        let version = self.model_version();
+        let ids = metadata.ancillary_ids(version);
+        let product =
+            metadata.served_product_attribute(Some(version)).and_then(|attribute| product_id(item, attribute));
+        ids.contains(&item.item_id) || product.is_some_and(|product| ids.contains(&product))
     }
 
     /// Returns the number of items on earlier pages.

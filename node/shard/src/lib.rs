@@ -15,6 +15,7 @@
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
 //! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
+//! | `history_items` | reads of the items of a user's history that filters name |
 //! | `purchases` | reads of the items that a user has bought |
 //! | [`listing`] | reads of pages of items and users |
 //! | [`audience`] | the users who are eligible for an item's audience |
@@ -48,6 +49,7 @@ pub mod audience;
 mod conditional_write;
 pub mod conformance;
 pub mod context_features;
+pub mod deleted_labels;
 pub mod digest;
 pub mod enrollments;
 pub mod erasure;
@@ -60,6 +62,7 @@ pub mod fatigue;
 mod feedback;
 mod forwarded_writes;
 pub mod history;
+mod history_items;
 mod idempotency;
 pub mod ingest_count;
 pub mod item;
@@ -90,7 +93,7 @@ pub use user::UserShard;
 pub use view::{InMemoryView, StateView, Transaction, WriteBatch};
 
 use docent_types::command::RestoreOutcome;
-use docent_types::item::ItemState;
+use docent_types::item::{Item, ItemState};
 use docent_types::{ItemId, TenantId, UserId};
 
 /// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
@@ -109,6 +112,8 @@ pub struct ApplyEffects {
     /// Items whose take-down was lifted.
     pub items_restored: Vec<ItemId>,
     pub items_deleted: Vec<ItemId>,
+    /// The [labels](deleted_labels) of those deleted items that keep any.
+    pub deleted_labels: Vec<Item>,
     /// True if a restore has just completed. Everything derived from the state must then be rebuilt.
     pub is_restored: bool,
     /// True for a split command, after which the shard may be in another phase.

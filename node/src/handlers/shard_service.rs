@@ -3,6 +3,7 @@
 
 mod click_search;
 mod exposure_summary;
+mod history_items;
 mod product_search;
 mod request_span;
 
@@ -26,6 +27,7 @@ use crate::training::snapshot::{AttemptSpec, TrainingSnapshots};
 use crate::training::variants::read_variants;
 use bytes::Bytes;
 use docent_proto::internal::query::EncodedQuery;
+use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::{
     ItemReadRequest, PerShard, PopularitySearch, ReadKind, RerankFeatures, RetrievalSource, SearchRequest,
     ShardExclusions, ShardHits, ShardRequest, ShardResponse,
@@ -195,6 +197,7 @@ impl ShardService {
                     state.enrollment =
                         users.machine.enrollment_status(&*replica.view()?, &tenant, &user_id, experiment, now_ms)?;
                 }
+                state.earlier_purchases = state.earlier_purchases.map(|items| self.with_other_variants(items));
                 Ok(ShardResponse::UserState(self.user_queries.with_context(state, version, &context, at_ms)))
             }
             ShardRequest::ReplicaBlocks { shard, tenant, user_id } => {
@@ -219,6 +222,7 @@ impl ShardService {
                     .await?;
                 Ok(ShardResponse::Contributions(contributions))
             }
+            ShardRequest::MeasureReasons(request) => Box::pin(self.measure_reasons(&request, deadline)).await,
             ShardRequest::ListStoredRecommendations { shard, tenant, user_id, since_ms, n } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;
                 let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
@@ -292,6 +296,9 @@ impl ShardService {
                 }
                 block_in_place_if(is_long_read(&read), || self.read_items(read))
             }
+            ShardRequest::ReadHistoryItems(request) => {
+                self.read_history_items(request, deadline).await.map(ShardResponse::HistoryItems)
+            }
             ShardRequest::ListPurchases(request) => {
                 let (replica, users) = self.readable_user_replica(request.shard)?;
                 let read = purchases::read(&replica, users, &self.user_queries, &self.scan_pool, request, deadline);
@@ -356,6 +363,23 @@ impl ShardService {
                 Ok(ShardResponse::SnapshotPositions(self.training_snapshots.pinned_positions(job)))
             }
         }
+    }
+
+    async fn measure_reasons(&self, request: &MeasureReasonsRequest, deadline: Deadline) -> Result<ShardResponse> {
+        let result = match &request.history {
+            ExplainedHistory::User(user_id) => {
+                // An error fails the whole request, so that the gateway looks for the leader.
+                let (replica, users) = self.readable_user_replica(request.shard)?;
+                let measured =
+                    self.user_queries.measure_user_reasons(&replica, &users, user_id, request, deadline).await?;
+                Ok(measured)
+            }
+            ExplainedHistory::Basket(signals) | ExplainedHistory::Cart(signals) => {
+                let basket = docent_shard::UserHistoryView::from_signals(signals)?;
+                self.user_queries.measure_basket_reasons(basket, request, deadline).await
+            }
+        };
+        Ok(ShardResponse::MeasuredReasons(vec![(request.shard, result)]))
     }
 
     fn audience_reader(&self) -> AudienceReader<'_> {

@@ -1,13 +1,17 @@
 //! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
 //! ranker orders them.
 
-use super::items::IndexedItems;
+mod reasons;
+
+use super::items::{IndexedItems, ItemEntry};
 use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
 use super::query_encoding::decode_query;
 use super::serving_model::CONTENT_UNIT;
+use super::similarity::{SimilarityScore, complement_discount};
+use super::user_priors::UserPriors;
 use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::{ItemVectors, VectorChannel};
 use crate::channels::{
@@ -21,15 +25,14 @@ use docent_model::ranker::FeatureVector;
 use docent_model::trend::DecayedLikes;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, RowsByItem, ScoreScale, ShardItems, UserFeedback,
-    excluded_item_ids, to_index_exclusions,
+    ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
+    to_index_exclusions,
 };
-use docent_shard::Interaction;
 use docent_train::{SLOTS, wire};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
-use docent_types::{ItemId, Result, SlotRange};
+use docent_types::{Result, SlotRange};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
@@ -63,16 +66,28 @@ struct IndexState {
 
 impl IndexState {
     /// Replaces an item's content in the item table and in every channel.
-    fn set_content(&mut self, model: &ModelParameters, number: u32, content: ItemContent, digest: u64) {
+    fn set_content(
+        &mut self,
+        model: &ModelParameters,
+        number: u32,
+        content: ItemContent,
+        availability: Option<Range<i64>>,
+        digest: u64,
+    ) {
         let terms = model.statistics.tf_idf_vector(&content);
         let entry = self.items.entry_mut(number);
+        if entry.has_deleted_labels() {
+            // The channels have not indexed the labels, so they must not pass for unchanged content below.
+            entry.terms.clear();
+            entry.location = None;
+        }
         entry.digest = digest;
         if !entry.is_trained() {
             // A cold-start vector follows the content, so the one with which the index was built is out of date.
             entry.vector_position = None;
         }
         entry.groups = content.groups;
-        if entry.terms == terms && entry.location == content.location {
+        if entry.terms == terms && entry.location == content.location && entry.availability == availability {
             return;
         }
         for channel in &mut self.channels {
@@ -80,6 +95,7 @@ impl IndexState {
         }
         entry.terms = terms;
         entry.location = content.location;
+        entry.availability = availability;
         for channel in &mut self.channels {
             channel.insert(number, entry);
         }
@@ -100,6 +116,7 @@ impl CompositeIndex {
         model: Arc<ModelParameters>,
         mut parts: Vec<CompositePart>,
         shard: &ShardItems<'_>,
+        is_in_training: bool,
     ) -> Result<CompositeIndex> {
         let mut vector_parts = Vec::with_capacity(parts.len());
         for part in &parts {
@@ -111,6 +128,7 @@ impl CompositeIndex {
         }
 
         let mut items = IndexedItems::with_capacity(vector_parts.iter().map(|part| part.items.len()).sum());
+        items.is_in_training = is_in_training;
         let mut first_numbers = Vec::with_capacity(parts.len());
         for (part, vector_part) in parts.iter_mut().zip(&vector_parts) {
             first_numbers.push(items.len() as u32);
@@ -173,7 +191,9 @@ impl CompositeIndex {
         let content = self.model.statistics.extract_content(item);
         let mut state = self.state.write();
         let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
-        state.set_content(&self.model, number, content, digest);
+        let availability =
+            item.effective_available_from_ms().map(|from_ms| from_ms..item.expires_ms.unwrap_or(i64::MAX));
+        state.set_content(&self.model, number, content, availability, digest);
         Some(number)
     }
 
@@ -215,7 +235,7 @@ impl CompositeIndex {
                 .filter_map(|(id, score)| Some((id, score?)))
                 .collect()
         } else {
-            ids.zip(self.model.ranker.scores(&self.model.features, &query, &search.features(&numbers))).collect()
+            ids.zip(search.scores(&numbers)).collect()
         };
         scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
         scored.truncate(limit);
@@ -279,6 +299,9 @@ impl LockedIndex<'_> {
 
     fn payload(&self, number: u32) -> Option<Vec<f32>> {
         let entry = self.state.items.entry(number);
+        if entry.has_deleted_labels() && !entry.is_trained() {
+            return Some(ContentPayload::pack(&vec![0.0; self.index.model.vectors.encoder.dim()], &[], entry));
+        }
         let sequence_row = self.state.channels.iter().find_map(|channel| channel.sequence_row(number));
         Some(ContentPayload::pack(&self.index.vectors.entry_row(entry)?, sequence_row.unwrap_or_default(), entry))
     }
@@ -344,6 +367,36 @@ impl IndexSearch<'_> {
         Ok(numbers)
     }
 
+    /// Scores the items with these numbers by the ranker and the user priors.
+    pub(super) fn scores(&self, numbers: &[u32]) -> Vec<f32> {
+        if let Some(scores) = self.similarity_scores(numbers) {
+            return scores.into_iter().map(SimilarityScore::total).collect();
+        }
+        let model = &self.index.model;
+        let mut scores = model.ranker.scores(&model.features, self.query, &self.features(numbers));
+        if let Some(priors) = UserPriors::new(model, self.query) {
+            for (score, number) in scores.iter_mut().zip(numbers) {
+                *score += priors.log_odds(self.items.entry(*number));
+            }
+        }
+        scores
+    }
+
+    /// Scores the items with these numbers as similar items. Returns `None` for any other query, under an anonymity
+    /// threshold, and if the model leaves similar items to its ranker.
+    fn similarity_scores(&self, numbers: &[u32]) -> Option<Vec<SimilarityScore>> {
+        if self.query.similarity_evidence != Some(SimilarityEvidence::All) {
+            return None;
+        }
+        let scorer = self.index.model.similarity.as_ref()?;
+        let mut scores = Vec::with_capacity(numbers.len());
+        for &number in numbers {
+            let channel_scores = self.channel_scores(number);
+            scores.push(scorer.score(self.query.viewed_positives, self.items.entry(number), &channel_scores));
+        }
+        Some(scores)
+    }
+
     /// Computes the ranker's features of the items with these numbers.
     pub(super) fn features(&self, numbers: &[u32]) -> Vec<FeatureVector> {
         for number in numbers {
@@ -372,12 +425,18 @@ impl IndexSearch<'_> {
         }
         scores
     }
+
+    /// Returns the fingerprint of the item with this number.
+    pub(super) fn fingerprint(&self, number: u32) -> u64 {
+        self.items.entry(number).fingerprint
+    }
 }
 
 /// Scores a similar item under an anonymity threshold. The ranker is not used, because it also reads the item's vector
 /// and its number of likes, which a single user can change.
 fn anonymous_similarity(scores: &ChannelScores) -> f32 {
-    features::log_scale(scores.graph, features::graph::UNIT) + features::log_scale(scores.content, CONTENT_UNIT)
+    let pairs = complement_discount(scores) * features::log_scale(scores.graph, features::graph::UNIT);
+    pairs + features::log_scale(scores.content, CONTENT_UNIT)
 }
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
@@ -413,7 +472,7 @@ impl Retriever for CompositeIndex {
         numbers.dedup();
 
         let scale = self.model.ranker.score_scale(&query);
-        let scores = self.model.ranker.scores(&self.model.features, &query, &search.features(&numbers));
+        let scores = search.scores(&numbers);
         let ids = numbers.iter().map(|number| search.items.entry(*number).id.clone());
         Ok(ids.zip(scores).map(|(id, score)| ScoredItem { id, score: scale.log_odds(score) }).collect())
     }
@@ -422,14 +481,10 @@ impl Retriever for CompositeIndex {
         Ok(self.model.ranker.score_scale(&decode_query(encoded)?))
     }
 
-    /// Returns the query of a user whose history is this one item.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
-        let item_id = ItemId::new(id).ok()?;
-        let (_, payload) = self.lock().look_up(&[id]).pop()??;
-        let rows = RowsByItem::from([(item_id.clone(), payload)]);
-        let liked = vec![Interaction::new(item_id, 1.0, 0)];
-        let query = CompositeQuery::new(&self.model, &UserFeedback { liked, ..UserFeedback::default() }, &rows).ok()?;
-        query.into_similar_items_query(evidence).encode(&self.model)
+        let (number, payload) = self.lock().look_up(&[id]).pop()??;
+        let positives = self.state.read().items.entry(number).positives;
+        CompositeQuery::for_similar_items(&self.model, id, payload, positives, evidence).ok()?.encode(&self.model)
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
@@ -437,20 +492,31 @@ impl Retriever for CompositeIndex {
             ItemPayloadKind::Row => ids.iter().map(|id| self.vectors.row(id)).collect(),
             ItemPayloadKind::Content => self.lock().look_up(ids).into_iter().map(|found| Some(found?.1)).collect(),
             ItemPayloadKind::Weights(sources) => ids.iter().map(|id| self.edge_weights(id, sources)).collect(),
+            ItemPayloadKind::Score(encoded) => self.score_payloads(ids, &decode_query(encoded)?),
+            ItemPayloadKind::OrderStrengths(sources) => self.order_strengths(ids, sources),
         })
     }
 
     fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<FeatureContribution>> {
         let query = decode_query(encoded)?;
         let Some((number, _)) = self.lock().look_up(&[id]).pop().flatten() else { return Ok(Vec::new()) };
-        let values = self.lock().search(&query).features(&[number])[0];
+        let locked = self.lock();
+        let search = locked.search(&query);
+        if let Some(scores) = search.similarity_scores(&[number]) {
+            return Ok(scores[0].contributions());
+        }
+        let values = search.features(&[number])[0];
         let Some(contributions) = self.model.ranker.contributions(&query, &values) else { return Ok(Vec::new()) };
         let named = self.model.features.named_indexes().map(|(name, index)| FeatureContribution {
             name: name.to_owned(),
             value: values[index],
             contribution: contributions[index],
         });
-        Ok(named.collect())
+        let mut named: Vec<FeatureContribution> = named.collect();
+        if let Some(priors) = UserPriors::new(&self.model, &query) {
+            named.extend(priors.contributions(search.items.entry(number)));
+        }
+        Ok(named)
     }
 
     fn len(&self) -> usize {
@@ -478,7 +544,9 @@ impl Retriever for CompositeIndex {
     }
 
     fn item_ids(&self) -> Vec<String> {
-        self.state.read().items.iter().map(|(_, entry)| entry.id.to_string()).collect()
+        let state = self.state.read();
+        let entries = state.items.iter().filter(|(_, entry)| !entry.has_deleted_labels());
+        entries.map(|(_, entry)| entry.id.to_string()).collect()
     }
 
     fn upsert_item(&self, item: &Item) {
@@ -519,13 +587,31 @@ impl Retriever for CompositeIndex {
         self.set_entry_visible(id, false);
     }
 
+    fn set_deleted_labels(&self, labels: &Item, is_recent: bool) {
+        let id = labels.item_id.as_str();
+        let lacks_content = |entry: &ItemEntry| entry.digest == 0 && !entry.has_deleted_labels();
+        let is_needed = self.state.read().items.get(id).map_or(is_recent, lacks_content);
+        // A model without term priors has no content, or is one of 0.1.0, whose lists must not change.
+        if !is_needed || self.model.term_priors.is_none() {
+            return;
+        }
+        let content = self.model.statistics.extract_content(labels);
+        let terms = self.model.statistics.tf_idf_vector(&content);
+        let mut state = self.state.write();
+        let number = state.items.number(id).unwrap_or_else(|| state.items.push(id.into(), 0, ItemActivity::new()));
+        let entry = state.items.entry_mut(number);
+        entry.terms = terms;
+        entry.location = content.location;
+        entry.groups = content.groups;
+    }
+
     fn delete_item(&self, id: &str) {
         self.set_entry_visible(id, false);
         self.vectors.delete(id);
         let mut state = self.state.write();
         if let Some(number) = state.items.number(id) {
             state.deleted_count += usize::from(!state.items.entry(number).is_trained());
-            state.set_content(&self.model, number, ItemContent::default(), 0);
+            state.set_content(&self.model, number, ItemContent::default(), None, 0);
         }
     }
 }

@@ -11,9 +11,11 @@
 //! | `query` | the query, built from a user's history and the request's context |
 //! | `query_encoding` | the named sections in which a query travels between nodes |
 //! | `own_history` | the visits and repeats of a history |
+//! | `user_priors` | what is added to the ranker's scores for a user's attributes, first likes and places |
 //! | `like_counts` | the items' decayed likes, live or as they were during a replay |
 //! | `serving_model` | building queries and explaining scores, on any node |
 //! | `index`, `items` | retrieval and ranking on one item shard |
+//! | `similarity` | the score of similar items |
 //! | `memory` | the estimate of the memory that training and serving need |
 //! | `training` | the distributed training job |
 
@@ -27,7 +29,9 @@ mod preset;
 mod query;
 pub(crate) mod query_encoding;
 mod serving_model;
+mod similarity;
 mod training;
+mod user_priors;
 
 pub use items::{IndexedItems, ItemEntry};
 pub(crate) use like_counts::{CountsAtRequest, LEADER_HORIZONS};

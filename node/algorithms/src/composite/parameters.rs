@@ -2,22 +2,31 @@
 
 use super::CompositePreset;
 use super::query_encoding::QueryLayout;
+use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::Channel;
-use crate::channels::content::{ItemAttributeTypes, extract_terms};
+use crate::channels::content::{ContentChannel, ItemAttributeTypes, TextAnalysis, extract_terms, own_id_term};
+use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
+use crate::channels::graph::GraphChannel;
+use crate::channels::ials::IalsGlobal;
+use crate::channels::nearby::{NearbyChannel, TravelRange};
+use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
 use crate::first_release::{self, PositionalGlobal};
-use crate::part::{ChannelSections, GlobalPart, ItemContent, PartFormatError, algorithm_code};
+use crate::part::{ChannelSections, GlobalPart, ItemContent, PartFormatError, algorithm_code, decode_exact};
 use crate::ranker::features::windows::FeatureWindows;
 use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
 use bytes::Bytes;
 use docent_model::content::{SparseVector, Vocabulary};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::ContextPrior;
+use docent_model::term_priors::TermPriors;
+use docent_train::wire;
 use docent_types::context::ContextFeature;
 use docent_types::item::Item;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,11 +55,22 @@ pub(crate) struct CatalogStatistics {
 impl CatalogStatistics {
     /// Extracts the features that the model uses from an item's metadata.
     pub(crate) fn extract_content(&self, item: &Item) -> ItemContent {
-        if self.has_content {
-            extract_terms(item, &self.attribute_types, &self.windows.features)
-        } else {
-            ItemContent::default()
+        if !self.has_content {
+            return ItemContent::default();
         }
+        let analysis = self.text_analysis();
+        let mut content = extract_terms(item, &self.attribute_types, &self.windows.features, analysis);
+        // An id that no tag refers to is not content, and would give every item an unknown term.
+        let own_id = own_id_term(item, analysis);
+        if !self.vocabulary.contains(own_id) {
+            content.terms.retain(|(term, _)| *term != own_id);
+        }
+        content
+    }
+
+    /// Returns the analysis that produced the vocabulary's terms.
+    pub(crate) fn text_analysis(&self) -> TextAnalysis {
+        if self.vocabulary.extension.is_some() { TextAnalysis::Subwords } else { TextAnalysis::FirstRelease }
     }
 
     /// Returns the priors of those `features` that have one.
@@ -79,6 +99,11 @@ impl SearchLimits {
 
     pub(crate) fn new(max_items: u32, item_count: usize) -> SearchLimits {
         SearchLimits { max_items: max_items as usize, is_pruned: item_count > max_items as usize }
+    }
+
+    /// Returns the limits for a catalog of `item_count` items, which includes those that are not trained.
+    pub(crate) fn for_catalog(self, item_count: usize) -> SearchLimits {
+        SearchLimits { is_pruned: item_count > self.max_items, ..self }
     }
 
     /// Returns the number of content postings that a query reads in a large catalog, across all shards.
@@ -139,7 +164,13 @@ impl CompositeGlobal {
         for name in preset.channel_names(cluster_format) {
             channels.insert(name, Bytes::new());
         }
+        if let Some(extension) = &statistics.vocabulary.extension {
+            channels.insert(ContentChannel.name(), wire::encode(extension).into());
+        }
         channels.update(trained_sections);
+        if channels.get(FreshChannel.name()).is_some() {
+            channels.insert(FreshChannel.name(), ranker.freshness_section().into());
+        }
         let features: Vec<String> = preset.feature_names(cluster_format).into_iter().map(str::to_owned).collect();
         let resolved = ModelFeatures::resolve(preset.ranker, preset.extra_features, &features, &statistics.windows)?;
         let ranker = StoredRanker::new(ranker, &resolved)?;
@@ -163,16 +194,44 @@ impl CompositeGlobal {
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
     pub fn decode_any_format(bytes: &[u8]) -> Result<CompositeGlobal, PartFormatError> {
-        if algorithm_code(bytes)? != PositionalGlobal::CODE {
-            return CompositeGlobal::decode(bytes);
+        let mut global = if algorithm_code(bytes)? == PositionalGlobal::CODE {
+            PositionalGlobal::decode(bytes)?.into_named()
+        } else {
+            CompositeGlobal::decode(bytes)?
+        };
+        if let Some(section) = global.channels.non_empty(ContentChannel.name()) {
+            global.statistics.vocabulary.extension = Some(decode_exact(section)?);
         }
-        let global = PositionalGlobal::decode(bytes)?.into_named();
         global.validate()?;
         Ok(global)
     }
 
+    /// Decodes and validates a channel's section. Returns `None` if it is missing or empty.
+    fn optional_section<T: DeserializeOwned>(
+        &self,
+        channel: &str,
+        is_valid: fn(&T) -> bool,
+    ) -> Result<Option<T>, PartFormatError> {
+        let Some(bytes) = self.channels.non_empty(channel) else { return Ok(None) };
+        let section: T = decode_exact(bytes)?;
+        if !is_valid(&section) {
+            return Err(PartFormatError::Corrupt("a value in the section of a channel is out of range"));
+        }
+        Ok(Some(section))
+    }
+
     fn vector_parameters(&self) -> Result<VectorParameters, PartFormatError> {
         VectorChannel::load_parameters(self.channels.require(VectorChannel.name())?)
+    }
+
+    /// Returns `None` unless the vectors are those of iALS, for which the scorer's weights were chosen.
+    fn similarity_scorer(&self) -> Result<Option<SimilarityScorer>, PartFormatError> {
+        let vectors = self.channels.require(VectorChannel.name())?;
+        if algorithm_code(vectors)? != IalsGlobal::CODE {
+            return Ok(None);
+        }
+        let catalog = self.optional_section(GraphChannel.name(), CatalogAtTraining::is_valid)?.unwrap_or_default();
+        Ok(Some(SimilarityScorer { user_count: IalsGlobal::decode(vectors)?.users, catalog }))
     }
 
     /// Returns `None` if the version has no sequence model.
@@ -191,6 +250,12 @@ pub struct ModelParameters {
     pub(crate) ranker: ModelRanker,
     pub(crate) vectors: Arc<VectorParameters>,
     pub(crate) sequence: Option<SequenceModel>,
+    /// `None` for a model that uses only ids, or that has the layout of 0.1.0.
+    pub(super) term_priors: Option<TermPriors>,
+    /// `None` unless users stay near the items that they liked before.
+    pub(crate) travel_range: Option<TravelRange>,
+    /// `None` if the ranker scores similar items, as in 0.1.0.
+    pub(super) similarity: Option<SimilarityScorer>,
     pub(super) query_layout: QueryLayout,
 }
 
@@ -208,10 +273,13 @@ impl ModelParameters {
         let features = ModelFeatures::resolve(preset.ranker, preset.extra_features, &global.features, windows)?;
         let is_positional = algorithm_code(bytes)? == PositionalGlobal::CODE;
         Ok(Arc::new(ModelParameters {
-            ranker: global.ranker.load(&features)?,
+            ranker: global.ranker.load(&features)?.with_freshness(global.channels.non_empty(FreshChannel.name()))?,
             features,
             vectors: Arc::new(global.vector_parameters()?),
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
+            term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
+            travel_range: global.optional_section(NearbyChannel.name(), TravelRange::is_valid)?,
+            similarity: if is_positional { None } else { global.similarity_scorer()? },
             statistics: global.statistics,
             search_limits: global.search_limits,
             channels: global.channels,

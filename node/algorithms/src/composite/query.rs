@@ -3,11 +3,12 @@
 use super::items::ItemEntry;
 use super::own_history::{OwnHistory, PastLikes, idle_hours};
 use super::parameters::ModelParameters;
+use super::user_priors::PreferredTerms;
 use crate::channels::graph::GraphQuery;
 use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
 use docent_model::arithmetic::{add_scaled, inverse_norm, with_norm};
-use docent_model::content::{SparseVector, content_profile};
+use docent_model::content::{SparseVector, content_profile, term_from_float, term_to_float};
 use docent_model::ranker::QueryFeatures;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
@@ -36,6 +37,9 @@ const MAX_PROFILE_TERMS: usize = 384;
 const MAX_RECENT_PROFILE_TERMS: usize = 96;
 /// The number of recent likes whose content is used. It is bounded because queries are built on the serving thread.
 const MAX_PROFILE_ITEMS: usize = 256;
+/// The number of recent likes whose fragments and unknown terms are used even if they are trained. Those of a whole
+/// history would crowd its words out of the profile.
+const MAX_LIKES_WITH_ALL_TERMS: usize = 3;
 /// The number of recent locations in a history that are used.
 const MAX_LOCATIONS: usize = 16;
 /// The number of the latest visit's items whose orders are used.
@@ -66,7 +70,7 @@ impl<'a> ContentPayload<'a> {
         packed.extend(location.unwrap_or([f32::INFINITY; 2]));
         packed.push(groups.len() as f32);
         packed.extend(groups.iter().map(|group| *group as f32));
-        packed.extend(terms.iter().flat_map(|(term, weight)| [*term as f32, *weight]));
+        packed.extend(terms.iter().flat_map(|(term, weight)| [term_to_float(*term), *weight]));
         packed
     }
 
@@ -76,7 +80,7 @@ impl<'a> ContentPayload<'a> {
         let (&[trained, lat, lon, groups], rest) = rest.split_first_chunk()?;
         let (groups, terms) = rest.split_at_checked(groups as usize)?;
         let groups = groups.iter().map(|group| *group as GroupHash).collect();
-        let terms = terms.as_chunks().0.iter().map(|[term, weight]| (*term as u32, *weight)).collect();
+        let terms = terms.as_chunks().0.iter().map(|[term, weight]| (term_from_float(*term), *weight)).collect();
         Some(ContentPayload {
             row,
             is_trained: trained != 0.0,
@@ -179,6 +183,8 @@ pub struct CompositeQuery {
     pub(crate) history_len: u32,
     /// What a similar-items query may use. It is `None` for a user's recommendations.
     pub(crate) similarity_evidence: Option<SimilarityEvidence>,
+    /// The number of training positives of the item to which the response should be similar.
+    pub(crate) viewed_positives: u32,
     /// True if the response may have only items that were in an order with those of the history.
     pub(crate) is_bought_together: bool,
     /// False if the history has only cold-start items.
@@ -219,6 +225,9 @@ pub struct CompositeQuery {
     pub(crate) likes: Vec<TimedLike>,
     pub(crate) window_values: WindowValues,
     pub(crate) attributes: Vec<ContextFeature>,
+    pub(crate) preferred_terms: PreferredTerms,
+    /// True for a request for recommendations. Training and offline evaluations do without the user priors.
+    pub(crate) uses_priors: bool,
     pub(crate) context: Vec<ContextFeature>,
     pub(crate) location: Option<[f32; 2]>,
 }
@@ -227,7 +236,11 @@ impl CompositeQuery {
     /// Builds the query for a user. `rows` holds the [packed](ContentPayload::pack) payloads of the history's items.
     pub(super) fn new(model: &ModelParameters, feedback: &UserFeedback, rows: &RowsByItem) -> Result<CompositeQuery> {
         let dim = model.vectors.encoder.dim();
-        let liked = LikedItem::from_feedback(feedback, rows, dim);
+        let mut liked = LikedItem::from_feedback(feedback, rows, dim);
+        let whole_term_count = model.statistics.vocabulary.whole_term_count();
+        for like in liked.iter_mut().skip(MAX_LIKES_WITH_ALL_TERMS).filter(|like| like.content.is_trained) {
+            like.content.terms.retain(|(term, _)| *term < whole_term_count);
+        }
 
         let profile_items = liked.iter().take(MAX_PROFILE_ITEMS);
         let all_terms: Vec<_> = profile_items.clone().map(|like| (&like.content.terms, like.weight)).collect();
@@ -249,6 +262,7 @@ impl CompositeQuery {
                 newest_likes(feedback, &liked)
             },
             attributes: model.features_with_priors(&feedback.attribute_features),
+            preferred_terms: PreferredTerms::new(model, &feedback.attribute_features, &liked),
             ..CompositeQuery::default()
         };
         if let Some(sequence) = &model.sequence {
@@ -305,20 +319,33 @@ impl CompositeQuery {
         QueryFeatures { history_len: self.history_len, is_visit_start: self.is_visit_start() }
     }
 
-    /// Turns the query of a history of one item into the query for similar items, and drops what it may not use.
-    #[must_use]
-    pub(super) fn into_similar_items_query(self, evidence: SimilarityEvidence) -> CompositeQuery {
+    /// Builds the query for the items that are similar to one with this [packed](ContentPayload::pack) payload. It is that
+    /// of a history of this item, without what `evidence` does not allow.
+    pub(super) fn for_similar_items(
+        model: &ModelParameters,
+        id: &str,
+        payload: Vec<f32>,
+        viewed_positives: u32,
+        evidence: SimilarityEvidence,
+    ) -> Result<CompositeQuery> {
+        let item_id = ItemId::new(id)?;
+        let rows = RowsByItem::from([(item_id.clone(), payload)]);
+        let liked = vec![Interaction::new(item_id, 1.0, 0)];
+        let query = CompositeQuery::new(model, &UserFeedback { liked, ..UserFeedback::default() }, &rows)?;
+
         let similarity_evidence = Some(evidence);
         if evidence == SimilarityEvidence::All {
-            return CompositeQuery { similarity_evidence, sequence_vector: Vec::new(), ..self };
+            return Ok(CompositeQuery { similarity_evidence, viewed_positives, sequence_vector: Vec::new(), ..query });
         }
-        CompositeQuery {
-            history_len: self.history_len,
+        let uses_orders = evidence.includes_pairs() && model.similarity.is_some();
+        Ok(CompositeQuery {
+            history_len: query.history_len,
             similarity_evidence,
-            history: if evidence.includes_pairs() { self.history } else { GraphQuery::default() },
-            profile: self.profile,
+            history: if evidence.includes_pairs() { query.history } else { GraphQuery::default() },
+            last_visit: if uses_orders { query.last_visit } else { Vec::new() },
+            profile: query.profile,
             ..CompositeQuery::default()
-        }
+        })
     }
 
     /// Returns true for a similar-items query under an anonymity threshold.
@@ -349,7 +376,8 @@ impl CompositeQuery {
     /// Returns true if the query has nothing to personalize by, in which case current popularity is the better
     /// response.
     pub(super) fn is_blank(&self) -> bool {
-        self.history_len == 0 && self.attributes.is_empty() && !self.has_context()
+        let has_attributes = !self.attributes.is_empty() || !self.preferred_terms.by_attribute.is_empty();
+        self.history_len == 0 && !has_attributes && !self.has_context()
     }
 
     pub(super) fn encode(&self, model: &ModelParameters) -> Option<EncodedQuery> {

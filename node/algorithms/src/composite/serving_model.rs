@@ -77,6 +77,7 @@ impl ServingModel for CompositeModel {
         let time_ms = statistics.has_clock.then_some(now_ms);
         let encoded_context = query::with_time_features(context_features::encode_context(pairs.clone()), time_ms);
         decoded.apply_context(&self.parameters, &encoded_context);
+        decoded.uses_priors = decoded.similarity_evidence.is_none() && !decoded.is_bought_together;
         *query = decoded.encode(&self.parameters);
 
         let mut unused_keys = Vec::new();
@@ -102,6 +103,10 @@ impl ServingModel for CompositeModel {
     ) -> Result<Option<EncodedQuery>> {
         let query = CompositeQuery::new(&self.parameters, feedback, rows)?.with_request_time(&self.parameters, now_ms);
         Ok(CompositeQuery { counts_time_ms: None, ..query }.encode(&self.parameters))
+    }
+
+    fn has_learned_ranker(&self) -> bool {
+        self.preset.ranker == RankerKind::Learned
     }
 
     fn required_payloads(&self, feedback: &UserFeedback) -> Vec<ItemPayloadKind> {
@@ -159,7 +164,7 @@ impl ServingModel for CompositeModel {
         for PartBytes { name, bytes } in parts {
             decoded.push(CompositePart::decode(&bytes.into()).map_err(|error| error.in_part(&name))?);
         }
-        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items)?))
+        Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items, false)?))
     }
 }
 
@@ -177,7 +182,7 @@ struct CandidateEvidence<'a> {
 }
 
 impl CandidateEvidence<'_> {
-    /// A tree's output cannot be attributed to history items, so the reasons are based on the channels instead. Each
+    /// A tree's output cannot be attributed to history items, so this only estimates which are worth testing. Each
     /// channel's score, on a logarithmic scale, is divided among the likes in proportion to their part in that score.
     fn history_contributions(&self, liked: &[LikedItem<'_>]) -> Contributions {
         let mut parts_by_like = Vec::with_capacity(liked.len());

@@ -1,5 +1,6 @@
 //! The examples on which rankers are fitted. They contain no user or item ids, so they may leave their worker.
 
+use crate::channels::nearby::TravelSample;
 use docent_model::ranker::RankingExample;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,9 @@ pub struct ReplayedUser {
     /// The examples whose next like was chosen from a shown list. A ranker that was fitted or selected on them would
     /// predict what was shown.
     pub report_only: Vec<RankingExample>,
+    /// A sample of the examples and shown lists again, with the candidates' ages and with untrained items. The weights
+    /// of freshness are fitted on them.
+    pub dated: Vec<RankingExample>,
     /// The replay points that stand for real requests, on which the model is compared with the baselines.
     pub requests: Vec<ReplayedRequest>,
     /// True if the user's events were held out from the time that is the same for everybody.
@@ -27,6 +31,8 @@ pub struct ReplayedUser {
     pub candidate_recall: Option<f64>,
     /// The share of the nearest vectors of all items that the vector channel found. It is measured for a few users.
     pub vector_recall: Option<f64>,
+    /// `None` unless the user liked several items that have a location.
+    pub travel: Option<TravelSample>,
 }
 
 impl ReplayedUser {

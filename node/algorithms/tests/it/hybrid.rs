@@ -24,6 +24,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[tokio::test]
+async fn a_model_without_likes_loads_and_has_the_same_bytes_on_one_and_on_three_workers() {
+    let data = TestDataset::planted(0, 240);
+    let one = train_on_one_node(&data, hybrid_plan).await;
+    HYBRID.load(&one.global).unwrap();
+    assert!(one.metrics["vocabulary.terms"] > 0.0 && one.metrics.values().all(|value| value.is_finite()));
+    let three = TrainingFixture::healthy(3, &data).run(hybrid_plan(random_assignment(3, 3))).await.unwrap();
+    assert_eq!(hashes(&one), hashes(&three));
+}
+
+#[tokio::test]
 async fn ranker_and_trees_have_the_same_bytes_on_one_and_on_three_workers() {
     let data = TestDataset::planted(1_500, 240).cyclic().with_shown_lists();
     let one = train_on_one_node(&data, time_split_plan).await;
@@ -80,9 +90,13 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     let training_features: Vec<_> =
         examples.map(|example| example.candidates[example.hits[0].candidate as usize]).collect();
     assert!(training_features.len() > 1_000, "{} examples", training_features.len());
+    // These are 0 in the examples, because only the fit of freshness reads them.
+    let freshness = ["age", "content.vector", "content.strongest"];
     for values in &training_features {
         let is_equal = |features: &Vec<FeatureContribution>| {
-            features.iter().zip(values).all(|(served, trained)| (served.value - trained).abs() < 1e-5)
+            let mut pairs =
+                features.iter().zip(values).filter(|(served, _)| !freshness.contains(&served.name.as_str()));
+            pairs.all(|(served, trained)| (served.value - trained).abs() < 1e-5)
         };
         assert!(served.iter().any(is_equal), "serving never computes the training features {values:?}");
     }
@@ -93,7 +107,7 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     for (index, feature) in served[0].iter().enumerate() {
         let is_used = training_features.iter().any(|values| values[index] != 0.0);
         assert!(
-            is_used || absent.iter().any(|prefix| feature.name.starts_with(prefix)),
+            is_used || absent.iter().chain(&freshness).any(|prefix| feature.name.starts_with(prefix)),
             "{} is always 0",
             feature.name
         );

@@ -7,6 +7,7 @@
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::router::ShardRouter;
 use docent_proto::internal::audience::AudienceScanRequest;
+use docent_proto::internal::reasons::{ExplainedHistory, MeasureReasonsRequest};
 use docent_proto::internal::shard::ShardRequest;
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, UserCommand};
@@ -95,11 +96,21 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         | ShardRequest::ExportUser { shard, tenant, user_id, .. }
         | ShardRequest::UserState { shard, tenant, user_id, .. }
         | ShardRequest::Explain { shard, tenant, user_id, .. }
+        | ShardRequest::MeasureReasons(MeasureReasonsRequest {
+            shard,
+            tenant,
+            history: ExplainedHistory::User(user_id),
+            ..
+        })
         | ShardRequest::ListStoredRecommendations { shard, tenant, user_id, .. }
         | ShardRequest::MergeState { shard, tenant, user_id } => (shard, view.user_shard(tenant, user_id).ok()?),
         ShardRequest::ListPurchases(purchases) => {
             let owner = view.user_shard(&purchases.tenant, &purchases.user_id).ok()?;
             (&mut purchases.shard, owner)
+        }
+        ShardRequest::ReadHistoryItems(read) => {
+            let owner = view.user_shard(&read.tenant, &read.user_id).ok()?;
+            (&mut read.shard, owner)
         }
         ShardRequest::ListItems(list)
         | ShardRequest::ListUsers(list)
@@ -169,7 +180,7 @@ fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<S
             (tenant, updates.iter().map(|update| &update.item_id).collect())
         }
         ItemCommand::SetTakenDown { tenant, item_id, .. }
-        | ItemCommand::Delete { tenant, item_id }
+        | ItemCommand::Delete { tenant, item_id, .. }
         | ItemCommand::IfRevision { tenant, item_id, .. } => (tenant, vec![item_id]),
         ItemCommand::Idempotent { command, .. } => return owner_of_item_command(view, command),
         ItemCommand::Digest

@@ -11,8 +11,8 @@ use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
 use crate::exposure;
 use crate::report::QueryReport;
+use crate::rule_references::resolve_rules;
 use crate::stages::load_user::{LoadedUser, MAX_HISTORY_SAMPLE, UserContext};
-use crate::user_rules::rules_for_user;
 use docent_proto::internal::clicks::ClickSearch;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
@@ -37,7 +37,7 @@ const DEFAULT_TRENDING_HOURS: u32 = 24;
 #[derive(Clone)]
 pub(crate) struct PreparedQuery {
     pub(crate) user: UserContext,
-    /// The rules with the values of the user's attributes, if they name any.
+    /// The rules with the values of the user and the viewed item, if they name any.
     user_rules: Option<Box<CompiledRules>>,
     /// The rankings to draw candidates from. A channel is used only when those before it have run out.
     pub(crate) channels: Vec<CandidateChannel>,
@@ -79,7 +79,7 @@ impl CandidateChannel {
 }
 
 impl PreparedQuery {
-    /// Returns the request's rules with the values of the user's attributes.
+    /// Returns the request's rules with the values that they refer to.
     pub(crate) fn rules<'a>(&'a self, context: &'a QueryContext<'_, impl PipelineBackend>) -> &'a CompiledRules {
         self.user_rules.as_deref().unwrap_or(&context.rules)
     }
@@ -120,12 +120,17 @@ pub(crate) async fn build_query(
     let request = context.request;
     let LoadedUser { context: user, history } = loaded_user;
     let version = user.model_version;
-    let user_rules = rules_for_user(context, &user, report)?.map(Box::new);
+    let user_rules = resolve_rules(context, &user, report).await?;
 
     let mut excluded = ExcludedItems::default();
     excluded.add(backend, request.exclude_ids.iter().cloned())?;
     excluded.add(backend, user.blocks.as_deref().unwrap_or_default().iter().cloned())?;
     excluded.add_fingerprints(context.cursor.delivered());
+    let ancillary_ids = backend.metadata().ancillary_ids(version);
+    for item_id in request.candidates.iter().flatten().filter(|item_id| ancillary_ids.contains(item_id)) {
+        report.warn_once(&format!("the candidate {item_id} was left out, because it is an ancillary item"));
+    }
+    excluded.add(backend, ancillary_ids)?;
     // A purchase hides its item from every other list.
     if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
         excluded.set_seen(backend, &history.seen);
@@ -208,9 +213,6 @@ pub(crate) async fn build_query(
     }
     if request.rules.exclude_own.is_some() && user.exclude_own_filter.is_empty() {
         report.warn("exclude_own has no effect without a user");
-    }
-    if request.explain && item_source != ItemSource::Model {
-        report.warn("explain has no effect: only items that the model ranks for a user or a basket have reasons");
     }
 
     let click_search = channels.first().and_then(|first| exposure::click_search(context, first, history.exposure));

@@ -3,12 +3,17 @@
 //!
 //! An incremental job instead trains each channel once, continuing from its parent version, and keeps that ranker
 //! and sequence model.
+//!
+//! Without likes the trained channels are empty, the ranker keeps its default weights, and content decides alone.
 
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
+use crate::channels::nearby::{NearbyChannel, TravelRange};
 use crate::channels::sequence::{EventCounts, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
+use crate::first_release;
 use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
@@ -52,7 +57,11 @@ pub(in crate::composite) async fn run_job(
         }
     } else {
         let mut trained = train_channels(preset, job, 0, &mut saved).await?;
-        fit_and_evaluate(job, &mut trained, should_retrain).await?;
+        if trained.last.input.counts.items == 0 {
+            job.evaluation_results.learned_parameters = wire::encode(&ModelRanker::Learned(Box::default()));
+        } else {
+            fit_and_evaluate(job, &mut trained, should_retrain).await?;
+        }
         evaluated = Some(trained);
     }
 
@@ -63,6 +72,9 @@ pub(in crate::composite) async fn run_job(
     job.report_progress(TrainingPhase::Publish, trained.last.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
     let StatisticsReport(metrics) = build_global_part(job, &trained, Some(ranker)).await?;
+    if metrics.get(VOCABULARY_ITEMS_METRIC) == Some(&0.0) {
+        return Err(TrainError::no_training_data());
+    }
     job.evaluation_results.metrics.extend(metrics);
     publish(job, trained.last).await
 }
@@ -79,7 +91,7 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { sections }).await?;
     job.evaluation_results.metrics.extend(metrics);
 
-    if trained.input.counts.held_out > 0 {
+    if trained.input.counts.held_out > 0 && trained.input.counts.items > 0 {
         let load = CompositeRequest::LoadVersion { item_counts: trained.input.item_counts.clone(), keeps_parts: true };
         job.exchange(&assignment.nodes(), &load.to_request(key)).await?;
         job.exchange(&assignment.user_nodes(), &CompositeRequest::UseParentRanker.to_request(key)).await?;
@@ -89,9 +101,14 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     publish(job, trained).await
 }
 
-/// Fetches the global part from the chief worker, and has the owners store their parts.
+/// Reports the ancillary items, fetches the global part from the chief worker, and has the owners store their parts.
 async fn publish(job: &mut JobContext<'_>, trained: TrainedModel) -> Result<JobResult, TrainError> {
     let key = trained.input.key;
+    if !first_release::is_required(job.plan.cluster_format) {
+        job.exchange(&job.plan.assignment.user_nodes(), &CompositeRequest::SampleOrders.to_request(key)).await?;
+        let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::FindAncillaryItems).await?;
+        job.evaluation_results.metrics.extend(metrics);
+    }
     let global = job.fetch_blob(chief_worker(&job.plan.assignment), key, CompositeBlob::Global.into()).await?;
     let parts = job.publish(CompositeRequest::Publish.to_request(key)).await?;
     Ok(job.finish(parts, global.into(), trained))
@@ -184,6 +201,9 @@ async fn build_global_part(
 ) -> Result<StatisticsReport, TrainError> {
     let trained = &channels.last;
     let mut sections = channels.sections.clone();
+    if let Some(range) = TravelRange::from_metrics(&job.evaluation_results.metrics) {
+        sections.insert(NearbyChannel.name(), wire::encode(&range).into());
+    }
     sections.insert(VectorChannel.name(), job.build_global_part(trained).await?.into());
     let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await
@@ -223,6 +243,10 @@ async fn fit_and_evaluate(
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
+    if !first_release::is_required(job.plan.cluster_format) {
+        let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
+        job.evaluation_results.metrics.extend(metrics);
+    }
     // The evaluation reads the position bias from these metrics.
     job.evaluation_results.metrics.extend(fitted.metrics);
     job.evaluate(trained).await?;

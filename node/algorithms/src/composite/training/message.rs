@@ -57,6 +57,12 @@ pub enum CompositeRequest {
     CountSequenceEvents,
     /// Asks an owner to remove the sequence channel's rows from the parts that it is going to publish.
     DropSequenceParts,
+    /// Asks a user worker to build [`CompositeBlob::OrderSample`].
+    SampleOrders,
+    /// Asks the chief worker to look for ancillary items in the samples. The response is a [`StatisticsReport`].
+    FindAncillaryItems,
+    /// Asks the chief worker to measure similar items against item-kNN. The response is a [`StatisticsReport`].
+    EvaluateSimilarItems,
 }
 
 impl AlgorithmMessage for CompositeRequest {
@@ -88,6 +94,19 @@ pub enum CompositeBlob {
     CatalogLikes,
     /// Served by a user worker for a replay: the fingerprints of the items in its sample of shown lists.
     ShownItems,
+    /// Served by a user worker: the newest orders of some of a virtual worker's users, without their ids.
+    OrderSample(u16),
+    /// Built by an owner on request: the hashes of a virtual worker's items that have no likes.
+    UnlikedItems(u16),
+    /// Built by a user worker on request: the time of its users' newest like.
+    LastLikeTime,
+    /// Built by a user worker on request: some items whose lists of similar items are to be measured.
+    SimilaritySample,
+    /// Built by a user worker on request: how many of its users like each item, in training and in the holdout.
+    FanCounts {
+        /// The slot and the fingerprint of an item, if only the users who also like that item count.
+        shared_with: Option<(u16, u64)>,
+    },
 }
 
 impl AlgorithmMessage for CompositeBlob {

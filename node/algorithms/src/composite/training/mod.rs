@@ -14,8 +14,12 @@
 //! | `replay_points` | choosing the moments of a timeline to replay, and what each should predict |
 //! | `shown_lists` | sampling the lists that users were shown and clicked on |
 //! | `replay` | generating the ranker's training examples |
+//! | `dated_examples` | the candidates on which freshness is fitted |
+//! | `ancillary_items` | finding postage, bags and fees in a sample of orders |
 //! | `evaluation` | ranking for the offline evaluation |
 
+mod ancillary_items;
+mod dated_examples;
 mod driver;
 mod evaluation;
 mod like_log;
@@ -28,6 +32,7 @@ mod retained;
 mod shown_lists;
 mod statistics;
 mod timeline;
+mod untrained_items;
 mod worker;
 
 pub(super) use driver::run_job;

@@ -2,7 +2,10 @@
 //! retained in the job state. The session of the last run combines them and runs the composite model's own phases.
 
 mod incremental;
+mod order_sample;
 mod sequence;
+mod similarity_evaluation;
+mod unliked_items;
 
 use super::evaluation::CompositeRanker;
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
@@ -12,12 +15,17 @@ use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, Replayer};
 use super::retained::{RetainedParts, RetainingPartSink};
 use super::shown_lists::ShownListSample;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
+use crate::channels::content::TextAnalysis;
+use crate::channels::graph::GraphChannel;
+use crate::channels::nearby::TravelRange;
+use crate::channels::popular::PopularChannel;
 use crate::channels::sequence::SequenceChannel;
 use crate::channels::vectors::VectorChannel;
 use crate::channels::{Channel, EventTypeTable};
 use crate::composite::parameters::{CatalogStatistics, SearchLimits};
 use crate::composite::preset::RetrievalOptions;
 use crate::composite::{CompositeGlobal, CompositePreset, ModelParameters};
+use crate::first_release;
 use crate::part::{ChannelSections, CompositePart, ItemActivity, PartFormatError, VectorPart, decode_exact};
 use crate::ranker::blend::{fit_blend, initial_blend};
 use crate::ranker::features::windows::{self, DailyLikes};
@@ -292,6 +300,7 @@ impl CompositeWorker {
         let is_incremental = self.session.request.is_incremental();
         let is_replayed = self.session.request.hold_out.is_some() && !is_incremental;
         let has_statistics = self.options.is_some() && !is_incremental;
+        let analysis = TextAnalysis::for_format(self.session.request.cluster_format);
         let retained = self.retained.clone();
         let threads = self.session.threads();
 
@@ -317,7 +326,7 @@ impl CompositeWorker {
                 let mut summary = Vec::new();
                 if has_statistics {
                     let rows = VectorPart::decode(channels.require(VectorChannel.name())?)?;
-                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity)?);
+                    summary = wire::encode(&ItemSummary::new(&*input, virtual_worker, &rows, &activity, analysis)?);
                 }
                 Ok::<_, TrainError>((virtual_worker, CompositePart { channels, activity, repeaters }, summary))
             })
@@ -334,13 +343,15 @@ impl CompositeWorker {
     /// Fits the catalog statistics and encodes the global part.
     async fn build_global_part(
         &self,
-        sections: ChannelSections,
+        mut sections: ChannelSections,
         ranker: Option<ModelRanker>,
         item_count: u64,
     ) -> Result<TrainResponse, TrainError> {
         let session = &self.session;
         let settings = &session.request.algorithm;
-        let search_limits = SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
+        let mut search_limits =
+            SearchLimits::new(RetrievalOptions::read(settings)?.search_items_max, item_count as usize);
+        let will_be_published = ranker.is_some();
         let ranker = match (ranker, self.preset.ranker) {
             (Some(fitted), _) => fitted,
             (None, RankerKind::Learned) => ModelRanker::Learned(Box::default()),
@@ -350,11 +361,20 @@ impl CompositeWorker {
         let mut statistics = CatalogStatistics::default();
         let mut metrics = BTreeMap::new();
         if let Some(options) = self.options.clone() {
-            let summaries = self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
+            let summaries: Vec<ItemSummary> =
+                self.gather(&session.request.assignment.items, CompositeBlob::ItemSummary).await?;
+            search_limits = search_limits.for_catalog(summaries.iter().map(ItemSummary::item_count).sum());
+            let analysis = TextAnalysis::for_format(session.request.cluster_format);
             let context_likes = self.sum_context_likes(CompositeBlob::ContextLikes).await?;
             let schema = session.item_input()?.schema();
-            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits);
-            (statistics, metrics) = session.compute(fit).await?;
+            let fit = move || fit_statistics(summaries, context_likes, &schema, &options, search_limits, analysis);
+            let term_priors;
+            (statistics, term_priors, metrics) = session.compute(fit).await?;
+            sections.insert(PopularChannel.name(), wire::encode(&term_priors).into());
+            if will_be_published && !first_release::is_required(session.request.cluster_format) {
+                let catalog = self.encode_catalog_at_training(&mut metrics).await?;
+                sections.insert(GraphChannel.name(), catalog.into());
+            }
         }
         let preset = self.preset;
         let format = session.request.cluster_format;
@@ -439,7 +459,10 @@ impl CompositeWorker {
         let user_nodes = &self.session.request.assignment.users;
         let batches: Vec<Vec<ReplayedUser>> = self.gather(user_nodes, CompositeBlob::Examples).await?;
         let users: Vec<ReplayedUser> = batches.into_iter().flatten().collect();
-        let metrics = retrieval_metrics(&users);
+        let mut metrics = retrieval_metrics(&users);
+        if let Some(range) = TravelRange::fit(&Vec::from_iter(users.iter().filter_map(|user| user.travel.as_ref()))) {
+            range.record(&mut metrics);
+        }
         let options = self.options.clone();
         let request = self.session.request.clone();
         let threads = self.session.threads();
@@ -527,6 +550,11 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::UseParentRanker => self.use_parent_ranker()?,
             CompositeRequest::CountSequenceEvents => return self.count_sequence_events().await,
             CompositeRequest::DropSequenceParts => self.drop_sequence_parts(),
+            CompositeRequest::SampleOrders => self.sample_orders().await?,
+            CompositeRequest::FindAncillaryItems => return self.report_ancillary_items().await,
+            CompositeRequest::EvaluateSimilarItems => {
+                return Ok(TrainResponse::Algorithm(self.evaluate_similar_items().await?.to_encoded()));
+            }
         }
         Ok(self.session.exchanged_response())
     }
@@ -538,8 +566,15 @@ impl WorkerTrainer for CompositeWorker {
         if !blob.is::<CompositeBlob>() {
             return self.channel.serve_blob(blob).await;
         }
-        let bytes = self.results.lock().blobs.get(&blob.decode::<CompositeBlob>()?).cloned();
-        bytes.map(BlobContent::from).ok_or_else(too_early)
+        let blob: CompositeBlob = blob.decode()?;
+        let bytes: Bytes = match blob {
+            CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
+            CompositeBlob::LastLikeTime => self.find_last_like_time().await?.into(),
+            CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
+            CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
+            _ => self.results.lock().blobs.get(&blob).cloned().ok_or_else(too_early)?,
+        };
+        Ok(bytes.into())
     }
 
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {

@@ -53,6 +53,9 @@ pub(super) async fn scan(
         return Ok(ranked);
     }
 
+    // A demoted purchase keeps its high score, so it would win a trial position and return to the page.
+    report.exposure.trials.retain(|trial| !is_limited(context, query, &trial.item.item_id));
+
     let page_size = context.page_size as usize;
     let max_repeats = (page_size / POSITIONS_PER_REPEAT).max(1);
     // The skipped items include those that earlier rounds have placed.

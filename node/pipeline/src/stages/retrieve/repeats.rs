@@ -3,7 +3,7 @@
 //! A regular customer is more likely to buy those again than anything new, so without a limit their recommendations
 //! would be a copy of their list to buy again.
 
-use super::scan_channels;
+use super::{fatigued_items, scan_channels};
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::page::item_ids;
@@ -58,8 +58,10 @@ pub(super) async fn scan(
 
     let page_size = context.page_size as usize;
     let max_repeats = (page_size / POSITIONS_PER_REPEAT).max(1);
-    // The skipped items include those that earlier rounds have placed.
-    let mut repeat_count = skipped_ids.iter().filter(|item_id| is_limited(context, query, item_id)).count();
+    // The skipped items include those that earlier rounds have placed, and the fatigued ones, which take no position.
+    let fatigued_ids = fatigued_items(context, query);
+    let skipped_repeats = skipped_ids.iter().filter(|item_id| is_limited(context, query, item_id));
+    let mut repeat_count = skipped_repeats.filter(|item_id| !fatigued_ids.contains(item_id)).count();
     let has_more_items = ranked.len() == limit as usize;
     let mut candidates = Vec::with_capacity(ranked.len());
     let mut demoted = Vec::new();

@@ -399,7 +399,10 @@ operations! {
             rpcs: ["DeleteItem"],
             DeleteItem: delete("/v1/items/{id}", "delete_item")
                 .summary("Delete an item")
-                .description("Only a `PUT` recreates the item; events, imports and models do not.")
+                .description(
+                    "Only a `PUT` recreates the item; events, imports and models do not. Models still read its \
+                     categories and short attributes, until a second `DELETE` removes them and returns 404.",
+                )
                 .returns::<Empty>("The item is deleted")
                 .with_if_match()
                 .error(NotFound, NO_SUCH_ITEM),

@@ -231,7 +231,7 @@ pub enum ItemCommand {
     Delete {
         tenant: TenantId,
         item_id: ItemId,
-        /// If set, the tombstone keeps the item's labels. Deleting the item again removes them.
+        /// If set, the tombstone keeps the item's labels.
         #[serde(with = "FieldSince34::<3>")]
         keep_labels: Option<LabelRetention>,
     },

@@ -327,10 +327,7 @@ impl ItemShard {
             // If undoing an import removed the item, this explicit deletion replaces that tombstone, so that later
             // imports do not recreate the item.
             if let Some(deleted) = self.tombstone(tx, &effects.tenant, &item_id)? {
-                if deleted.labels.is_some() {
-                    effects.items_deleted.push(item_id.clone());
-                }
-                let deleted = DeletedRecord { is_undone_import: false, labels: None, ..deleted };
+                let deleted = DeletedRecord { is_undone_import: false, ..deleted };
                 tx.put(self.key(&effects.tenant, RecordKind::Deleted, &item_id), encode(&deleted));
             }
             return Ok((ItemOutcome::NotFound, effects));

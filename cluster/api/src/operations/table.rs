@@ -401,7 +401,7 @@ operations! {
                 .summary("Delete an item")
                 .description(
                     "Only a `PUT` recreates the item; events, imports and models do not. Models still read its \
-                     categories and short attributes, until a second `DELETE` removes them and returns 404.",
+                     categories and short attributes. To remove those too, `PUT` the item without them first.",
                 )
                 .returns::<Empty>("The item is deleted")
                 .with_if_match()

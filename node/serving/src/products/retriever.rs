@@ -442,9 +442,6 @@ impl Retriever for ProductRetriever {
         let emptied_product = self.table.write().remove(fingerprint(id));
         if let Some(product_id) = emptied_product {
             self.products.delete_item(product_id.as_str());
-        } else {
-            // The labels of an item that was deleted before are stored under its own id.
-            self.products.delete_item(id);
         }
     }
 }

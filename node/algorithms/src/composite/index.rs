@@ -373,10 +373,11 @@ impl IndexSearch<'_> {
             return scores.into_iter().map(SimilarityScore::total).collect();
         }
         let model = &self.index.model;
-        let mut scores = model.ranker.scores(&model.features, self.query, &self.features(numbers));
+        let candidates = self.features(numbers);
+        let mut scores = model.ranker.scores(&model.features, self.query, &candidates);
         if let Some(priors) = UserPriors::new(model, self.query) {
-            for (score, number) in scores.iter_mut().zip(numbers) {
-                *score += priors.log_odds(self.items.entry(*number));
+            for ((score, number), features) in scores.iter_mut().zip(numbers).zip(&candidates) {
+                *score += priors.log_odds(self.items.entry(*number), features);
             }
         }
         scores
@@ -514,7 +515,7 @@ impl Retriever for CompositeIndex {
         });
         let mut named: Vec<FeatureContribution> = named.collect();
         if let Some(priors) = UserPriors::new(&self.model, &query) {
-            named.extend(priors.contributions(search.items.entry(number)));
+            named.extend(priors.contributions(search.items.entry(number), &values));
         }
         Ok(named)
     }

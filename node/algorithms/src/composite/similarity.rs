@@ -25,7 +25,7 @@ const TRANSITIONS_UNIT: f32 = 0.2;
 /// The penalty on the logarithm of how many times more likes a candidate has than the viewed item.
 const POPULARITY_PENALTY: f32 = 0.015;
 /// By how much identical content raises the score of behavior. It lifts a sequel above the hits that its fans also like.
-const AGREEMENT_WEIGHT: f32 = 0.5;
+const AGREEMENT_WEIGHT: f32 = 0.3;
 /// The weight of the square root of the content similarity, however much is known about behavior.
 const CONTENT_WEIGHT: f32 = 0.1;
 /// The weight of the content similarity where it takes the place of behavior.
@@ -47,13 +47,15 @@ const LOGIT_SCALE: f32 = 8.0;
 const MAX_NEW_ITEM_DAYS: f32 = 14.0;
 const MAX_NEW_ITEM_LIKES: u32 = 20;
 
-/// What tells a new item from an old one that nobody wanted. It is the graph channel's section of the global part.
+/// Facts about the training data that scores depend on. It is the graph channel's section of the global part.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct CatalogAtTraining {
     /// The time of the newest like, in Unix milliseconds.
     pub(super) last_like_ms: Option<i64>,
     /// The ascending low halves of the fingerprints of the items without likes, or `None` if there were too many.
     pub(super) unliked: Option<Vec<u32>>,
+    /// True if more than nine likes in ten were purchases, so that the model knows nothing of browsing.
+    pub(super) are_likes_purchases: bool,
 }
 
 impl CatalogAtTraining {
@@ -170,7 +172,11 @@ mod tests {
     use docent_placement::hash::fingerprint;
 
     fn score(viewed_positives: u32, id: &str, positives: u32, scores: ChannelScores) -> f32 {
-        let catalog = CatalogAtTraining { last_like_ms: None, unliked: Some(vec![fingerprint("unwanted") as u32]) };
+        let catalog = CatalogAtTraining {
+            are_likes_purchases: false,
+            last_like_ms: None,
+            unliked: Some(vec![fingerprint("unwanted") as u32]),
+        };
         let mut items = IndexedItems::default();
         let number = items.push(id.into(), positives, Vec::new());
         SimilarityScorer { user_count: 300, catalog }.score(viewed_positives, items.entry(number), &scores).total()

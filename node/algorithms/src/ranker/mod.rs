@@ -98,6 +98,13 @@ impl ModelRanker {
         }
     }
 
+    /// Returns a feature's weight for a query, without the trees. A blend has none.
+    pub(crate) fn linear_weight(&self, query: &CompositeQuery, feature: features::BuiltInFeature) -> f32 {
+        let ModelRanker::Learned(fitted) = self else { return 0.0 };
+        let scorer = scorer_for(fitted, query);
+        scorer.rankers.get(query.is_visit_start()).linear.weights_for(query.features())[feature as usize]
+    }
+
     /// Returns how the scores for a query relate to odds.
     pub(crate) fn score_scale(&self, query: &CompositeQuery) -> ScoreScale {
         match self {

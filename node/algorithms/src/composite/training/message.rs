@@ -98,8 +98,8 @@ pub enum CompositeBlob {
     OrderSample(u16),
     /// Built by an owner on request: the hashes of a virtual worker's items that have no likes.
     UnlikedItems(u16),
-    /// Built by a user worker on request: the time of its users' newest like.
-    LastLikeTime,
+    /// Built by a user worker on request: the time of its users' newest like, and how many likes are purchases.
+    LikeSummary,
     /// Built by a user worker on request: some items whose lists of similar items are to be measured.
     SimilaritySample,
     /// Built by a user worker on request: how many of its users like each item, in training and in the holdout.

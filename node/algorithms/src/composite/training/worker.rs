@@ -569,7 +569,7 @@ impl WorkerTrainer for CompositeWorker {
         let blob: CompositeBlob = blob.decode()?;
         let bytes: Bytes = match blob {
             CompositeBlob::UnlikedItems(virtual_worker) => self.list_unliked_items(virtual_worker).await?.into(),
-            CompositeBlob::LastLikeTime => self.find_last_like_time().await?.into(),
+            CompositeBlob::LikeSummary => self.summarize_likes().await?.into(),
             CompositeBlob::SimilaritySample => self.sample_viewed_items().await?.into(),
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
             _ => self.results.lock().blobs.get(&blob).cloned().ok_or_else(too_early)?,

@@ -1,15 +1,26 @@
 //! Records which items had no likes at training time, so that lists of similar items can tell them from new ones.
 
 use super::CompositeWorker;
+use crate::channels::EventTypeTable;
 use crate::composite::similarity::CatalogAtTraining;
 use crate::composite::training::message::CompositeBlob;
+use crate::composite::training::timeline::TimelineView;
 use docent_placement::hash::fingerprint;
 use docent_train::{TrainError, wire};
 use docent_types::item::Item;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
 /// The number of items without likes that a virtual worker lists, about two million in total.
 const MAX_UNLIKED_PER_VIRTUAL_WORKER: usize = 1 << 15;
+
+/// The training likes of some users.
+#[derive(Default, Serialize, Deserialize)]
+struct LikeSummary {
+    last_ms: Option<i64>,
+    events: u64,
+    purchases: u64,
+}
 
 impl CompositeWorker {
     /// Builds [`CompositeBlob::UnlikedItems`].
@@ -35,13 +46,23 @@ impl CompositeWorker {
         self.session.compute(work).await?
     }
 
-    /// Builds [`CompositeBlob::LastLikeTime`].
-    pub(super) async fn find_last_like_time(&self) -> Result<Vec<u8>, TrainError> {
+    /// Builds [`CompositeBlob::LikeSummary`].
+    pub(super) async fn summarize_likes(&self) -> Result<Vec<u8>, TrainError> {
         let users = self.session.users()?;
+        let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
         let work = move || {
-            let likes = users.side.timelines.users.iter().flat_map(|timeline| &timeline.trained);
-            let last_ms: Option<i64> = likes.map(|like| like.last_ts_ms).max();
-            wire::encode(&last_ms)
+            let mut summary = LikeSummary::default();
+            for row in 0..users.side.timelines.users.len() {
+                let user = TimelineView::new(&users.side, row);
+                for like in &user.timeline.trained {
+                    summary.last_ms = summary.last_ms.max(Some(like.last_ts_ms));
+                    for event in user.timeline.item_events(like, |like| fingerprint(user.item_id(like.item))) {
+                        summary.events += 1;
+                        summary.purchases += u64::from(event_types.of(&event).is_purchase);
+                    }
+                }
+            }
+            wire::encode(&summary)
         };
         self.session.compute(work).await
     }
@@ -52,10 +73,12 @@ impl CompositeWorker {
         metrics: &mut BTreeMap<String, f64>,
     ) -> Result<Vec<u8>, TrainError> {
         let assignment = &self.session.request.assignment;
-        let mut last_like_ms: Option<i64> = None;
+        let mut likes = LikeSummary::default();
         for node in assignment.user_nodes() {
-            let on_node: Option<i64> = self.pull(node, CompositeBlob::LastLikeTime).await?;
-            last_like_ms = last_like_ms.max(on_node);
+            let on_node: LikeSummary = self.pull(node, CompositeBlob::LikeSummary).await?;
+            likes.last_ms = likes.last_ms.max(on_node.last_ms);
+            likes.events += on_node.events;
+            likes.purchases += on_node.purchases;
         }
 
         let lists: Vec<Option<Vec<u32>>> = self.gather(&assignment.items, CompositeBlob::UnlikedItems).await?;
@@ -68,7 +91,8 @@ impl CompositeWorker {
             if let Some(unliked) = &mut unliked {
                 unliked.sort_unstable();
             }
-            wire::encode(&CatalogAtTraining { last_like_ms, unliked })
+            let are_likes_purchases = 10 * likes.purchases > 9 * likes.events;
+            wire::encode(&CatalogAtTraining { last_like_ms: likes.last_ms, unliked, are_likes_purchases })
         };
         self.session.compute(work).await
     }

@@ -37,7 +37,7 @@ def test_the_code_of_the_readme_and_the_guide_runs(cluster, tmp_path, monkeypatc
 
 def assert_notebook_shows(outputs):
     assert "12 accepted" in outputs and "0 accepted, 240 duplicate" in outputs
-    recommendations = next(output for output in outputs if "because of" in output)
+    recommendations = next(output for output in outputs if ">reason<" in output)
     assert "<table" in recommendations and recommendations.count("science fiction") == 2
 
 

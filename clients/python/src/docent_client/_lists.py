@@ -187,10 +187,7 @@ class Recommendations(Sequence[Recommendation]):
             ["categories", *(", ".join(item.categories) for item in self)],
             ["score", *(f"{item.score:.4f}" for item in self)],
             ["source", *(item.source for item in self)],
-            [
-                "because of",
-                *("; ".join(each.get("title") or each["item_id"] for each in item.reasons) for item in self),
-            ],
+            ["reason", *(item.main_reason["text"] if item.main_reason else "" for item in self)],
         ]
         return list(zip(*(column for column in columns if any(column[1:])), strict=True))
 

@@ -43,7 +43,7 @@ impl ClickFeature {
 
 /// A value or a weight for each [`ClickFeature`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ClickVector(pub [f32; ClickFeature::COUNT]);
+pub struct ClickVector(#[serde(with = "as_bytes")] pub [f32; ClickFeature::COUNT]);
 
 impl ClickVector {
     /// Returns the inner product, summed in a fixed order.
@@ -72,4 +72,26 @@ pub struct ClickPrediction {
     pub weights: ClickVector,
     /// The features of the first items of the recommendation, with `None` for one that was pinned or backfilled.
     pub features: Vec<Option<ClickVector>>,
+}
+
+/// Encodes a vector as one field of little-endian floats. A field for each value would slow down every query.
+mod as_bytes {
+    use super::ClickFeature;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    type Values = [f32; ClickFeature::COUNT];
+
+    pub(super) fn serialize<S: Serializer>(values: &Values, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(values.map(f32::to_le_bytes).as_flattened())
+    }
+
+    /// Reads missing values as 0, so that features can be appended.
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Values, D::Error> {
+        let (floats, rest) = <&[u8]>::deserialize(deserializer)?.as_chunks();
+        if floats.len() > ClickFeature::COUNT || !rest.is_empty() {
+            return Err(D::Error::custom("a vector of click features has an unknown length"));
+        }
+        Ok(std::array::from_fn(|index| floats.get(index).copied().map_or(0.0, f32::from_le_bytes)))
+    }
 }

@@ -10,7 +10,6 @@ use docent_proto::internal::shard::RetrievalSource;
 use docent_types::ItemId;
 use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector, EXPOSURE_FORMAT};
 use docent_types::query::{FeatureContribution, QuerySubject, RecommendedItem};
-use std::collections::BTreeMap;
 
 /// A user's random choices stay the same for this long, so that a reload shows the same items.
 const SEED_SPAN_MS: i64 = 6 * 3_600_000;
@@ -59,8 +58,8 @@ pub(crate) struct ExposureReport {
     is_requested: bool,
     wants_served_lists: bool,
     weights: Option<ClickVector>,
-    /// By the fingerprint of the item.
-    features: BTreeMap<u64, ClickVector>,
+    /// Each with the fingerprint of its item. Few are ever looked up.
+    features: Vec<(u64, ClickVector)>,
     /// The candidates for trials, best first.
     pub(crate) trials: Vec<TrialCandidate>,
 }
@@ -87,7 +86,8 @@ impl ExposureReport {
     }
 
     fn features_of(&self, item_id: &ItemId) -> Option<ClickVector> {
-        self.features.get(&fingerprint(item_id.as_str())).copied()
+        let wanted = fingerprint(item_id.as_str());
+        self.features.iter().find(|(item, _)| *item == wanted).map(|(_, features)| *features)
     }
 
     /// Returns what to store with a list, or `None` if the click model did not rank it.

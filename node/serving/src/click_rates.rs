@@ -7,15 +7,18 @@
 //! |---|---|
 //! | `model` | the weights and the expected click rates, fitted to the counts of the whole catalog |
 //! | `item_rate` | an item's clicks against its expected clicks, and whether it still deserves trials |
+//! | `item_rows` | what a search reads about each item, with its cached rate |
 //! | `user_exposure` | a user's rates by category, and the items that they ignored |
 //! | `proposals` | the index of the items with the best rates, and of those that were hardly shown |
 
 mod item_rate;
+mod item_rows;
 mod model;
 mod proposals;
 mod user_exposure;
 
 pub(crate) use item_rate::ItemRate;
+pub(crate) use item_rows::{ItemRow, ItemRows};
 pub(crate) use model::ClickModel;
 pub(crate) use proposals::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, ProposalKey, proposal_keys};
 pub use user_exposure::UserExposure;

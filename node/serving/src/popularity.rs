@@ -425,7 +425,6 @@ impl PopularityIndex {
             self.window_rankings.get_mut().clear();
         }
         if day_number(previous) != day_number(self.now) {
-            self.rebuild_proposals();
             self.recompute_scores();
         }
     }
@@ -454,6 +453,7 @@ impl PopularityIndex {
         self.ranked =
             self.items.iter().filter_map(|(key, entry)| Some((Reverse(entry.ranking_score()?), key.clone()))).collect();
         self.revision += 1;
+        self.rebuild_click_index();
     }
 
     /// Resets the record of which items exist, but retains their counts.
@@ -478,7 +478,7 @@ impl PopularityIndex {
         self.window_rankings.get_mut().clear();
         self.category_numbers.clear();
         self.category_hashes.clear();
-        self.rebuild_proposals();
+        self.rebuild_click_index();
         self.visible_count = 0;
     }
 
@@ -520,6 +520,11 @@ impl PopularityIndex {
         if let Some(clicks) = &mut self.clicks {
             let new_keys = entry.proposal_keys(id, &self.category_hashes, self.now);
             clicks.proposals.update(&key.id, &old_proposal_keys, &new_keys);
+            if entry.status == ItemStatus::Unknown {
+                clicks.rows.remove(&fingerprint(id.as_str()));
+            } else {
+                clicks.rows.insert(fingerprint(id.as_str()), entry.click_row(&self.category_hashes));
+            }
         }
         self.visible_count = self.visible_count - u64::from(was_visible) + u64::from(entry.is_visible());
 

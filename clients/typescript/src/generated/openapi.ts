@@ -497,7 +497,7 @@ export interface paths {
     post?: never;
     /**
      * Delete an item
-     * @description Only a `PUT` recreates the item; events, imports and models do not.
+     * @description Only a `PUT` recreates the item; events, imports and models do not. Models still read its categories and short attributes. To remove those too, `PUT` the item without them first.
      */
     delete: operations["delete_item"];
     options?: never;
@@ -1913,7 +1913,7 @@ export interface components {
       exclude_ids?: components["schemas"]["BatchId"][];
       /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. Must be a name of 1 to 64 bytes. */
       exclude_own?: string | null;
-      /** @description Adds the reasons for each item: the items of the user's history that contributed most to its score. */
+      /** @description Adds `main_reason` to each item, and in `reasons` the items that contributed most to its score. */
       explain?: boolean;
       /**
        * Format: double
@@ -2430,7 +2430,7 @@ export interface components {
     };
     /** @description What a sample of the stored data shows. */
     DataQualityReport: {
-      /** @description What would improve recommendations although the data has no fault. The only kind so far is `no_exposure`. */
+      /** @description What would improve recommendations although the data has no fault: `no_exposure` or `ancillary_items`. */
       advice: components["schemas"]["DataQualityWarning"][];
       /** @description Those of the last 28 days on which something was shown, oldest first. Empty if an item shard did not report. */
       exposure_days: components["schemas"]["ExposureDay"][];
@@ -3541,6 +3541,19 @@ export interface components {
       /** @description Users, in a fixed but arbitrary order. */
       users: components["schemas"]["User"][];
     };
+    /** @description Why an item is in a list, in a form that a page can show. */
+    MainReason: {
+      /** @description For `same_attribute`: the name of the attribute. */
+      attribute?: string | null;
+      /** @description Ids of the items that the text names. Their titles are in `reasons`. */
+      item_ids: string[];
+      /** @description Kind of the reason. */
+      kind: components["schemas"]["ReasonKind"];
+      /** @description An English phrase, such as `Same author as Solaris`. It is plain text, and must be escaped in HTML. */
+      text: string;
+      /** @description For `same_attribute` and `same_category`: what the two items share. */
+      value?: string | null;
+    };
     /** @description A coordinator or a node. */
     Member: {
       build?: null | components["schemas"]["MemberBuild"];
@@ -3976,6 +3989,11 @@ export interface components {
       /** @description Title of that item, if known. */
       title?: string | null;
     };
+    /**
+     * @description Kind of an item's main reason. More kinds may be added, so show `text` for an unknown one.
+     * @enum {string}
+     */
+    ReasonKind: "bought_before" | "seen_before" | "bought_with" | "same_attribute" | "same_category" | "history" | "similar" | "trending" | "nearby" | "profile" | "context" | "new" | "popular" | "pinned" | "discovery" | "none";
     /** @description A replica's entry in a receipt. */
     ReceiptReplica: {
       /** @description Whether the node is up. */
@@ -4075,7 +4093,7 @@ export interface components {
       exclude_ids?: components["schemas"]["Id"][];
       /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. Must be a name of 1 to 64 bytes. */
       exclude_own?: string | null;
-      /** @description Adds the reasons for each item: the items of the user's history that contributed most to its score. */
+      /** @description Adds `main_reason` to each item, and in `reasons` the items that contributed most to its score. */
       explain?: boolean;
       /**
        * Format: double
@@ -4280,6 +4298,7 @@ export interface components {
       /** @description Id of the item. */
       id: string;
       item?: null | components["schemas"]["Item"];
+      main_reason?: null | components["schemas"]["MainReason"];
       /**
        * Format: float
        * @description With `exploration`: the probability of this item in this position, given the items above it.
@@ -4497,6 +4516,13 @@ export interface components {
      *     }
      */
     Schema: {
+      /**
+       * @description Corrects which items are ancillary, as postage is, by item id; at most 200. With `true`, an item is in no list and
+       *     in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
+       */
+      ancillary_items?: {
+        [key: string]: boolean;
+      };
       /**
        * Format: int32
        * @description The number of users, 1 to 10,000, below which their likes are kept out of popular items, similar items and
@@ -5396,6 +5422,7 @@ export type ListSchedulesResponse = components['schemas']['ListSchedulesResponse
 export type ListStudiesResponse = components['schemas']['ListStudiesResponse'];
 export type ListUserEventsResponse = components['schemas']['ListUserEventsResponse'];
 export type ListUsersResponse = components['schemas']['ListUsersResponse'];
+export type MainReason = components['schemas']['MainReason'];
 export type Member = components['schemas']['Member'];
 export type MemberBuild = components['schemas']['MemberBuild'];
 export type MergeUserRequest = components['schemas']['MergeUserRequest'];
@@ -5424,6 +5451,7 @@ export type PutItemsRequest = components['schemas']['PutItemsRequest'];
 export type PutUsersRequest = components['schemas']['PutUsersRequest'];
 export type QualityBaseline = components['schemas']['QualityBaseline'];
 export type Reason = components['schemas']['Reason'];
+export type ReasonKind = components['schemas']['ReasonKind'];
 export type ReceiptReplica = components['schemas']['ReceiptReplica'];
 export type RecommendBatchRequest = components['schemas']['RecommendBatchRequest'];
 export type RecommendBatchResponse = components['schemas']['RecommendBatchResponse'];
@@ -6079,6 +6107,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. */
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -6089,8 +6119,6 @@ export interface operations {
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
         at?: string | number;
-        /** @description Adds the reasons for each item. Default: false */
-        explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -6795,6 +6823,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. */
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -6805,8 +6835,6 @@ export interface operations {
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
         at?: string | number;
-        /** @description Adds the reasons for each item. Default: false */
-        explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -6901,6 +6929,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. */
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -6911,8 +6941,6 @@ export interface operations {
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
         at?: string | number;
-        /** @description Adds the reasons for each item. Default: false */
-        explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -7416,6 +7444,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Id of the user; items that the user has already rated are left out */
         user_id?: string;
       };
@@ -7686,6 +7716,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. */
         window?: string;
         /** @description Category of the items. Default: any */
@@ -8705,6 +8737,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. */
         window?: string;
         /** @description Category of the items. Default: any */
@@ -9138,6 +9172,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. */
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -9148,8 +9184,6 @@ export interface operations {
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
         at?: string | number;
-        /** @description Adds the reasons for each item. Default: false */
-        explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */
@@ -9473,6 +9507,8 @@ export interface operations {
         cursor?: string;
         /** @description Time limit in milliseconds, at most 30000 on this node (`gateway.deadline_ms_max`). Default: 2000 (`gateway.deadline_ms_default`). */
         deadline_ms?: number;
+        /** @description Adds the reasons for each item. Default: false */
+        explain?: boolean;
         /** @description Name of an item attribute that holds user ids. Items whose attribute names the user are excluded. */
         exclude_own?: string;
         /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
@@ -9483,8 +9519,6 @@ export interface operations {
         "context.place"?: string;
         /** @description Time for which the model ranks, no more than 366 days ahead. Default: now */
         at?: string | number;
-        /** @description Adds the reasons for each item. Default: false */
-        explain?: boolean;
         /** @description Adds the milliseconds that each stage took. Default: false */
         profile?: boolean;
         /** @description `session` of an earlier response; this response is then at least as fresh */

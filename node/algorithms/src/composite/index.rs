@@ -23,6 +23,7 @@ use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
 use docent_index::{Exclusions, ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
 use docent_model::trend::DecayedLikes;
+use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
     ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
@@ -467,11 +468,14 @@ impl Retriever for CompositeIndex {
         let locked = self.lock();
         let search = locked.search(&query);
         let mut numbers = search.candidates(to_index_exclusions(&requests, &excluded_ids)[0], limit)?;
-        let proposed = proposed.iter().filter_map(|id| search.items.number(id));
+        let proposed = proposed.iter().filter_map(|id| search.items.number_by_fingerprint(fingerprint(id)));
         numbers.extend(proposed.filter(|number| search.items.entry(*number).is_visible));
         numbers.sort_unstable();
         numbers.dedup();
 
+        for number in &numbers {
+            prefetch::<str>(&search.items.entry(*number).id);
+        }
         let scale = self.model.ranker.score_scale(&query);
         let scores = search.scores(&numbers);
         let ids = numbers.iter().map(|number| search.items.entry(*number).id.clone());

@@ -61,6 +61,12 @@ pub(crate) struct ClickModel {
     pub(crate) weights: ClickVector,
     /// The clicks for each time that a user looks at an item.
     pub(crate) clicks_per_look: f32,
+    pub(crate) expected: ExpectedRates,
+}
+
+/// What an item's expected clicks depend on. The values are rounded, so that they rarely change.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ExpectedRates {
     examination: Examination,
     /// The click rate of each group at the first position, sorted by group.
     group_rates: Vec<(ExposureGroup, f32)>,
@@ -69,7 +75,7 @@ pub(crate) struct ClickModel {
     usual_newcomer_ratio: Option<f32>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct ClicksByHistory {
     established: f32,
     newcomers: f32,
@@ -91,7 +97,7 @@ impl ClicksByHistory {
 }
 
 /// The probability that a user looks at each of the [`POSITION_BUCKETS`], relative to the first position.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 struct Examination([f32; POSITION_BUCKETS.len()]);
 
 impl Examination {
@@ -135,18 +141,25 @@ impl ClickModel {
         }
         let sums = catalog.catalog.as_deref()?;
         let weights = fit_weights(sums, &weight_priors(observed_ignored_weight(sums), observed_position_bias(catalog)));
-        let examination = Examination::new(weights[ClickFeature::Position]);
+        let examination = Examination::new(rounded(1.0 + weights[ClickFeature::Position]) - 1.0);
+        let group_rates =
+            examination.group_rates(catalog).into_iter().map(|(group, rate)| (group, rounded(rate))).collect();
+        let clicks = ClicksByHistory { established: rounded(clicks.established), newcomers: rounded(clicks.newcomers) };
         let looks = sums.first_showings.shown + sums.repeated_showings.shown;
         Some(ClickModel {
             weights,
             clicks_per_look: (sums.first_showings.clicks + sums.repeated_showings.clicks) as f32 / looks.max(1) as f32,
-            group_rates: examination.group_rates(catalog).into_iter().collect(),
-            examination,
-            clicks,
-            usual_newcomer_ratio,
+            expected: ExpectedRates { examination, group_rates, clicks, usual_newcomer_ratio },
         })
     }
+}
 
+/// Rounds down to six significant bits, which is by 3 % at most.
+fn rounded(value: f32) -> f32 {
+    f32::from_bits(value.to_bits() & (u32::MAX << (f32::MANTISSA_DIGITS - 6)))
+}
+
+impl ExpectedRates {
     /// Returns an item's clicks, and those that an average item would have got in its places (Zhang and Jones 2007).
     pub(crate) fn item_rate(&self, counts: &ExposureCounts) -> ItemRate {
         // Both are indexed by `is_recent`.

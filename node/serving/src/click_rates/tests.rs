@@ -82,7 +82,7 @@ impl Site {
     }
 
     fn rate(&self, item: u32) -> f32 {
-        self.model().item_rate(&self.items[&item]).mean()
+        self.model().expected.item_rate(&self.items[&item]).mean()
     }
 }
 

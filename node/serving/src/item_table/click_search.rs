@@ -13,8 +13,9 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::clicks::{ClickResults, ClickSearch, TrialCandidate};
 use docent_runtime::Deadline;
 use docent_types::click_model::{ClickFeature, ClickVector};
-use docent_types::query::{ScoredItem, compare_by_rank};
+use docent_types::query::ScoredItem;
 use docent_types::{ItemId, Result, SLOTS};
+use std::sync::Arc;
 
 /// The number of well-clicked items that all shards together propose, and likewise of little-shown ones. It does not
 /// follow the length of the list, so that a page has the same candidates as a longer one.
@@ -44,15 +45,35 @@ pub struct ClickRequest<'a> {
 /// An item that the click rates propose.
 struct Proposal {
     id: ItemId,
+    fingerprint: u64,
     /// True if the item is to get a trial whatever its score.
     has_priority: bool,
 }
 
 /// An item with its final score.
 struct Candidate {
-    item: ScoredItem,
+    id: Arc<str>,
+    score: f32,
     rated: RatedItem,
     boost: f32,
+}
+
+impl Candidate {
+    fn to_hit(&self) -> Result<ScoredItem> {
+        Ok(ScoredItem { item_id: ItemId::new(&self.id)?, score: self.score })
+    }
+}
+
+/// Returns the `count` candidates with the highest of the given scores, best first. Ties are broken by id.
+fn best_candidates(mut scored: Vec<(f32, &Candidate)>, count: usize) -> Vec<(f32, &Candidate)> {
+    let best_first =
+        |a: &(f32, &Candidate), b: &(f32, &Candidate)| b.0.total_cmp(&a.0).then_with(|| a.1.id.cmp(&b.1.id));
+    if count < scored.len() {
+        scored.select_nth_unstable_by(count, best_first);
+        scored.truncate(count);
+    }
+    scored.sort_unstable_by(best_first);
+    scored
 }
 
 impl ItemTable {
@@ -94,27 +115,25 @@ impl ItemTable {
                 ids.filter(|id| subset.is_none_or(|tier| tier.contains(id.as_str()))).collect();
             let scored = self.base_scores(request, subset, &proposed)?;
             let popularity = self.popularity();
-            for ScoredItem { item_id, score } in scored {
-                let Some(mut rated) = request.rate(&popularity, &item_id, fingerprint(item_id.as_str())) else {
-                    continue;
-                };
+            candidates.reserve(scored.len());
+            for docent_index::ScoredItem { id, score } in scored {
+                let Some(mut rated) = request.rate(&popularity, &id, fingerprint(&id)) else { continue };
                 rated.features[ClickFeature::ModelScore] = score;
-                let score = weights.dot(&rated.features) + boost.ln();
-                candidates.push(Candidate { item: ScoredItem { item_id, score }, rated, boost });
+                candidates.push(Candidate { id, score: weights.dot(&rated.features) + boost.ln(), rated, boost });
             }
         }
-        candidates.sort_unstable_by(|a, b| compare_by_rank(&a.item, &b.item));
 
-        let trials = request.best_trials(&candidates, &proposals);
-        let hit_count = request.n.min(candidates.len());
-        let other_indexes = trials.iter().map(|(index, _)| *index).filter(|index| *index >= hit_count);
-        let returned = (0..hit_count).chain(other_indexes).map(|index| &candidates[index].rated);
-        let results = ClickResults {
-            weights: Some(weights),
-            features: returned.map(|rated| (rated.fingerprint, rated.features)).collect(),
-            trials: trials.into_iter().map(|(_, trial)| trial).collect(),
-        };
-        Ok((candidates.into_iter().take(hit_count).map(|candidate| candidate.item).collect(), results))
+        let best =
+            best_candidates(candidates.iter().map(|candidate| (candidate.score, candidate)).collect(), request.n);
+        let best_trials = request.best_trials(&candidates, &proposals);
+        let returned = best.iter().chain(&best_trials).map(|(_, candidate)| &candidate.rated);
+        let features = returned.map(|rated| (rated.fingerprint, rated.features)).collect();
+        let mut trials = Vec::with_capacity(best_trials.len());
+        for (sampled_score, candidate) in best_trials {
+            trials.push(TrialCandidate { item: candidate.to_hit()?, sampled_score, product: None });
+        }
+        let hits = best.iter().map(|(_, candidate)| candidate.to_hit()).collect::<Result<_>>()?;
+        Ok((hits, ClickResults { weights: Some(weights), features, trials }))
     }
 
     /// Returns the current weights, and distinct eligible items that the click rates propose.
@@ -163,17 +182,17 @@ impl ItemTable {
         request: &ClickRequest<'_>,
         subset: Option<&ItemSubset>,
         proposed: &[&ItemId],
-    ) -> Result<Vec<ScoredItem>> {
+    ) -> Result<Vec<docent_index::ScoredItem>> {
         let Some((version, query)) = &request.search.model else {
             let popular = self.popular_in_tier(request.n, &request.excluded, subset);
             let others = popular.into_iter().map(|item| item.item_id).filter(|id| !proposed.contains(&id));
             let ids = others.chain(proposed.iter().copied().cloned());
-            return Ok(ids.map(|item_id| ScoredItem { item_id, score: 0.0 }).collect());
+            return Ok(ids.map(|id| docent_index::ScoredItem { id: id.as_arc().clone(), score: 0.0 }).collect());
         };
         let PopularityFilter { exclude, seen_fingerprints, .. } = request.excluded;
         let search = RetrievalRequest { query, exclude, seen_fingerprints, allowed_items: subset };
         let proposed: Vec<&str> = proposed.iter().map(|id| id.as_str()).collect();
-        super::to_scored_items(self.index(*version)?.retriever().candidate_log_odds(&search, request.n, &proposed)?)
+        self.index(*version)?.retriever().candidate_log_odds(&search, request.n, &proposed)
     }
 }
 
@@ -189,7 +208,7 @@ impl ClickRequest<'_> {
             && self.tiers().any(|(subset, _)| subset.is_none_or(|subset| subset.contains(id.as_str())))
     }
 
-    fn rate(&self, popularity: &PopularityIndex, id: &ItemId, fingerprint: u64) -> Option<RatedItem> {
+    fn rate(&self, popularity: &PopularityIndex, id: &str, fingerprint: u64) -> Option<RatedItem> {
         let feature =
             if self.search.model.is_some() { ClickFeature::Popularity } else { ClickFeature::FallbackPopularity };
         popularity.rate_item(id, fingerprint, self.user, feature)
@@ -208,22 +227,19 @@ impl ClickRequest<'_> {
         if is_known_to_user(rated) { None } else { rated.rate.trial_bonus(self.random(rated.fingerprint) as u32) }
     }
 
-    /// Returns the best candidates by sampled score, each with its index. An item that a boost lowers gets no trial.
-    fn best_trials(&self, candidates: &[Candidate], proposals: &[Proposal]) -> Vec<(usize, TrialCandidate)> {
-        let mut sampled = Vec::new();
-        for (index, candidate) in candidates.iter().enumerate().filter(|(_, candidate)| candidate.boost >= 1.0) {
+    /// Returns the best candidates for trials with their sampled scores. An item that a boost lowers gets no trial.
+    fn best_trials<'c>(&self, candidates: &'c [Candidate], proposals: &[Proposal]) -> Vec<(f32, &'c Candidate)> {
+        let with_priority: Vec<u64> =
+            proposals.iter().filter(|proposal| proposal.has_priority).map(|proposal| proposal.fingerprint).collect();
+        let mut sampled = Vec::with_capacity(candidates.len());
+        for candidate in candidates.iter().filter(|candidate| candidate.boost >= 1.0) {
             let Some(mut bonus) = self.trial_bonus(&candidate.rated) else { continue };
-            if proposals.iter().any(|proposal| proposal.has_priority && proposal.id == candidate.item.item_id) {
+            if with_priority.contains(&candidate.rated.fingerprint) {
                 bonus += UNTRIED_PRIORITY;
             }
-            sampled.push((index, candidate.item.score + bonus));
+            sampled.push((candidate.score + bonus, candidate));
         }
-        sampled.sort_by(|a, b| b.1.total_cmp(&a.1));
-        sampled.truncate(self.search.trial_count as usize);
-        let trials = sampled.into_iter().map(|(index, sampled_score)| {
-            (index, TrialCandidate { item: candidates[index].item.clone(), sampled_score, product: None })
-        });
-        trials.collect()
+        best_candidates(sampled, self.search.trial_count as usize)
     }
 }
 
@@ -261,7 +277,7 @@ impl<'a> Proposer<'a> {
     ) -> impl Iterator<Item = (&'a ItemId, RatedItem)> {
         list.take(wanted * MAX_READS_PER_PROPOSAL)
             .filter(|(fingerprint, id)| self.request.allows(id, *fingerprint))
-            .filter_map(|(fingerprint, id)| Some((id, self.request.rate(self.popularity, id, fingerprint)?)))
+            .filter_map(|(fingerprint, id)| Some((id, self.request.rate(self.popularity, id.as_str(), fingerprint)?)))
     }
 
     /// Rates a random sample of a group's items of one level of exposure.
@@ -336,8 +352,12 @@ impl<'a> Proposer<'a> {
         shortlist.sort_by(|a, b| b.1.total_cmp(&a.1));
         let end = proposals.len() + self.quota;
         for (id, _) in shortlist {
-            if proposals.len() < end && proposals.iter().all(|proposal| proposal.id != *id) {
-                proposals.push(Proposal { id: id.clone(), has_priority });
+            if proposals.len() == end {
+                break;
+            }
+            let fingerprint = fingerprint(id.as_str());
+            if proposals.iter().all(|proposal| proposal.fingerprint != fingerprint) {
+                proposals.push(Proposal { id: id.clone(), fingerprint, has_priority });
             }
         }
     }

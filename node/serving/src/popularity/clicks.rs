@@ -2,9 +2,10 @@
 
 use super::{PopularityEntry, PopularityFilter, PopularityIndex, day_number, score_in_likes};
 use crate::click_rates::{
-    CategoryHash, ClickModel, ItemGroup, ItemRate, MAX_ITEM_CATEGORIES, ProposalIndex, ProposalKey, UserExposure,
-    item_payload, proposal_keys,
+    CategoryHash, ClickModel, ItemGroup, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ProposalIndex, ProposalKey,
+    UserExposure, item_payload, proposal_keys,
 };
+use docent_placement::hash::fingerprint;
 use docent_types::ItemId;
 use docent_types::burst::{BurstRule, HistoryDepth};
 use docent_types::click_model::{ClickFeature, ClickVector};
@@ -21,6 +22,9 @@ const DEFAULT_CLICKS_PER_LOOK: f32 = 0.05;
 pub(crate) struct ClickIndex {
     pub(crate) model: ClickModel,
     pub(crate) proposals: ProposalIndex,
+    pub(super) rows: ItemRows,
+    /// Increases whenever the model's expected rates change.
+    revision: u32,
 }
 
 /// An item's features for one user, without the model's score.
@@ -36,6 +40,10 @@ impl PopularityEntry {
     fn category_hashes(&self, hashes: &[CategoryHash]) -> impl Iterator<Item = CategoryHash> {
         let own = self.categories.iter().take(MAX_ITEM_CATEGORIES).map(|number| hashes[*number as usize]);
         own.chain(self.categories.is_empty().then_some(NO_CATEGORY))
+    }
+
+    pub(super) fn click_row(&self, hashes: &[CategoryHash]) -> ItemRow {
+        ItemRow::new(score_in_likes(self.score), self.category_hashes(hashes), self.counts.exposure.is_some())
     }
 
     /// Returns the item's places in the [`ProposalIndex`] at the period `now`.
@@ -77,57 +85,68 @@ impl PopularityIndex {
 
     /// Replaces the click model. The first one costs a pass over all items.
     pub(crate) fn set_click_model(&mut self, model: Option<ClickModel>) {
-        let proposals = self.clicks.take().map(|clicks| clicks.proposals);
-        if let Some(model) = model {
-            self.clicks = Some(ClickIndex { model, proposals: proposals.unwrap_or_else(|| self.build_proposals()) });
-        }
+        let (Some(clicks), Some(model)) = (&mut self.clicks, &model) else {
+            self.clicks = model.map(|model| self.build_click_index(model));
+            return;
+        };
+        clicks.revision += u32::from(clicks.model.expected != model.expected);
+        clicks.model = model.clone();
     }
 
-    /// Rebuilds the proposals, after the day or all items have changed.
-    pub(super) fn rebuild_proposals(&mut self) {
+    /// Rebuilds the click index, after the day or all items have changed.
+    pub(super) fn rebuild_click_index(&mut self) {
         let model = self.clicks.take().map(|clicks| clicks.model);
         self.set_click_model(model);
     }
 
-    fn build_proposals(&self) -> ProposalIndex {
-        let mut entries = Vec::new();
+    fn build_click_index(&self, model: ClickModel) -> ClickIndex {
+        let mut proposals = Vec::new();
+        let mut rows = ItemRows::default();
+        rows.reserve(self.items.len());
         for (item, entry) in &self.items {
             let keys = entry.proposal_keys(&item.id, &self.category_hashes, self.now);
-            entries.extend(keys.into_iter().map(|key| (key, item.id.clone())));
+            proposals.extend(keys.into_iter().map(|key| (key, item.id.clone())));
+            rows.insert(fingerprint(item.id.as_str()), entry.click_row(&self.category_hashes));
         }
-        ProposalIndex::new(entries)
+        ClickIndex { model, proposals: ProposalIndex::new(proposals), rows, revision: 1 }
     }
 
-    fn item_rate(&self, entry: &PopularityEntry) -> ItemRate {
-        match (&self.clicks, &entry.counts.exposure) {
-            (Some(clicks), Some(counts)) => clicks.model.item_rate(counts).anonymized(self.anonymity_threshold),
-            _ => ItemRate::default(),
-        }
+    fn compute_item_rate(&self, model: &ClickModel, id: &str) -> Option<ItemRate> {
+        let entry = self.items.get(&(&ItemId::new(id).ok()?).into())?;
+        Some(model.expected.item_rate(entry.counts.exposure.as_ref()?).anonymized(self.anonymity_threshold))
+    }
+
+    fn row_and_rate(&self, id: &str, fingerprint: u64) -> Option<(&ItemRow, ItemRate)> {
+        let clicks = self.clicks.as_ref()?;
+        let row = clicks.rows.get(&fingerprint)?;
+        Some((row, row.rate(clicks.revision, || self.compute_item_rate(&clicks.model, id).unwrap_or_default())))
     }
 
     /// Returns an item's features for a user, with its likes in `popularity_feature`, or `None` for an unknown item.
     pub(crate) fn rate_item(
         &self,
-        id: &ItemId,
+        id: &str,
         fingerprint: u64,
         user: &UserExposure,
         popularity_feature: ClickFeature,
     ) -> Option<RatedItem> {
-        let entry = self.items.get(&id.into())?;
-        let rate = self.item_rate(entry);
+        let (row, rate) = self.row_and_rate(id, fingerprint)?;
         let mut features = ClickVector::default();
-        features[popularity_feature] = (1.0 + score_in_likes(entry.score.max(0))).ln();
+        features[popularity_feature] = row.log_likes;
         features[ClickFeature::ItemRate] = rate.mean().ln();
         features[ClickFeature::Uncertainty] = rate.uncertainty();
-        user.set_features(fingerprint, entry.category_hashes(&self.category_hashes), &mut features);
+        user.set_features(fingerprint, row.categories(), &mut features);
         Some(RatedItem { fingerprint, features, rate })
     }
 
     /// Returns what [`UserExposure::new`] needs to know about an item, or `None` for an unknown item.
     pub(crate) fn click_payload(&self, id: &ItemId) -> Option<Vec<f32>> {
-        let entry = self.items.get(&id.into())?;
-        let average = self.clicks.as_ref().map_or(DEFAULT_CLICKS_PER_LOOK, |clicks| clicks.model.clicks_per_look);
-        Some(item_payload(average * self.item_rate(entry).mean(), entry.category_hashes(&self.category_hashes)))
+        let Some(clicks) = &self.clicks else {
+            let categories = self.items.get(&id.into())?.category_hashes(&self.category_hashes);
+            return Some(item_payload(DEFAULT_CLICKS_PER_LOOK, categories));
+        };
+        let (row, rate) = self.row_and_rate(id.as_str(), fingerprint(id.as_str()))?;
+        Some(item_payload(clicks.model.clicks_per_look * rate.mean(), row.categories()))
     }
 }
 

@@ -22,6 +22,7 @@ fn the_guide_to_the_questions_of_a_shop_works_as_written() {
             ("viewed", &["┆ tent-"], &["milk"]),
             ("similar", &["┆ camera-", "┆ similar"], &["milk"]),
             ("rows", &["buy-again:", "1 ┆ milk", "1 ┆ pegs", r#""results":[{"answer""#], &["failed", r#""error""#]),
+            ("ancillary", &[], &["warning"]),
             ("at", &["│ 3 ┆"], &["warning"]),
         ],
     );

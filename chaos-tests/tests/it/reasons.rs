@@ -42,7 +42,7 @@ fn every_kind_of_list_says_what_raised_each_row() {
     let cluster = start_single_node();
     let client = cluster.client(0);
     load_shop(&client);
-    cluster.run_cli(&["train", "--algorithm", "hybrid", "--dim", "4", "--holdout", "0", "--wait"]).unwrap();
+    cluster.run_cli(&["train", "--algorithm", "hybrid", "--dim", "4", "--wait"]).unwrap();
     let purchases = ["tent", "rod", "solaris"].map(|id| json!({ "user_id": "ada", "item_id": id, "type": "purchase" }));
     client.ingest(&purchases).unwrap();
     eventually("the likes are counted", || {

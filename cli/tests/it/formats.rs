@@ -110,7 +110,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(FieldName, FieldValue, PriorState);
     inner!(docent_types::api_key::ApiKeyKind);
     inner!(ItemPayloadKind, ItemField, ComparisonOperator, Predicate, PostfixStep);
-    inner!(docent_rules::filter::ReferenceComparison);
+    inner!(docent_rules::filter::ReferenceComparison, docent_proto::internal::reasons::ExplainedHistory);
     let name = std::any::type_name::<T>();
     let (root, _) = tracer.trace_simple_type::<T>().unwrap_or_else(|error| panic!("{name}: {error}"));
     let registry = tracer.registry().unwrap_or_else(|error| panic!("{name}: {error:?}"));

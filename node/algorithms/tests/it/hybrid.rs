@@ -104,7 +104,8 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     // No event has a location, is a purchase, a repeat or part of a longer visit, and there are too few for a sequence
     // model.
     let absent = ["proximity.request", "orders", "repeat", "visit.length", "sequence", "trend.surge"];
-    for (index, feature) in served[0].iter().enumerate() {
+    // An explanation lists the priors after the features.
+    for (index, feature) in served[0].iter().take(training_features[0].len()).enumerate() {
         let is_used = training_features.iter().any(|values| values[index] != 0.0);
         assert!(
             is_used || absent.iter().chain(&freshness).any(|prefix| feature.name.starts_with(prefix)),

@@ -5,11 +5,10 @@
 use super::item_rate::ItemRate;
 use super::user_exposure::{CategoryHash, MAX_ITEM_CATEGORIES};
 use std::collections::HashMap;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The rows of a shard's items by fingerprint.
-pub(crate) type ItemRows = HashMap<u64, ItemRow, FingerprintHasher>;
+pub(crate) type ItemRows = HashMap<u64, ItemRow, foldhash::fast::RandomState>;
 
 #[derive(Debug, Default)]
 pub(crate) struct ItemRow {
@@ -51,40 +50,5 @@ impl ItemRow {
             clicks: f32::from_bits(self.clicks_bits.load(Ordering::Relaxed)),
             expected: f32::from_bits(self.expected_bits.load(Ordering::Relaxed)),
         }
-    }
-}
-
-/// Hashes a fingerprint with one multiplication. The factor is random, so that chosen ids do not fill one bucket.
-#[derive(Clone, Debug)]
-pub(crate) struct FingerprintHasher(u64);
-
-impl Default for FingerprintHasher {
-    fn default() -> FingerprintHasher {
-        FingerprintHasher(RandomState::new().hash_one(0) | 1)
-    }
-}
-
-impl BuildHasher for FingerprintHasher {
-    type Hasher = FingerprintHasher;
-
-    fn build_hasher(&self) -> FingerprintHasher {
-        self.clone()
-    }
-}
-
-impl Hasher for FingerprintHasher {
-    fn write_u64(&mut self, fingerprint: u64) {
-        let product = u128::from(self.0) * u128::from(fingerprint);
-        self.0 = (product >> 64) as u64 ^ product as u64;
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64(!u64::from(*byte));
-        }
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
     }
 }

@@ -105,17 +105,19 @@ pub fn parse_host(addr: &str) -> Option<&str> {
     (is_host && is_port).then_some(host)
 }
 
-/// Returns true if an HTTP `Host` header, with or without a port, is an IP address, a name without a dot, or a name
-/// under `.localhost`.
+/// Returns true if an HTTP `Host` header, with or without a port, is an IP address, `localhost`, or a name under
+/// `.localhost`.
 ///
-/// Rejecting other hosts prevents DNS rebinding, in which a web page points its own domain at this machine to call it.
+/// Rejecting other hosts prevents DNS rebinding, in which a web page points its own name at this machine to call it.
+/// That includes names without a dot, which any device on the local network can claim.
 pub fn is_local_host_name(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
     let address = name.trim_start_matches('[').trim_end_matches(']');
-    address.parse::<IpAddr>().is_ok() || !name.contains('.') || name.ends_with(".localhost")
+    let last_label = name.rsplit('.').next().unwrap_or(name);
+    address.parse::<IpAddr>().is_ok() || last_label.eq_ignore_ascii_case("localhost")
 }
 
 #[cfg(test)]
@@ -149,10 +151,17 @@ mod tests {
 
     #[test]
     fn local_host_names_are_distinguished_from_foreign_ones() {
-        for own in ["127.0.0.1:7501", "127.0.0.1", "[::1]:7501", "localhost:7501", "docent", "app.localhost:1"] {
+        for own in ["127.0.0.1:7501", "127.0.0.1", "[::1]:7501", "localhost:7501", "LOCALHOST", "app.localhost:1"] {
             assert!(is_local_host_name(own), "{own}");
         }
-        for other in ["evil.example", "evil.example:7501", "127.0.0.1.evil.example:7501", "localhost.evil.example"] {
+        for other in [
+            "printer",
+            "notlocalhost:1",
+            "evil.example",
+            "evil.example:7501",
+            "127.0.0.1.evil.example:7501",
+            "localhost.evil.example",
+        ] {
             assert!(!is_local_host_name(other), "{other}");
         }
     }

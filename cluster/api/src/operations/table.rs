@@ -1021,7 +1021,7 @@ operations! {
         RecordImport { name: "record_import", permission: write(&[Ingest, Catalog, Operate]), rpcs: ["RecordImport"], }
         /// Stores exported events, even of users who have since opted out. It also needs `override_consent`.
         ImportEvents { name: "import_events", permission: write(&[Ingest]), rpcs: ["ImportEvents"], }
-        /// Stores exported users with their consent, blocks and aliases.
+        /// Stores exported users with their consent, blocks and aliases. An opt-out also needs `set_consent`.
         ImportUsers { name: "import_users", permission: write(&[Ingest]), rpcs: ["ImportUsers"], }
         /// Lets an import override an opt-out or an erasure, as `import_events` does, and an import of users that sets
         /// `restore_deleted` or `last_erased_ms`.
@@ -1036,7 +1036,7 @@ operations! {
         }
         /// Creates items or changes the given fields.
         ImportItemUpdates { name: "import_item_updates", permission: write(&[Catalog]), rpcs: ["ImportItemUpdates"], }
-        /// Creates users or changes the given attributes.
+        /// Creates users or changes the given attributes. An opt-out also needs `set_consent`.
         ImportUserUpdates { name: "import_user_updates", permission: write(&[Ingest]), rpcs: ["ImportUserUpdates"], }
         /// Reverts an import's changes to items.
         UndoItemImport {

@@ -128,7 +128,7 @@ impl<'a> ImportHandlers<'a> {
         options: UpdateOptions,
     ) -> BoxFuture<'a, Result<UpdateOutcome>> {
         Box::pin(async move {
-            self.authorize_overriding_erasures(updates.iter().map(|update| &update.user), options.restore_deleted)?;
+            self.authorize_consent_changes(updates.iter().map(|update| &update.user), options.restore_deleted)?;
             let work = async {
                 batch::check_size("updates", updates.len())?;
                 let mut ids = self.gateway.id_translator();

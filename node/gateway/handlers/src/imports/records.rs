@@ -18,7 +18,7 @@ use docent_types::event::validate_timestamp;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
 use docent_types::pseudonym::DataKeyFingerprint;
-use docent_types::user::User;
+use docent_types::user::{Consent, User};
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +94,7 @@ impl<'a> ImportHandlers<'a> {
     /// The same as `UserHandlers::put_users`.
     pub fn import_users(self, mut users: Vec<User>, restore_deleted: bool) -> BoxFuture<'a, Result<Vec<UserId>>> {
         Box::pin(async move {
-            self.authorize_overriding_erasures(users.iter(), restore_deleted)?;
+            self.authorize_consent_changes(users.iter(), restore_deleted)?;
             let work = async {
                 batch::check_size("users", users.len())?;
                 let deadline = self.gateway.write_deadline();
@@ -130,15 +130,24 @@ impl<'a> ImportHandlers<'a> {
         })
     }
 
-    /// Checks the permission for an import that can bring erased users back. A line that claims to be newer than an
-    /// erasure also replaces the opt-outs that the erasure kept.
-    pub(super) fn authorize_overriding_erasures<'u>(
+    /// Checks the permission for an import that has opt-outs, or can bring erased users back. A line that claims to be
+    /// newer than an erasure also replaces the opt-outs that the erasure kept.
+    pub(super) fn authorize_consent_changes<'u>(
         self,
-        mut users: impl Iterator<Item = &'u User>,
+        users: impl Iterator<Item = &'u User>,
         restore_deleted: bool,
     ) -> Result<()> {
-        if restore_deleted || users.any(|user| user.last_erased_ms.is_some()) {
+        let mut overrides_erasure = restore_deleted;
+        let mut has_opt_out = false;
+        for user in users {
+            overrides_erasure |= user.last_erased_ms.is_some();
+            has_opt_out |= user.consent != Consent::default();
+        }
+        if overrides_erasure {
             self.gateway.principal().authorize(Operation::OverrideConsent)?;
+        }
+        if has_opt_out {
+            self.gateway.principal().authorize(Operation::SetConsent)?;
         }
         Ok(())
     }

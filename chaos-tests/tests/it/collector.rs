@@ -77,6 +77,13 @@ fn view(message_id: &str, item_id: &str, ids: Value) -> Value {
     with(json!({ "type": "track", "event": "Product Viewed", "messageId": message_id, "properties": properties }), ids)
 }
 
+/// Declares the traits that the tests expect to be stored.
+pub(crate) fn declare_traits(admin: &NodeClient) {
+    let mut schema = must(admin.get("/v1/schema"));
+    schema["user_attributes"] = json!({ "country": "text", "plan": "text", "source": "text", "old": "number" });
+    must(admin.put("/v1/schema", &schema));
+}
+
 fn identify(ids: Value, traits: Value) -> Value {
     with(json!({ "type": "identify", "traits": traits }), ids)
 }
@@ -118,6 +125,7 @@ impl CollectorShop {
         };
         let cluster = TestCluster::start(&options).unwrap();
         let admin = cluster.client(0);
+        declare_traits(&admin);
         let items = ["desk", "lamp", "sofa"].map(|id| json!({ "item_id": id, "title": id }));
         must(admin.put("/v1/items", &json!({ "items": items })));
         must(admin.put("/v1/users/ann", &json!({ "attributes": { "country": "DE" } })));
@@ -422,6 +430,7 @@ fn the_guide_does_what_it_says() {
     guide::run(
         "docs/collector.md",
         &[
+            ("declare", &[], &[]),
             ("send", &[r#""stored_events":3"#, "unmapped_event", "personal_trait"], &[]),
             ("stored", &["purchase", "bulb", "view", "pro"], &["ann@shop.example"]),
             ("unused", &[r#"1 of "Video Played""#, r#"1 of "email""#], &[]),

@@ -2,7 +2,7 @@
 //! runs these tests. The programs that call the SDKs are in `chaos-tests/clients/collector`.
 
 use crate::browsers::sign_token;
-use crate::collector::{CollectorShop, create_key, stored_events};
+use crate::collector::{CollectorShop, create_key, declare_traits, stored_events};
 use crate::support::{eventually, must};
 use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
@@ -113,6 +113,7 @@ fn event_count(client: &NodeClient, outcome: &str) -> f64 {
 fn the_server_sdks_deliver_each_call_once_through_the_death_of_a_leader() {
     let options = TestClusterOptions { coordinators: 1, require_keys: true, ..TestClusterOptions::default() };
     let mut cluster = TestCluster::start(&options).unwrap();
+    declare_traits(&cluster.client(0));
     let key = create_key(&cluster.client(0), json!({ "roles": ["ingest"] }));
     for index in 0..options.nodes {
         let client = cluster.client(index).with_key(Some(&key));

@@ -185,7 +185,7 @@ unused_reasons! {
         "visitors were not merged, because the call came with a user token",
         "send identify with userId and anonymousId from your server with a secret key";
     PersonalTrait, "personal_trait", Request,
-        "traits were left out because they identify a person",
+        "traits were left out because they are not declared, and may identify a person",
         "to store one, declare it in `[user_attributes]` with `docent schema apply`";
     NestedTrait, "nested_trait", Request,
         "traits were left out because they are objects",

@@ -1,50 +1,19 @@
 //! Turns the traits of an `identify` call into attributes.
 //!
 //! Sites send whatever their other destinations need, such as names and e-mail addresses. Attributes are stored
-//! readably, and these are of no use to a model, so they are left out unless the schema declares them.
+//! readably, and no list of names recognizes all that identify a person, so only declared traits are stored.
 
 use super::unused::UnusedInMessage;
 use docent_api::attributes;
 use docent_api::collector::UnusedReason;
 use docent_types::limits::MAX_ATTRIBUTES;
-use docent_types::schema::collector::normalize_event_name;
 use docent_types::schema::{AttributeTypes, check_attributes};
 use docent_types::user::validate_user_attributes;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 /// New values of attributes by name. `None` removes an attribute.
 pub type AttributeChanges = BTreeMap<String, Option<String>>;
-
-/// Traits that identify a person, in lower case and without punctuation.
-const PERSONAL_NAMES: &[&str] = &[
-    "anonymousid",
-    "avatar",
-    "description",
-    "displayname",
-    "dob",
-    "familyname",
-    "firstname",
-    "fullname",
-    "givenname",
-    "id",
-    "ip",
-    "lastname",
-    "middlename",
-    "name",
-    "nickname",
-    "postalcode",
-    "ssn",
-    "street",
-    "surname",
-    "userid",
-    "username",
-    "website",
-    "zip",
-];
-/// A trait also counts as personal if its name contains one of these.
-const PERSONAL_NAME_PARTS: &[&str] = &["address", "birth", "email", "password", "phone", "token"];
 
 /// Returns the changes that `traits` make, and counts the traits that are left out. `declared` are the schema's
 /// attributes of users.
@@ -57,7 +26,7 @@ pub(super) fn to_attribute_changes(
     for (name, value) in traits {
         match value {
             Value::Object(parts) => reader.read_declared_parts(name, parts),
-            _ if !declared.contains_key(name) && is_personal(name, value) => {
+            _ if !declared.contains_key(name) => {
                 reader.unused.add_named(UnusedReason::PersonalTrait, name);
             }
             _ => reader.read_trait(name, value),
@@ -108,18 +77,4 @@ impl TraitReader<'_, '_> {
         let attribute = BTreeMap::from([(name.to_owned(), text.to_owned())]);
         validate_user_attributes(&attribute).is_ok() && check_attributes(self.declared, &attribute).is_ok()
     }
-}
-
-fn is_personal(name: &str, value: &Value) -> bool {
-    let name = normalize_event_name(name);
-    if PERSONAL_NAMES.contains(&name.as_str()) || PERSONAL_NAME_PARTS.iter().any(|part| name.contains(part)) {
-        return true;
-    }
-    let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    values.iter().filter_map(Value::as_str).any(is_email_or_ip_address)
-}
-
-fn is_email_or_ip_address(text: &str) -> bool {
-    let is_email_address = text.split_once('@').is_some_and(|(_, domain)| domain.contains('.'));
-    is_email_address || text.parse::<IpAddr>().is_ok()
 }

@@ -19,7 +19,9 @@ fn plan_with(schema: &Schema, caller: CollectorCaller<'_>, messages: &[Value]) -
 }
 
 fn plan(caller: CollectorCaller<'_>, messages: &[Value]) -> CollectorPlan {
-    plan_with(&Schema::default(), caller, messages)
+    let mut schema = Schema::default();
+    schema.attributes.users.insert("plan".to_owned(), AttributeType::Text);
+    plan_with(&schema, caller, messages)
 }
 
 fn events(plan: &CollectorPlan) -> Vec<EventInput> {
@@ -233,10 +235,17 @@ fn only_a_server_merges_and_a_publishable_key_sets_no_traits() {
 }
 
 #[test]
-fn personal_nested_and_ill_typed_traits_are_left_out_one_by_one() {
+fn undeclared_nested_and_ill_typed_traits_are_left_out_one_by_one() {
     let mut schema = Schema::default();
-    let declared =
-        [("age", AttributeType::Number), ("address_country", AttributeType::Text), ("birthday", AttributeType::Time)];
+    let declared = [
+        ("age", AttributeType::Number),
+        ("address_country", AttributeType::Text),
+        ("birthday", AttributeType::Time),
+        ("plan", AttributeType::Text),
+        ("old", AttributeType::Text),
+        ("tags", AttributeType::Tags),
+        ("mixed", AttributeType::Tags),
+    ];
     schema.attributes.users.extend(declared.map(|(name, attribute_type)| (name.to_owned(), attribute_type)));
     let traits = json!({
         "plan": "pro", "tags": ["a", "b"], "old": null, "birthday": "1990-01-02", "age": "unknown", "mixed": [1, "a"],

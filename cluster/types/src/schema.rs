@@ -8,6 +8,7 @@
 //! | [`collector`] | the mappings of tracked events to event types |
 //! | [`defaults`] | the event types of a new cluster |
 //! | [`feature`] | the ranker's time-window features |
+//! | `privacy` | the settings that only an operator may change |
 //! | [`recommendation_store`] | the settings of the recommendation store |
 //! | [`spec`] | the schema as users write it in JSON and TOML |
 
@@ -15,6 +16,7 @@ pub mod attribute;
 pub mod collector;
 pub mod defaults;
 pub mod feature;
+mod privacy;
 pub mod recommendation_store;
 pub mod spec;
 

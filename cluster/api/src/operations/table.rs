@@ -678,6 +678,12 @@ operations! {
         /// Changes retention periods, for a schema that has others than the current one. They decide which events are
         /// deleted.
         ChangeRetention { name: "change_retention", permission: write(&[Operate]).audit_admin(), rpcs: [], }
+        /// Changes what the schema lets Docent store about people or show to others, such as the anonymity threshold.
+        ChangePrivacySettings {
+            name: "change_privacy_settings",
+            permission: write(&[Operate]).audit_admin(),
+            rpcs: [],
+        }
         /// Previews a schema change that has `dry_run` set. It reads all events to count those that are affected.
         ApplySchemaDryRun {
             name: "apply_schema_dry_run",

@@ -59,15 +59,22 @@ impl RecommendationStoreSettings {
     }
 }
 
+impl Schema {
+    /// Returns the number of days for which stored recommendations are kept.
+    pub(super) fn recommendation_keep_days(&self) -> u32 {
+        match &self.recommendations {
+            Some(settings) => settings.keep_days,
+            None => keep_days_without_settings(self),
+        }
+    }
+}
+
 impl ClusterMetadata {
     /// Returns the number of days for which recommendations are kept, or `None` if none are stored.
     pub fn recommendation_keep_days(&self) -> Option<u32> {
         let schema = &self.collection.schema;
-        match &schema.recommendations {
-            Some(settings) => Some(settings.keep_days),
-            None if self.format() >= EXPOSURE_FORMAT => Some(keep_days_without_settings(schema)),
-            None => None,
-        }
+        let are_lists_stored = schema.recommendations.is_some() || self.format() >= EXPOSURE_FORMAT;
+        are_lists_stored.then(|| schema.recommendation_keep_days())
     }
 
     /// Returns the time before which stored recommendations have expired, or `None` if none are stored.

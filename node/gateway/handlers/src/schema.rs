@@ -58,7 +58,7 @@ impl<'a> SchemaHandlers<'a> {
     ///
     /// # Errors
     /// `Invalid`, naming the field; `Conflict` if `spec` names a revision other than the current one;
-    /// `PermissionDenied` if it changes a retention period and the caller may not.
+    /// `PermissionDenied` if it changes a retention period or another privacy setting, and the caller may not.
     pub fn apply_schema(self, spec: SchemaSpec, is_dry_run: bool) -> BoxFuture<'a, Result<SchemaChangeResult>> {
         Box::pin(async move {
             if is_dry_run {

@@ -66,6 +66,12 @@ impl<'a> SchemaWriter<'a> {
             if EventRetention::from_schema(&new_schema) != EventRetention::from_schema(&old_schema) {
                 self.gateway.principal().authorize(Operation::ChangeRetention)?;
             }
+            if let Some(field) = old_schema.changed_privacy_setting(&new_schema)
+                && let Err(error) = self.gateway.principal().authorize(Operation::ChangePrivacySettings)
+            {
+                let message = format!("{field} is a privacy setting: {}", error.message);
+                return Err(Error { message, field: Some(field), ..error });
+            }
             let schema = Schema { revision: expected_revision.unwrap_or(old_schema.revision), ..new_schema.clone() };
             match self.gateway.coordinators().call(CoordinatorRequest::SetSchema(schema), deadline).await {
                 Ok(CoordinatorResponse::SchemaRevision(revision)) => {

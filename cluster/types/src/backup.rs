@@ -126,6 +126,11 @@ pub struct BackupState {
 }
 
 impl BackupState {
+    /// Returns true if the restore of a backup into this cluster has ever begun.
+    pub fn was_restored(&self) -> bool {
+        !self.restored_lineage.is_empty()
+    }
+
     /// Returns the lineage of the cluster with this state and id.
     pub fn lineage(&self, cluster: ClusterId) -> ClusterLineage {
         if self.restored_lineage.is_empty() {

@@ -793,7 +793,7 @@ operations! {
                 .summary("List the schedules")
                 .returns::<ListSchedulesResponse>("The schedules"),
         }
-        /// Creates or replaces a training schedule.
+        /// Creates or replaces a training schedule. Except at the end of a restore, it also needs `start_training`.
         SetSchedule {
             name: "set_schedule",
             permission: write(&[Train, Operate]).audit_admin(),

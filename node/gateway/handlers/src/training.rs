@@ -140,10 +140,14 @@ impl<'a> TrainingHandlers<'a> {
     /// Creates or replaces a training schedule. A replaced schedule continues to count from its last job.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `Conflict` if there are too many schedules.
+    /// `Invalid`, naming the field; `Conflict` if there are too many schedules; `PermissionDenied` if the caller may
+    /// not train, and is not restoring a backup.
     pub fn set_schedule(self, schedule: TrainingSchedule) -> BoxFuture<'a, Result<ScheduleState>> {
         let work = async move {
             schedule.validate()?;
+            if !could_complete_restore(&self.gateway.newest_metadata(), &schedule) {
+                self.gateway.principal().authorize(Operation::StartTraining)?;
+            }
             let name = schedule.name.clone();
             self.gateway.change_cluster_metadata(CoordinatorRequest::SetSchedule(schedule)).await?;
             let state = self.gateway.router().cluster_metadata.borrow().collection.schedules.get(&name).cloned();
@@ -205,4 +209,13 @@ impl<'a> TrainingHandlers<'a> {
         };
         self.gateway.admit(Operation::RemoveStudy, work)
     }
+}
+
+/// Returns true if setting `schedule` can be the last step of a restore, which needs only the role `operate`: it
+/// replaces no other schedule, and the cluster was restored and has no version of its own yet.
+fn could_complete_restore(metadata: &ClusterMetadata, schedule: &TrainingSchedule) -> bool {
+    let existing = metadata.collection.schedules.get(&schedule.name);
+    metadata.backups.was_restored()
+        && metadata.collection.models.values().all(|model| model.is_restored())
+        && existing.is_none_or(|existing| existing.schedule == *schedule)
 }

@@ -109,7 +109,9 @@ fn a_preview_uses_the_chosen_version_needs_its_role_and_is_not_stored() {
     let operations = caller["operations"].as_array().unwrap();
     assert!(operations.contains(&json!("preview_recommendations")) && !operations.contains(&json!("explain")));
 
-    let preview = |body: Value| trainer.post("/v1/recommend:preview", &body);
+    let created = must(admin.post("/v1/keys", &json!({ "roles": ["train", "query"] })));
+    let previewer = admin.with_key(created["secret"].as_str());
+    let preview = |body: Value| previewer.post("/v1/recommend:preview", &body);
     let request = json!({ "user_id": "u1", "n": 10 });
     let live_list = must(preview(json!({ "request": request })));
     let staged_list = must(preview(json!({ "request": request, "version": 2 })));

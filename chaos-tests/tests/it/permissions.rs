@@ -17,12 +17,13 @@ const BROWSER_CREDENTIALS: [&str; 2] = ["publishable", "token"];
 /// Each row has an HTTP route or a gRPC method, and the roles and browser credentials that may call it besides `admin`.
 /// `any` stands for every role, and `public` also admits browsers and callers without a valid key.
 ///
-/// A method without a service is one of `docent.v1.Docent`.
+/// A method without a service is one of `docent.v1.Docent`. Paths name the user by a plain id, with which `operate` may
+/// not delete an event.
 const MATRIX: &str = "
     POST /v1/events                                | ingest publishable token
     GET /v1/users/{id}/events                      | personal-data
     DELETE /v1/users/{id}/events                   | ingest operate personal-data
-    DELETE /v1/users/{id}/events/{event_id}        | ingest operate personal-data
+    DELETE /v1/users/{id}/events/{event_id}        | ingest personal-data
     IngestEvents                                   | ingest publishable token
     ListUserEvents                                 | personal-data
     GET /v1/users/{id}/export                      | personal-data

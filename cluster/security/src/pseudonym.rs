@@ -23,6 +23,9 @@ pub enum IdKind {
     User,
     Session,
     Event,
+    /// A user as browsers see them in an item's attribute. Such a pseudonym is public, so it is valid only as the value
+    /// of an attribute, and gives no access to the user. It is never stored in an item.
+    Owner,
 }
 
 impl IdKind {
@@ -32,12 +35,13 @@ impl IdKind {
             IdKind::User => "user_id",
             IdKind::Session => "session_id",
             IdKind::Event => "event_id",
+            IdKind::Owner => "owner_id",
         }
     }
 
     fn max_plain_bytes(self) -> usize {
         match self {
-            IdKind::User | IdKind::Session => MAX_ID_BYTES,
+            IdKind::User | IdKind::Session | IdKind::Owner => MAX_ID_BYTES,
             IdKind::Event => MAX_EVENT_ID_BYTES,
         }
     }

@@ -43,6 +43,9 @@ pub trait PipelineBackend: Sync {
     /// Returns a new seed for random choices.
     fn next_seed(&self) -> u64;
 
+    /// Checks that the caller may use a rule that compares an attribute of the type `user` with this text.
+    fn authorize_named_owner(&self, named: &str) -> Result<()>;
+
     /// Returns the stored pseudonym for a text that a filter compares with an attribute of the type `user`.
     fn pseudonymize_owner(&self, named: &str) -> Result<String>;
 

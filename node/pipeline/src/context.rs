@@ -114,6 +114,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         let mut rules = compile_rules(request, &scenarios, &metadata.collection.schema, now_ms)?;
         rules.check_cluster_format(metadata)?;
         rules.replace_user_ids(&metadata.collection.schema.attributes.items, |named| {
+            backend.authorize_named_owner(named)?;
             backend.pseudonymize_owner(named)
         })?;
 

@@ -133,7 +133,9 @@ impl CompiledRules {
         let boosts = self.scan_filter.boosts.iter_mut().map(|(filter, _)| filter);
         let reserves = self.reserves.iter_mut().map(|(filter, _)| filter);
         for filter in conjuncts.chain(boosts).chain(reserves).chain([&mut self.scan_filter.filter]) {
-            filter.replace_user_ids(declared, &replace).map_err(|error| Error::invalid("filter", error.message))?;
+            filter
+                .replace_user_ids(declared, &replace)
+                .map_err(|error| Error { field: Some("filter".to_owned()), ..error })?;
         }
         Ok(())
     }

@@ -80,6 +80,10 @@ impl PipelineBackend for GatewayBackend<'_> {
         self.gateway.id_generator().next_u64()
     }
 
+    fn authorize_named_owner(&self, named: &str) -> Result<()> {
+        self.gateway.principal().authorize_id_form(named)
+    }
+
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {
         self.gateway.id_translator().pseudonymize_owner(named)
     }

@@ -7,9 +7,13 @@ use docent_security::api_key::KeyRejection;
 use docent_security::user_token::UserToken;
 use docent_types::api_key::{ApiKey, ApiKeyId, ApiKeyKind, Role, RoleSet, VISITOR_ID_PREFIX};
 use docent_types::limits::MAX_ID_BYTES;
+use docent_types::pseudonym::parse_exported;
 use docent_types::{Error, ErrorKind, Result, TenantId};
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
+
+/// The roles that may name a user by a plain id. Any other could link the id to its pseudonymous exports.
+const ROLES_WITH_PLAIN_IDS: [Role; 3] = [Role::Ingest, Role::Query, Role::PersonalData];
 
 /// The identity and roles of a caller. The query port creates one for each request.
 pub struct Principal {
@@ -105,7 +109,7 @@ impl Principal {
     /// every request passes through here. Whatever a publishable key sends is the id of one of its visitors.
     ///
     /// # Errors
-    /// `PermissionDenied` if the caller has a token for another user, and `Invalid` for the length of a visitor's id.
+    /// `PermissionDenied` if the caller may not name this id, and `Invalid` for the length of a visitor's id.
     pub fn authorize_user<'a>(&self, named: &'a str) -> Result<Cow<'a, str>> {
         if self.has_publishable_key() {
             if named.is_empty() {
@@ -114,10 +118,36 @@ impl Principal {
             check_browser_limit("user_id", named.len(), MAX_ID_BYTES - VISITOR_ID_PREFIX.len())?;
             return Ok(Cow::Owned(format!("{VISITOR_ID_PREFIX}{named}")));
         }
-        if self.user_token().is_some_and(|token| token.user_id != named) {
-            return Err(permission_denied("user_id", "the token is for another user; send the id that is in its sub"));
+        if let Some(token) = self.user_token() {
+            if token.user_id != named {
+                return Err(permission_denied(
+                    "user_id",
+                    "the token is for another user; send the id that is in its sub",
+                ));
+            }
+            // Where people choose their ids, they could otherwise sign up as somebody else.
+            if parse_exported(named).is_some() || named.starts_with(VISITOR_ID_PREFIX) {
+                let message = "a token cannot be for a pseudonym or for the visitor of a publishable key; put the \
+                               user's own id into its sub";
+                return Err(permission_denied("user_id", message));
+            }
         }
+        self.authorize_id_form(named)?;
         Ok(Cow::Borrowed(named))
+    }
+
+    /// Checks that a caller who is limited to pseudonymous data does not name a user by a plain id.
+    ///
+    /// # Errors
+    /// `PermissionDenied` for the field `user_id`.
+    pub fn authorize_id_form(&self, named: &str) -> Result<()> {
+        let may_use_plain_ids = ROLES_WITH_PLAIN_IDS.iter().any(|role| self.roles.grants(*role)) || self.is_browser();
+        if may_use_plain_ids || named.is_empty() || parse_exported(named).is_some() {
+            return Ok(());
+        }
+        let message = "naming a user by a plain id needs the role query, ingest or personal-data; send a pseudonym \
+                       from `docent export users` instead";
+        Err(permission_denied("user_id", message))
     }
 
     /// Returns the key that the caller presented, or that signed its token.

@@ -10,7 +10,7 @@ use super::principal::Principal;
 use docent_security::pseudonym::{IdCipher, IdKind};
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
-use docent_types::pseudonym::{DataKeyFingerprint, format_exported, parse_exported, parse_stored};
+use docent_types::pseudonym::{DataKeyFingerprint, STORED_PREFIX, format_exported, parse_exported, parse_stored};
 use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::AttributeTypes;
@@ -79,7 +79,14 @@ impl IdTranslator {
         if named.is_empty() {
             return Ok(String::new());
         }
-        Ok(self.cipher.pseudonymize(IdKind::User, named)?.to_owned())
+        let shown_owner = self.reveal_shown_owner(named);
+        Ok(self.cipher.pseudonymize(IdKind::User, shown_owner.as_deref().unwrap_or(named))?.to_owned())
+    }
+
+    /// Returns the plain id if `named` is the pseudonym that browsers see for an item's owner.
+    fn reveal_shown_owner(&mut self, named: &str) -> Option<String> {
+        let (_, ciphertext) = parse_exported(named)?;
+        self.cipher.reveal(IdKind::Owner, &format!("{STORED_PREFIX}{ciphertext}")).map(str::to_owned)
     }
 
     /// Replaces the values of an item's attributes of the type `user`.
@@ -168,11 +175,22 @@ impl IdTranslator {
     pub fn present_item(&mut self, item: &mut Item) {
         for value in item.attributes.values_mut() {
             if self.cipher.reveal(IdKind::User, value).is_some()
-                && let Ok(presented) = self.present(IdKind::User, value)
+                && let Ok(presented) = self.present_owner(value)
             {
                 *value = presented;
             }
         }
+    }
+
+    /// Presents the user whom an item names. A browser does not get the user's own pseudonym, because a stranger could
+    /// sign up under that text, and the backend's calls for the stranger would then reach the user.
+    fn present_owner(&mut self, stored: &str) -> Result<String> {
+        if !self.principal.is_browser() {
+            return self.present(IdKind::User, stored);
+        }
+        let plain = self.reveal(IdKind::User, stored)?;
+        let owner = self.cipher.pseudonymize(IdKind::Owner, &plain)?.to_owned();
+        self.present(IdKind::Owner, &owner)
     }
 
     pub fn present_recommended_items<'a>(&mut self, items: impl IntoIterator<Item = &'a mut RecommendedItem>) {

@@ -8,6 +8,7 @@
 //! | [`data_key`] | the key that only nodes have |
 //! | [`pseudonym`] | the encryption of user, session and event ids |
 //! | [`backup_key`] | the encryption of backups |
+//! | [`cursor_key`] | the encryption of the cursors of lists |
 //! | [`erasure_list`] | the file that lists erasures and opt-outs beside the backups |
 //! | [`secret_file`] | files that hold one random secret |
 //! | `cluster_secret` | the cluster secret, and its rotation |
@@ -22,6 +23,7 @@ pub mod backup_key;
 mod certificate_authority;
 mod cluster_secret;
 mod credentials;
+pub mod cursor_key;
 pub mod data_key;
 pub mod erasure_list;
 mod join_token;

@@ -49,6 +49,12 @@ pub trait PipelineBackend: Sync {
     /// Returns the stored pseudonym for a text that a filter compares with an attribute of the type `user`.
     fn pseudonymize_owner(&self, named: &str) -> Result<String>;
 
+    /// Encrypts a cursor so that any node of the cluster can open it.
+    fn seal_cursor(&self, plain: &[u8]) -> Vec<u8>;
+
+    /// Decrypts a cursor, or returns `None` if it is not authentic.
+    fn open_cursor(&self, sealed: &[u8]) -> Option<Vec<u8>>;
+
     // Lookups in the cluster metadata. They make no network calls.
 
     /// Returns the snapshot of the cluster metadata.

@@ -1,6 +1,7 @@
 //! The immutable context of a request: everything that is known before the first shard is called.
 
 use crate::backend::PipelineBackend;
+use crate::cursor_token;
 use crate::rerankers::{self, RerankOptions, RerankRequirements};
 use crate::session::SessionToken;
 use crate::stages::assign::{ArmAssignment, PageModel};
@@ -119,7 +120,10 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         })?;
 
         let scenario_revision = scenario.map_or(0, |(_, revision)| revision);
-        let mut cursor = request.cursor.as_deref().map(PageCursor::parse).transpose()?.unwrap_or_default();
+        let mut cursor = match &request.cursor {
+            Some(token) => cursor_token::decode(backend, token, &mut rules.warnings)?,
+            None => PageCursor::default(),
+        };
         if request.cursor.is_some() && cursor.scenario_revision != scenario_revision {
             rules.warnings.push("the scenario has changed since the previous page".to_owned());
         }

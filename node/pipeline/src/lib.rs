@@ -30,6 +30,7 @@
 //! | [`similarity`] | the similarity of items, for re-ranking |
 //! | [`backend`] | the interface to the cluster, which the gateway implements |
 //! | [`session`] | the session token |
+//! | `cursor_token` | the cursor as clients hold it |
 //! | `context`, `report`, `coverage` | a request's immutable inputs, and what is observed while it runs |
 //! | `exposure` | which lists the click model ranks, and what it said about their items |
 //! | `page` | the results, as the stages pass them to each other |
@@ -40,6 +41,7 @@ pub mod backend;
 mod basket;
 mod context;
 mod coverage;
+mod cursor_token;
 mod exclusions;
 mod exposure;
 mod item_explanation;

@@ -34,23 +34,39 @@ impl PageCursor {
     /// # Errors
     /// `Invalid` for anything but a token of this format.
     pub fn parse(token: &str) -> Result<PageCursor> {
-        Self::decode(token).ok_or_else(|| {
+        Self::parse_sealed(token, Some).ok_or_else(|| {
             Error::invalid("cursor", "cursor is not from an earlier response; leave it out to get the first page")
         })
     }
 
-    fn decode(token: &str) -> Option<PageCursor> {
+    /// Parses a token whose bytes `open` decrypts. Returns `None` for any other.
+    pub fn parse_sealed(token: &str, open: impl FnOnce(Vec<u8>) -> Option<Vec<u8>>) -> Option<PageCursor> {
         if token.len() > MAX_TOKEN_BYTES {
             return None;
         }
-        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+        let bytes = open(URL_SAFE_NO_PAD.decode(token).ok()?)?;
         codec::decode("cursor", &bytes).ok()
     }
 
     /// Encodes the cursor as a URL-safe token. Returns `None` if the token would be too long, which ends the list.
     pub fn to_token(&self) -> Option<String> {
-        let token = URL_SAFE_NO_PAD.encode(codec::encode(self));
+        self.to_sealed_token(<[u8]>::to_vec)
+    }
+
+    /// Like [`PageCursor::to_token`], but `seal` encrypts the token's bytes.
+    pub fn to_sealed_token(&self, seal: impl FnOnce(&[u8]) -> Vec<u8>) -> Option<String> {
+        let token = URL_SAFE_NO_PAD.encode(seal(&codec::encode(self)[..]));
         (token.len() <= MAX_TOKEN_BYTES).then_some(token)
+    }
+
+    /// Returns true if a cap extends into the next page, so that the cursor holds fingerprints of attribute values.
+    pub fn has_cap_counts(&self) -> bool {
+        !self.cap_counts.is_empty()
+    }
+
+    /// Makes every cap count from zero on the next page.
+    pub fn clear_cap_counts(&mut self) {
+        self.cap_counts.clear();
     }
 
     /// Returns the fingerprints of the items of earlier pages.

@@ -13,6 +13,7 @@ use docent_pipeline::PipelineBackend;
 use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardReply};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::{Clock, Deadline};
+use docent_security::cursor_key::CursorKey;
 use docent_types::command::UserCommand;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
 use docent_types::item::ItemState;
@@ -86,6 +87,14 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     fn pseudonymize_owner(&self, named: &str) -> Result<String> {
         self.gateway.id_translator().pseudonymize_owner(named)
+    }
+
+    fn seal_cursor(&self, plain: &[u8]) -> Vec<u8> {
+        CursorKey::new(self.gateway.data_key()).seal(plain)
+    }
+
+    fn open_cursor(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        CursorKey::new(self.gateway.data_key()).open(sealed)
     }
 
     fn metadata(&self) -> &ClusterMetadata {

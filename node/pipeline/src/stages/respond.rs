@@ -2,11 +2,11 @@
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
+use crate::cursor_token;
 use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::assign::{ArmAssignment, credited_arm};
 use crate::stages::build_query::PreparedQuery;
-use docent_rules::cursor::PageCursor;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::traces::{Attribute, TraceSpan};
 use docent_types::query::{ModelRef, RecommendResponse, RecommendedItem};
@@ -22,7 +22,7 @@ pub(crate) fn build_response(
     let span = TraceSpan::for_stage("respond");
     span.record(Attribute::ModelVersion(query.user.model_version));
 
-    let cursor = page.next_cursor.as_ref().and_then(PageCursor::to_token);
+    let cursor = page.next_cursor.as_ref().and_then(|cursor| cursor_token::encode(context.backend, cursor));
     if page.next_cursor.is_some() && cursor.is_none() {
         report.warn("the list is too long for another page; narrow it with a filter");
     }

@@ -206,7 +206,7 @@ unused_reasons! {
         "refunds or cancellations list no products, and their user has no purchases with that order_id",
         "send the order first, or list the products";
     UnknownItem, "unknown_item", Stored,
-        "events from browsers are about items that are not in the catalog",
+        "events from browsers are about items that are not in the catalog, are not available yet or are taken down",
         "import the catalog with the ids that the pages send";
     VisitorNotCollected, "visitor_not_collected", Stored,
         "events came with a publishable key for a visitor who was merged into a user, or has opted out",

@@ -155,6 +155,12 @@ pub struct ItemState {
 }
 
 impl ItemState {
+    /// Returns true if browsers must not learn that the item exists: it is taken down or not available yet. An expired
+    /// item is not hidden, because its page is where a shop most needs similar items.
+    pub fn is_hidden_from_browsers(&self, now_ms: i64) -> bool {
+        self.is_taken_down || self.item.effective_available_from_ms().is_some_and(|from_ms| from_ms > now_ms)
+    }
+
     /// Creates the state of an item without events or any optional status.
     pub fn new(item: Item, is_taken_down: bool) -> ItemState {
         ItemState { item, is_taken_down, events: 0, taken_down_ms: None }

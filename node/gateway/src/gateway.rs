@@ -21,6 +21,7 @@ use crate::state::held_lists::HeldLists;
 use crate::state::known_items::KnownItems;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::outbox::RecommendationOutbox;
+use crate::state::public_items::PublicItems;
 use crate::state::traffic::TrafficRecorder;
 use crate::state::unused_input::RecentUnusedInput;
 use bytes::Bytes;
@@ -104,6 +105,7 @@ struct GatewayInner {
     data_key: DataKey,
     pseudonym_key: PseudonymKey,
     known_items: KnownItems,
+    public_items: Mutex<PublicItems>,
     recommendation_outbox: RecommendationOutbox,
     held_lists: HeldLists,
     freshness: FreshnessSamplers,
@@ -166,6 +168,7 @@ impl Gateway {
             pseudonym_key: PseudonymKey::new(&data_key),
             data_key,
             known_items: KnownItems::new(settings.known_items_max),
+            public_items: Mutex::default(),
             recommendation_outbox: RecommendationOutbox::default(),
             held_lists: HeldLists::default(),
             freshness: FreshnessSamplers::default(),
@@ -242,6 +245,10 @@ impl Gateway {
 
     pub fn known_items(&self) -> &KnownItems {
         &self.inner.known_items
+    }
+
+    pub(crate) fn public_items(&self) -> &Mutex<PublicItems> {
+        &self.inner.public_items
     }
 
     pub fn recommendation_outbox(&self) -> &RecommendationOutbox {

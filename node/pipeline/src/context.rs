@@ -97,6 +97,17 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         Ok(QueryContext { started_at: self.started_at, fixed_version: self.fixed_version, ..context })
     }
 
+    /// Returns the context of a changed request for the same user and scenario.
+    pub(crate) fn with_request(&self, request: &'a RecommendRequest) -> Result<QueryContext<'a, B>> {
+        let context = QueryContext::for_assignment(self.backend, request, self.detail, self.deadline, self.assignment)?;
+        Ok(QueryContext {
+            started_at: self.started_at,
+            fixed_version: self.fixed_version,
+            is_preview: self.is_preview,
+            ..context
+        })
+    }
+
     fn for_assignment(
         backend: &'a B,
         request: &'a RecommendRequest,

@@ -2,6 +2,7 @@
 //!
 //! | stage | file in `stages/` | output |
 //! |---|---|---|
+//! | check a browser's basket | `public_basket.rs` | the request without the items that are hidden from browsers |
 //! | load the user | `load_user.rs` | consent, blocks, seen items and the user's model query |
 //! | assign | `assign.rs` | the user's arm in an experiment, and their enrollment |
 //! | build the query | `build_query.rs` | the candidate channels and the exclusions |

@@ -6,7 +6,9 @@ use crate::page::{FillOutcome, FilledPage, FinishedPage, PageFetchState, item_id
 use crate::report::QueryReport;
 use crate::stages::build_query::{self, PreparedQuery};
 use crate::stages::trials::TrialPlan;
-use crate::stages::{assign, business_rules, explain, hydrate, load_user, record, rerank, reserves, respond, retrieve};
+use crate::stages::{
+    assign, business_rules, explain, hydrate, load_user, public_basket, record, rerank, reserves, respond, retrieve,
+};
 use docent_rules::filter::ItemFilter;
 use docent_rules::page::{FillProgress, PageBuilder};
 use docent_runtime::traces::InSpan;
@@ -26,6 +28,17 @@ const MAX_FETCH_ROUNDS: u32 = 128;
 pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Result<RecommendResponse> {
     let mut report = QueryReport::new(context);
     report.record_stage_time(context, "admission");
+
+    let public_request = if public_basket::is_needed(context) {
+        Box::pin(public_basket::without_hidden_items(context, &mut report)).await?
+    } else {
+        None
+    };
+    let public_context = match &public_request {
+        Some(request) => Some(Box::new(context.with_request(request)?)),
+        None => None,
+    };
+    let context = public_context.as_deref().unwrap_or(context);
 
     let (user, corrected) = assign::load_user_in_arm(context, &mut report).await?;
     let context = corrected.as_deref().unwrap_or(context);

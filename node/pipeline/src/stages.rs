@@ -6,6 +6,7 @@ pub(crate) mod business_rules;
 pub(crate) mod explain;
 pub(crate) mod hydrate;
 pub(crate) mod load_user;
+pub(crate) mod public_basket;
 pub(crate) mod record;
 pub(crate) mod rerank;
 pub(crate) mod reserves;

@@ -152,13 +152,8 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     async fn find_item(&self, item_id: &ItemId, deadline: Deadline) -> Result<ItemState> {
         let state = ItemAccess::new(self.gateway).find_item(item_id, deadline).await?;
-        if self.gateway.principal().is_browser() {
-            // An expired item is not hidden, because its page is where a shop most needs similar items.
-            let now_ms = self.clock().now_ms();
-            let is_unreleased = state.item.effective_available_from_ms().is_some_and(|from_ms| from_ms > now_ms);
-            if state.is_taken_down || is_unreleased {
-                return Err(no_such_item());
-            }
+        if self.is_browser() && state.is_hidden_from_browsers(self.clock().now_ms()) {
+            return Err(no_such_item());
         }
         Ok(state)
     }

@@ -87,18 +87,35 @@ impl EventIngester<'_> {
 
     /// Removes the events whose item is not in the catalog. Each would create a stub, so a stranger could fill the
     /// catalog, and put any text into other people's lists as the id of a popular item.
+    ///
+    /// A hidden item counts as unknown, or the sender's next list would show that it exists and what it is like.
     async fn drop_events_of_unknown_items(self, events: &mut IndexedEvents, deadline: Deadline) -> Result<()> {
-        let mut unknown_ids: BTreeSet<ItemId> = self.find_new_items(events).into_values().collect();
-        if unknown_ids.is_empty() {
+        let clock = self.gateway.clock();
+        let now = clock.monotonic();
+        let mut unchecked_ids: BTreeSet<ItemId> = events.iter().map(|(_, event)| event.item_id.clone()).collect();
+        unchecked_ids.retain(|item_id| !self.gateway.public_items().lock().contains(item_id, now));
+        if unchecked_ids.is_empty() {
             return Ok(());
         }
-        let states = retry_after_splits(|| read_item_states(self.gateway, &unknown_ids, deadline)).await?;
-        if states.len() < unknown_ids.len() {
-            return Err(Error::new(ErrorKind::Unavailable, "an item shard did not answer"));
+        let read_deadline = deadline.at_most(deadline.remaining() / 2);
+        let states = retry_after_splits(|| read_item_states(self.gateway, &unchecked_ids, read_deadline)).await?;
+
+        let new_ids: BTreeSet<ItemId> = self.find_new_items(events).into_values().collect();
+        let mut unknown_ids = BTreeSet::new();
+        for item_id in unchecked_ids {
+            match states.get(&item_id) {
+                Some(Some(state)) if !state.is_hidden_from_browsers(clock.now_ms()) => {
+                    self.gateway.known_items().insert([&item_id]);
+                    self.gateway.public_items().lock().insert(item_id, now);
+                }
+                // A replica that lags or is down must not cost the events of an item that this node knows.
+                Some(None) | None if !new_ids.contains(&item_id) => {}
+                Some(_) => {
+                    unknown_ids.insert(item_id);
+                }
+                None => return Err(Error::new(ErrorKind::Unavailable, "an item shard did not answer")),
+            }
         }
-        let existing_ids = states.iter().filter(|(_, state)| state.is_some()).map(|(item_id, _)| item_id);
-        self.gateway.known_items().insert(existing_ids);
-        unknown_ids.retain(|item_id| matches!(states.get(item_id), Some(None)));
 
         let sent_count = events.len();
         events.retain(|(_, event)| !unknown_ids.contains(&event.item_id));

@@ -47,6 +47,7 @@ mod harness_power_loss;
 mod hybrid;
 mod import_updates;
 mod importing;
+mod indirect_access;
 mod invalid_input;
 mod item_age;
 mod limits;

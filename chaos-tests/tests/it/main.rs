@@ -68,6 +68,7 @@ mod permissions;
 mod popular;
 mod proof;
 mod pseudonyms;
+mod public_load;
 mod purge;
 mod python_client;
 mod quorum;

@@ -2,6 +2,8 @@
 //!
 //! At the limit, the connection that has been idle longest is evicted to admit the next one. Connections that identify
 //! themselves as cluster members are exempt. No error on a connection stops the listener.
+//!
+//! While untrusted connections fill more than a quarter of the port, one of them is evicted instead.
 
 use crate::net::{NetworkListener, Socket};
 use crate::recent_alerts::RecentAlerts;
@@ -29,6 +31,8 @@ const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Multiplies the idle time of a connection that has never sent a request, so that such connections are evicted first.
 const UNUSED_IDLE_FACTOR: u64 = 64;
+/// Fewer untrusted connections than this may all be trusted clients that have not sent their first request yet.
+const MIN_UNTRUSTED_CONNECTIONS: usize = 4;
 
 /// Limits on a listener's client connections.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +77,8 @@ struct ConnectionState {
     last_request_ms: AtomicU64,
     active_requests: AtomicUsize,
     has_sent_request: AtomicBool,
+    is_trusted: AtomicBool,
+    is_preemptible: AtomicBool,
     is_evicted: AtomicBool,
     reader: AtomicWaker,
     writer: AtomicWaker,
@@ -82,7 +88,7 @@ struct ConnectionState {
 #[derive(Clone)]
 pub struct ConnectionHandle(Arc<ConnectionState>);
 
-/// Marks a connection as busy with a request. It is not evicted while a guard exists.
+/// Marks a connection as busy with a request. It is not evicted while a guard exists, unless it is preemptible.
 pub struct BusyGuard(ConnectionHandle);
 
 /// An accepted socket whose reads and writes fail once its connection has been evicted.
@@ -118,23 +124,46 @@ impl ClientConnections {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the connection that has been idle longest. Returns `None` if all are busy, or if an evicted connection
-    /// is still closing and will soon free a slot.
+    /// Returns the connection to evict. Returns `None` if all are busy, or if an evicted connection is still closing
+    /// and will soon free a slot.
     fn eviction_candidate(&self) -> Option<Arc<ConnectionState>> {
         let connections = self.by_id.lock();
         let now_ms = self.now_ms();
         if connections.values().any(|connection| connection.is_evicted.load(Relaxed)) {
             return None;
         }
+        if let Some(untrusted) = untrusted_eviction_candidate(&connections, now_ms) {
+            return Some(untrusted);
+        }
         // Of equally idle connections, `max_by_key` returns the last. That must be the oldest, or a burst of stalled
         // connections could displace a client that arrived in the same millisecond.
         connections
             .values()
             .rev()
-            .filter(|connection| connection.active_requests.load(Relaxed) == 0)
+            .filter(|connection| connection.is_idle())
             .max_by_key(|connection| connection.weighted_idle_ms(now_ms))
             .cloned()
     }
+}
+
+/// Chooses among the untrusted connections, if they are more than a quarter of all. An idle one is preferred. The newer
+/// half is spared, because a trusted client needs time for its handshake and its first request.
+fn untrusted_eviction_candidate(
+    connections: &BTreeMap<u64, Arc<ConnectionState>>,
+    now_ms: u64,
+) -> Option<Arc<ConnectionState>> {
+    let mut untrusted: Vec<_> =
+        connections.values().filter(|connection| !connection.is_trusted.load(Relaxed)).collect();
+    if untrusted.len() < MIN_UNTRUSTED_CONNECTIONS || untrusted.len() <= connections.len() / 4 {
+        return None;
+    }
+    untrusted.truncate(untrusted.len() / 2);
+    untrusted
+        .into_iter()
+        .rev()
+        .filter(|connection| connection.is_idle() || connection.is_preemptible.load(Relaxed))
+        .max_by_key(|connection| (connection.is_idle(), connection.weighted_idle_ms(now_ms)))
+        .cloned()
 }
 
 impl LimitedListener {
@@ -205,6 +234,8 @@ impl LimitedListener {
             last_request_ms: AtomicU64::new(now_ms),
             active_requests: AtomicUsize::new(0),
             has_sent_request: AtomicBool::new(false),
+            is_trusted: AtomicBool::new(false),
+            is_preemptible: AtomicBool::new(false),
             is_evicted: AtomicBool::new(false),
             reader: AtomicWaker::new(),
             writer: AtomicWaker::new(),
@@ -287,6 +318,10 @@ fn is_client_error(kind: io::ErrorKind) -> bool {
 }
 
 impl ConnectionState {
+    fn is_idle(&self) -> bool {
+        self.active_requests.load(Relaxed) == 0
+    }
+
     /// Returns the time since the last request, weighted for choosing a connection to evict. The highest goes first.
     fn weighted_idle_ms(&self, now_ms: u64) -> u64 {
         // Adding 1 lets the factor apply even to a connection that was opened in this millisecond.
@@ -330,6 +365,16 @@ impl ConnectionHandle {
         if !self.0.has_sent_request.swap(true, Relaxed) {
             self.unregister();
         }
+    }
+
+    /// Records that the client has proved who it is, so that a flood of other connections does not displace this one.
+    pub fn mark_as_trusted(&self) {
+        self.0.is_trusted.store(true, Relaxed);
+    }
+
+    /// Lets a full port evict the connection even while it is busy, unless it is also marked as trusted.
+    pub fn mark_as_preemptible(&self) {
+        self.0.is_preemptible.store(true, Relaxed);
     }
 
     /// Closes the connection. Pending and future reads and writes fail with `ConnectionAborted`.
@@ -511,6 +556,23 @@ mod tests {
             socket.connection().0.last_request_ms.store(0, Relaxed);
         }
         assert_eq!(port.connections.eviction_candidate().unwrap().id, accepted[0].connection().0.id);
+    }
+
+    #[tokio::test]
+    async fn busy_strangers_displace_neither_an_idle_trusted_connection_nor_a_new_one() {
+        let (mut port, addr) = listen(100, LONG).await;
+        let mut pairs = Vec::new();
+        for _ in 0..6 {
+            pairs.push((TcpNetwork.connect(&addr).await.unwrap(), port.accept().await));
+        }
+        let connections: Vec<&ConnectionHandle> = pairs.iter().map(|(_, accepted)| accepted.connection()).collect();
+        connections[0].mark_as_trusted();
+        let mut busy_guards = Vec::new();
+        for stranger in &connections[1..5] {
+            stranger.mark_as_preemptible();
+            busy_guards.push(stranger.mark_busy());
+        }
+        assert_eq!(port.connections.eviction_candidate().unwrap().id, connections[1].0.id);
     }
 
     #[tokio::test]

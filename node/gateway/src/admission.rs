@@ -1,6 +1,7 @@
-//! Bounds the memory that the requests of clients take, and counts the requests.
+//! Bounds the memory and the threads that the requests of clients take, and counts the requests.
 
 pub mod decoded_size;
+pub mod decoding_queue;
 pub mod large_body_queue;
 pub mod memory_budget;
 pub mod request_count;

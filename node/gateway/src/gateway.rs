@@ -4,6 +4,7 @@ mod admission;
 pub mod health;
 mod identity;
 pub mod metadata;
+pub mod pool;
 mod shard_calls;
 
 use crate::admission::memory_budget::MemoryBudget;
@@ -39,9 +40,9 @@ use docent_types::{NodeId, Result};
 use futures::future::BoxFuture;
 use health::GatewayServingState;
 use parking_lot::Mutex;
+use pool::{AdmissionPool, CallerClass, ShardWorkLimiter, new_semaphore};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 /// Initial estimate of an item's size in a response. It is deliberately high, because with a low estimate hundreds of
@@ -107,19 +108,17 @@ struct GatewayInner {
     known_items: KnownItems,
     public_items: Mutex<PublicItems>,
     recommendation_outbox: RecommendationOutbox,
-    held_lists: HeldLists,
     freshness: FreshnessSamplers,
     traffic: TrafficRecorder,
     recent_unused_input: Mutex<RecentUnusedInput>,
     clock: Arc<dyn Clock>,
-    memory_budget: MemoryBudget,
+    backend_pool: AdmissionPool,
+    public_pool: AdmissionPool,
+    public_shard_work: ShardWorkLimiter,
     recent_alerts: RecentAlerts,
     /// Average size of an item in recent responses, used to reserve memory for the next ones.
     item_bytes_estimate: AtomicUsize,
     serving_state: watch::Sender<GatewayServingState>,
-    query_permits: Semaphore,
-    long_list_permits: Semaphore,
-    write_permits: Semaphore,
     export_permits: Arc<Semaphore>,
     is_draining: AtomicBool,
     local_not_ready_reason: Mutex<Option<String>>,
@@ -170,23 +169,16 @@ impl Gateway {
             known_items: KnownItems::new(settings.known_items_max),
             public_items: Mutex::default(),
             recommendation_outbox: RecommendationOutbox::default(),
-            held_lists: HeldLists::default(),
             freshness: FreshnessSamplers::default(),
             traffic: TrafficRecorder::new(clock.clone()),
             recent_unused_input: Mutex::default(),
             clock,
-            memory_budget: MemoryBudget::new(
-                settings.memory_bytes_max,
-                Duration::from_millis(settings.stall_timeout_ms),
-                settings.retry_after_ms,
-                recent_alerts.clone(),
-            ),
+            backend_pool: AdmissionPool::new(CallerClass::Backend, &settings, recent_alerts.clone()),
+            public_pool: AdmissionPool::new(CallerClass::Public, &settings, recent_alerts.clone()),
+            public_shard_work: ShardWorkLimiter::new(&settings),
             recent_alerts,
             item_bytes_estimate: AtomicUsize::new(INITIAL_ITEM_BYTES_ESTIMATE),
             serving_state: watch::Sender::default(),
-            query_permits: new_semaphore(settings.in_flight_max),
-            long_list_permits: new_semaphore(settings.large_queries_in_flight_max),
-            write_permits: new_semaphore(settings.writes_in_flight_max),
             export_permits: Arc::new(new_semaphore(settings.exports_max)),
             is_draining: AtomicBool::new(false),
             local_not_ready_reason: Mutex::default(),
@@ -239,8 +231,9 @@ impl Gateway {
         &self.inner.id_generator
     }
 
+    /// Returns the budget of the caller's class.
     pub fn memory_budget(&self) -> &MemoryBudget {
-        &self.inner.memory_budget
+        &self.caller_pool().memory_budget
     }
 
     pub fn known_items(&self) -> &KnownItems {
@@ -255,8 +248,9 @@ impl Gateway {
         &self.inner.recommendation_outbox
     }
 
+    /// Returns the lists that were served to the caller's class.
     pub fn held_lists(&self) -> &HeldLists {
-        &self.inner.held_lists
+        &self.caller_pool().held_lists
     }
 
     pub fn freshness(&self) -> &FreshnessSamplers {
@@ -297,8 +291,4 @@ impl Gateway {
     pub fn unused_collector_input(&self) -> Vec<UnusedTotal> {
         self.inner.recent_unused_input.lock().totals(self.inner.clock.now_ms())
     }
-}
-
-fn new_semaphore(max: usize) -> Semaphore {
-    Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS))
 }

@@ -23,7 +23,8 @@ pub struct GatewaySettings {
     pub write_deadline_ms: u64,
     /// Maximum total duration of an export.
     pub export_deadline_ms: u64,
-    /// Maximum number of concurrent queries. Further queries are rejected with a retry hint.
+    /// Maximum number of concurrent queries. Further queries are rejected with a retry hint. Browsers have as many
+    /// again, here and in the next two settings.
     pub in_flight_max: usize,
     /// Maximum number of lists of more than 64 items that are computed concurrently. Further long lists wait, so that
     /// they do not delay short ones. 0 means one for every two processors, and at least two.
@@ -55,11 +56,12 @@ pub struct GatewaySettings {
     /// Number of users that the scan for an item's audience scores concurrently, from 1 to 128. More make the scan
     /// faster, and leave less capacity for queries.
     pub audience_concurrency: usize,
-    /// Maximum number of client connections, reduced if the limit on open files is low. When it is exceeded, the
-    /// connection that has been idle longest is closed.
+    /// Maximum number of client connections, reduced if the limit on open files is low. When it is exceeded, an
+    /// idle connection is closed, or one that has presented no secret key.
     pub connections_max: usize,
     /// Memory budget for all requests and responses in flight. When it is exhausted, stalled clients are disconnected
-    /// first, and then requests are rejected with a retry hint.
+    /// first, and then requests are rejected with a retry hint. Callers without a secret key have a separate budget of
+    /// a quarter of this, and at least 16 MiB.
     pub memory_bytes_max: usize,
     /// Timeout for the TLS handshake and the first request on a new connection.
     pub first_request_timeout_ms: u64,

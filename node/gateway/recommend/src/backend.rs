@@ -6,6 +6,7 @@ use docent_gateway::admission::memory_budget::MemoryReservation;
 use docent_gateway::data::items::{ItemAccess, no_such_item};
 use docent_gateway::data::recommendation_store::count_dropped;
 use docent_gateway::gateway::metadata::find_scenario;
+use docent_gateway::gateway::pool::ShardWork;
 use docent_gateway::routing::metadata_view::MetadataView;
 use docent_gateway::routing::router::RetryPolicy;
 use docent_gateway::routing::router::scatter::ScatterRequest;
@@ -123,11 +124,19 @@ impl PipelineBackend for GatewayBackend<'_> {
         request: &ShardRequest,
         deadline: Deadline,
     ) -> Result<ShardResponse> {
+        let _permit = self.gateway.acquire_shard_permit(ShardWork::LeaderRead(shard), deadline).await?;
         self.gateway.router().call_leader(shard, request, RetryPolicy::Read, deadline).await
     }
 
     async fn read_from_replicas<T: Send>(&self, read: ReplicaRead<'_, T>, deadline: Deadline) -> ShardReplies<T> {
         let ReplicaRead { shards, build_request, extract_results, model_version } = read;
+        let _permit = match self.gateway.acquire_shard_permit(ShardWork::ReplicaRead, deadline).await {
+            Ok(permit) => permit,
+            Err(error) => {
+                let missing = shards.iter().map(|shard| (*shard, error.clone())).collect();
+                return ShardReplies { replies: Vec::new(), missing };
+            }
+        };
         let request = ScatterRequest {
             shards,
             build_request,
@@ -184,7 +193,7 @@ impl PipelineBackend for GatewayBackend<'_> {
         if self.has_met_split() {
             return true;
         }
-        self.gateway.recommendation_outbox().push((self.tenant(), shard), user_id, recommendation)
+        self.gateway.enqueue_recommendation((self.tenant(), shard), user_id, recommendation)
     }
 
     fn hold_recommendation(&self, user_id: UserId, recommendation: StoredRecommendation) {

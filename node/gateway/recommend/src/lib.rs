@@ -78,12 +78,13 @@ impl<'a> RecommendHandlers<'a> {
             };
             self.check_browser_request(&request)?;
             self.authorize_reasons(&request)?;
+            let deadline = self.gateway.query_deadline(request.deadline_ms);
+            self.wait_for_referenced_metadata(&[&request], deadline).await;
             let mut ids = self.gateway.id_translator();
             let work = async {
                 let request = ids.identify_subject(request)?;
                 self.gateway.check_deadline_ms(request.deadline_ms)?;
-                let deadline = self.gateway.query_deadline(request.deadline_ms);
-                let backend = self.backend_for_requests(&[&request], deadline).await?;
+                let backend = self.current_backend()?;
                 let context = QueryContext::new(&backend, &request, ResponseDetail::Full, deadline)?;
                 let _permit = self.gateway.acquire_long_list_permit(context.page_size(), deadline).await?;
                 let result = docent_pipeline::recommend(&context).await;
@@ -112,14 +113,15 @@ impl<'a> RecommendHandlers<'a> {
             for request in requests.iter().flatten() {
                 self.authorize_reasons(request)?;
             }
+            let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
+            let longest_deadline_ms = decoded.iter().map(|request| request.deadline_ms).max().unwrap_or(0);
+            let deadline = self.gateway.query_deadline(longest_deadline_ms);
+            self.wait_for_referenced_metadata(&decoded, deadline).await;
             let mut ids = self.gateway.id_translator();
             let work = async {
                 check_batch_size(requests.len(), "queries", limits::MAX_BATCH_QUERIES)?;
                 let requests: Vec<_> = requests.into_iter().map(|request| ids.identify_subject(request?)).collect();
-                let decoded: Vec<&RecommendRequest> = requests.iter().flatten().collect();
-                let longest_deadline_ms = decoded.iter().map(|request| request.deadline_ms).max().unwrap_or(0);
-                let deadline = self.gateway.query_deadline(longest_deadline_ms);
-                let backend = self.backend_for_requests(&decoded, deadline).await?;
+                let backend = self.current_backend()?;
 
                 // A request of a few bytes may name a scenario whose filters take a millisecond to compile.
                 let contexts: Vec<_> = block_in_place_if(requests.len() > BATCH_CONCURRENCY, || {
@@ -214,7 +216,7 @@ impl<'a> RecommendHandlers<'a> {
     ) -> Result<RecommendResponse> {
         let mut has_met_split = backend.has_met_split();
         while has_met_split {
-            let backend = GatewayBackend::new(self.gateway, self.gateway.metadata_view()?);
+            let backend = self.current_backend()?;
             let context = QueryContext::new(&backend, request, detail, deadline)?;
             // This is rare, so the future is boxed to keep that of every request small.
             result = Box::pin(docent_pipeline::recommend(&context)).await;
@@ -267,16 +269,28 @@ impl<'a> RecommendHandlers<'a> {
         QueryContext::new(backend, request, ResponseDetail::Full, self.gateway.query_deadline(request.deadline_ms))
     }
 
-    /// Takes the snapshot of the cluster metadata that fixes the requests' model version, scenarios and shard map.
-    ///
-    /// Waits briefly if this node has not yet learned of an activation or a scenario that a request refers to. It then
-    /// goes on regardless, because without a quorum of coordinators it may never learn of them.
+    /// Takes the snapshot of the cluster metadata that fixes a request's model version, scenarios and shard map.
+    fn current_backend(self) -> Result<GatewayBackend<'a>> {
+        Ok(GatewayBackend::new(self.gateway, self.gateway.metadata_view()?))
+    }
+
+    /// Waits for the metadata that the requests refer to, and takes a snapshot.
     async fn backend_for_requests(
         self,
         requests: &[&RecommendRequest],
         deadline: Deadline,
     ) -> Result<GatewayBackend<'a>> {
-        let view = self.gateway.metadata_view()?;
+        self.wait_for_referenced_metadata(requests, deadline).await;
+        self.current_backend()
+    }
+
+    /// Waits briefly if this node has not yet learned of an activation or a scenario that a request refers to. It then
+    /// goes on regardless, because without a quorum of coordinators it may never learn of them.
+    ///
+    /// A client can cause this wait at will, so operations that are open to browsers do it before they take a slot.
+    async fn wait_for_referenced_metadata(self, requests: &[&RecommendRequest], deadline: Deadline) {
+        // Without any metadata, the request fails when it takes its snapshot.
+        let Ok(view) = self.gateway.metadata_view() else { return };
 
         let session_epoch = requests
             .iter()
@@ -299,8 +313,6 @@ impl<'a> RecommendHandlers<'a> {
         if !has_scenarios(&view.cluster_metadata) {
             self.gateway.wait_for_metadata(session_wait(deadline).min(MAX_SCENARIO_WAIT), has_scenarios).await;
         }
-
-        Ok(GatewayBackend::new(self.gateway, self.gateway.metadata_view()?))
     }
 }
 

@@ -35,13 +35,16 @@ impl<'a> RecommendHandlers<'a> {
                 self.authorize_reasons(row)?;
             }
 
+            let deadline = self.gateway.query_deadline(page.deadline_ms);
+            let decoded_rows: Vec<&RecommendRequest> = rows.iter().flatten().collect();
+            self.wait_for_referenced_metadata(&decoded_rows, deadline).await;
+
             let mut ids = self.gateway.id_translator();
             let work = async {
                 self.gateway.check_deadline_ms(page.deadline_ms)?;
-                let deadline = self.gateway.query_deadline(page.deadline_ms);
                 let rows: Vec<_> = rows.into_iter().map(|row| ids.identify_subject(row?)).collect();
                 let valid_rows: Vec<&RecommendRequest> = rows.iter().flatten().collect();
-                let backend = self.backend_for_requests(&valid_rows, deadline).await?;
+                let backend = self.current_backend()?;
 
                 let page_model = docent_pipeline::page_model(&backend, &valid_rows, deadline).await;
 

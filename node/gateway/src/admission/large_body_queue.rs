@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-/// The queue that all connections of a port share.
+/// The queue that all requests of one class of callers share.
 #[derive(Clone, Debug)]
 pub struct LargeBodyQueue(Arc<Semaphore>);
 

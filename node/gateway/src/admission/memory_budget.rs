@@ -1,5 +1,5 @@
-//! One memory budget for all request bodies and responses, from the first byte that is received until the operating
-//! system has accepted the last byte of the response.
+//! A memory budget for request bodies and responses, from the first byte that is received until the operating system
+//! has accepted the last byte of the response.
 //!
 //! Memory that is held while the server waits for a client, for an unfinished body or an unread response, can be
 //! reclaimed. The client is disconnected when its stall timeout expires, or earlier if other requests need the memory.
@@ -10,6 +10,7 @@ use docent_types::{Error, Result};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -35,7 +36,10 @@ const SMALL_DECODED_BYTES: usize = 64 << 10;
 /// An id that no reservation has. Real ids start at 1.
 const NO_RESERVATION_ID: u64 = 0;
 
-/// The memory budget of a query port. Clones share it.
+/// Ids are unique across budgets, because a request whose key is in its body has reservations in two of them.
+static NEXT_RESERVATION_ID: AtomicU64 = AtomicU64::new(1);
+
+/// The memory budget of one class of callers. Clones share it.
 #[derive(Clone)]
 pub struct MemoryBudget(Arc<MemoryBudgetInner>);
 
@@ -44,6 +48,8 @@ struct MemoryBudgetInner {
     stall_timeout: Duration,
     retry_after_ms: u32,
     recent_alerts: RecentAlerts,
+    /// The name under which `recent_alerts` reports that the budget is exhausted.
+    limit_name: &'static str,
     table: Mutex<ReservationTable>,
     freed: Notify,
     waiter_permits: Semaphore,
@@ -54,7 +60,6 @@ struct MemoryBudgetInner {
 #[derive(Default)]
 struct ReservationTable {
     used_bytes: usize,
-    last_id: u64,
     entries: BTreeMap<u64, ReservationEntry>,
 }
 
@@ -124,12 +129,14 @@ impl MemoryBudget {
         stall_timeout: Duration,
         retry_after_ms: u32,
         recent_alerts: RecentAlerts,
+        limit_name: &'static str,
     ) -> MemoryBudget {
         MemoryBudget(Arc::new(MemoryBudgetInner {
             max_bytes,
             stall_timeout,
             retry_after_ms,
             recent_alerts,
+            limit_name,
             table: Mutex::default(),
             freed: Notify::new(),
             waiter_permits: Semaphore::new(MAX_WAITERS),
@@ -143,9 +150,8 @@ impl MemoryBudget {
 
     fn insert_reservation(&self, bytes: usize, client: Option<ConnectionHandle>) -> MemoryReservation {
         let mut table = self.lock_table();
-        table.last_id += 1;
         table.used_bytes += bytes;
-        let id = table.last_id;
+        let id = NEXT_RESERVATION_ID.fetch_add(1, Ordering::Relaxed);
         table.entries.insert(id, ReservationEntry { bytes, since: Instant::now(), client });
         MemoryReservation { budget: self.clone(), id }
     }
@@ -178,7 +184,7 @@ impl MemoryBudget {
         while !self.lock_table().evict_until_fits(bytes, max_bytes, NO_RESERVATION_ID) {
             let attainable = max_bytes.saturating_sub(self.held_by_current_request());
             if attainable == 0 {
-                self.0.recent_alerts.record_limit_reached("gateway.memory_bytes_max");
+                self.0.recent_alerts.record_limit_reached(self.0.limit_name);
                 let message = "the response is larger than this node's memory limit allows (gateway.memory_bytes_max); \
                                ask for fewer items or send smaller batches";
                 return Err(Error::invalid("n", message));
@@ -214,7 +220,7 @@ impl MemoryBudget {
     }
 
     fn exhausted_error(&self) -> Error {
-        self.0.recent_alerts.record_limit_reached("gateway.memory_bytes_max");
+        self.0.recent_alerts.record_limit_reached(self.0.limit_name);
         let message = "this node has reached its memory limit for requests and responses (gateway.memory_bytes_max); \
                        try again, ask another node or send smaller batches";
         Error::overloaded(message, self.0.retry_after_ms)
@@ -232,7 +238,11 @@ impl MemoryBudget {
         for id in stalled_ids {
             table.evict(id, "slow");
         }
-        metrics::gauge!("docent_gateway_memory_bytes").set(table.used_bytes as f64);
+    }
+
+    /// Returns the bytes that are reserved now.
+    pub fn used_bytes(&self) -> usize {
+        self.lock_table().used_bytes
     }
 }
 
@@ -396,7 +406,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(600);
 
     fn memory() -> MemoryBudget {
-        MemoryBudget::new(4 << 20, LONG, 100, RecentAlerts::default())
+        MemoryBudget::new(4 << 20, LONG, 100, RecentAlerts::default(), "test")
     }
 
     async fn connection() -> ConnectionHandle {
@@ -455,7 +465,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_stalls_in_its_body_is_evicted() {
-        let memory = MemoryBudget::new(4 << 20, Duration::from_secs(10), 100, RecentAlerts::default());
+        let memory = MemoryBudget::new(4 << 20, Duration::from_secs(10), 100, RecentAlerts::default(), "test");
         let client = connection().await;
         let half = memory.reserve_for_request_body(&client);
         let whole = memory.reserve_for_request_body(&client);

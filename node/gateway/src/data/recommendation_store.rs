@@ -60,7 +60,9 @@ impl<'a> RecommendationStore<'a> {
     async fn expire_held_lists(self) {
         loop {
             tokio::time::sleep(held_lists::EXPIRY_INTERVAL).await; // An idle gateway must forget its lists too.
-            self.gateway.held_lists().expire(self.gateway.clock().monotonic());
+            for pool in self.gateway.pools() {
+                pool.held_lists.expire(self.gateway.clock().monotonic());
+            }
         }
     }
 
@@ -69,8 +71,11 @@ impl<'a> RecommendationStore<'a> {
     pub(super) fn store_held_list(self, shard: ShardId, event: &Event) {
         let Some(recommendation_id) = &event.recommendation_id else { return };
         let tenant = self.gateway.tenant();
-        let Some(list) = self.gateway.held_lists().take(&tenant, &event.user_id, recommendation_id) else { return };
-        if !self.gateway.recommendation_outbox().push((tenant, shard), event.user_id.clone(), list) {
+        // A page may report the click on a list that the backend requested, and the other way round.
+        let pools = self.gateway.pools();
+        let held_list = pools.iter().find_map(|pool| pool.held_lists.take(&tenant, &event.user_id, recommendation_id));
+        let Some(list) = held_list else { return };
+        if !self.gateway.enqueue_recommendation((tenant, shard), event.user_id.clone(), list) {
             count_dropped("queue_full", 1);
         }
     }

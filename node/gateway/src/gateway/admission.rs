@@ -1,6 +1,7 @@
 //! The admission control that every request passes: permissions, concurrency limits and deadlines.
 
 use super::Gateway;
+use super::pool::PUBLIC_LIMIT_NAME;
 use crate::admission::request_count::count_request;
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
@@ -77,8 +78,8 @@ impl Gateway {
     fn start_operation(&self, operation: Operation) -> Result<AdmittedOperation<'_>> {
         self.principal.authorize(operation)?;
         let (permits, limit_setting) = match operation.permission().kind {
-            AccessKind::Write => (&self.inner.write_permits, "gateway.writes_in_flight_max"),
-            _ => (&self.inner.query_permits, "gateway.in_flight_max"),
+            AccessKind::Write => (&self.caller_pool().write_permits, "gateway.writes_in_flight_max"),
+            _ => (&self.caller_pool().query_permits, "gateway.in_flight_max"),
         };
 
         let started_at = self.inner.clock.monotonic();
@@ -101,7 +102,7 @@ impl Gateway {
             return Ok(None);
         }
         let acquire = async {
-            match self.inner.long_list_permits.acquire().await {
+            match self.caller_pool().long_list_permits.acquire().await {
                 Ok(permit) => Ok(Some(permit)),
                 Err(_) => Err(Error::new(ErrorKind::Unavailable, "this node is stopping")),
             }
@@ -127,7 +128,8 @@ impl Gateway {
     }
 
     fn overloaded_error(&self, setting: &'static str) -> Error {
-        self.inner.recent_alerts.record_limit_reached(setting);
+        let limit_name = if self.principal.is_browser() { PUBLIC_LIMIT_NAME } else { setting };
+        self.inner.recent_alerts.record_limit_reached(limit_name);
         Error::overloaded(
             format!(
                 "this node has reached its limit of concurrent requests ({setting}); try again or ask another node"

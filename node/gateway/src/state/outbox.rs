@@ -63,6 +63,14 @@ impl RecommendationOutbox {
         true
     }
 
+    /// Returns true if half of the whole queue, or of this destination's part, is taken.
+    pub(crate) fn is_half_full(&self, destination: &OutboxDestination) -> bool {
+        let state = self.lock();
+        let total_count: usize = state.item_counts.values().sum();
+        let shard_count = state.item_counts.get(destination).copied().unwrap_or(0);
+        total_count >= MAX_QUEUED_ITEMS / 2 || shard_count >= MAX_QUEUED_ITEMS_PER_SHARD / 2
+    }
+
     pub(crate) async fn take_batches(&self) -> BTreeMap<OutboxDestination, RecommendationBatch> {
         self.not_empty.notified().await;
         tokio::time::sleep(LINGER).await; // Lets the batches fill.

@@ -143,7 +143,7 @@ async fn adapt_error(response: Response, has_key: bool) -> Response {
 }
 
 /// Returns the user name of Basic authentication (RFC 7617), unless it is empty.
-fn basic_user_name(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn basic_user_name(headers: &HeaderMap) -> Option<String> {
     let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;

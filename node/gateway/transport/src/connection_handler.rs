@@ -1,28 +1,41 @@
 //! Serves the requests of one connection, and charges their bodies and responses to the [`MemoryBudget`].
 
+use crate::caller_class::classify_caller;
 use crate::gzip::ResponseCompression;
+use crate::health::{FirstHealthCall, HEALTH_PATH_PREFIX};
 use crate::http::error::HttpError;
 use crate::origin::is_grpc;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::http::{HeaderMap, Request, Response};
+use axum::http::{HeaderValue, Request, Response, header};
 use axum::response::IntoResponse;
-use docent_gateway::admission::large_body_queue::{BodyQueueTicket, LargeBodyQueue};
+use docent_gateway::Gateway;
+use docent_gateway::admission::decoding_queue::DecodingTicket;
+use docent_gateway::admission::large_body_queue::BodyQueueTicket;
 use docent_gateway::admission::memory_budget::{MemoryBudget, MemoryReservation, ResponseReservation};
+use docent_gateway::gateway::pool::CallerClass;
 use docent_proto::convert::error::to_status;
 use docent_runtime::ConnectionHandle;
 use docent_runtime::listener::BusyGuard;
 use docent_types::limits::MAX_REQUEST_BYTES;
 use hyper::body::{Frame, Incoming, SizeHint};
+use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tower::ServiceExt;
 
-/// Once a body exceeds this size, the rest of it is read through the [`LargeBodyQueue`].
+/// Once a body exceeds this size, the rest of it is read in turns with other large bodies.
 const LARGE_BODY_BYTES: usize = 128 << 10;
+/// An uncompressed body of up to this size is decoded without a turn, so that ordinary requests never wait for one.
+pub(crate) const SMALL_BODY_BYTES: usize = 16 << 10;
+/// What a small body may take once it is decoded.
+const SMALL_BODY_DECODED_BYTES: usize = 16 * SMALL_BODY_BYTES;
+/// The bytes of the body of a [`FirstHealthCall`] that are not charged.
+const UNCHARGED_HEALTH_BYTES: usize = 256;
 
 /// Fixed memory overhead of a request, excluding its headers and body.
 const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
@@ -40,26 +53,40 @@ pub(crate) struct SubscriptionMarker;
 #[derive(Clone)]
 pub(crate) struct ConnectionHandler {
     pub(crate) routes: axum::Router,
-    pub(crate) memory_budget: MemoryBudget,
+    /// The node's own handle.
+    pub(crate) gateway: Gateway,
+    pub(crate) are_keys_required: bool,
     pub(crate) connection: ConnectionHandle,
-    pub(crate) large_body_queue: LargeBodyQueue,
+    /// Whether the connection has made its [`FirstHealthCall`].
+    pub(crate) has_called_health: Arc<AtomicBool>,
 }
 
 impl ConnectionHandler {
     /// Serves one request.
-    pub(crate) async fn serve(self, request: Request<Incoming>) -> Response<Body> {
-        let ConnectionHandler { routes, memory_budget, connection, large_body_queue } = self;
+    pub(crate) async fn serve(self, mut request: Request<Incoming>) -> Response<Body> {
+        let ConnectionHandler { routes, gateway, are_keys_required, connection, has_called_health } = self;
+        let class = classify_caller(&gateway, are_keys_required, request.headers());
+        match class {
+            CallerClass::Backend => connection.mark_as_trusted(),
+            CallerClass::Public => connection.mark_as_preemptible(),
+        }
+        let pool = gateway.pool(class);
+        let memory_budget = pool.memory_budget.clone();
         let resources = Arc::new(RequestResources {
             reservation: memory_budget.reserve_for_request_body(&connection),
             peer_addr: connection.peer_addr(),
             busy_guard: OnceLock::new(),
             overdraft: OnceLock::new(),
+            decoding_ticket: pool.decoding_queue.clone().map(DecodingTicket::new),
         });
         connection.touch();
 
-        // Requests without a body are exempt, so that health checks succeed even when the budget is exhausted.
-        if !request.body().is_end_stream()
-            && let Err(error) = resources.reservation.grow(estimate_header_bytes(request.headers()))
+        let is_first_health_call =
+            request.uri().path().starts_with(HEALTH_PATH_PREFIX) && !has_called_health.swap(true, Ordering::Relaxed);
+        if is_first_health_call {
+            request.extensions_mut().insert(FirstHealthCall);
+        } else if should_charge_head(&request, class)
+            && let Err(error) = resources.reservation.grow(estimate_head_bytes(&request))
         {
             if is_grpc(request.headers()) {
                 return to_status(error).into_http();
@@ -71,8 +98,9 @@ impl ConnectionHandler {
             let metered_body = MeteredRequestBody {
                 body,
                 received_bytes: 0,
+                uncharged_bytes: if is_first_health_call { UNCHARGED_HEALTH_BYTES } else { 0 },
                 is_rejected: false,
-                queue_ticket: BodyQueueTicket::new(large_body_queue),
+                queue_ticket: BodyQueueTicket::new(pool.large_body_queue.clone()),
                 connection: connection.clone(),
                 resources: resources.clone(),
             };
@@ -85,7 +113,19 @@ impl ConnectionHandler {
         request.extensions_mut().insert(resources.clone());
 
         let reservation = ResponseReservation::for_request(&resources.reservation);
-        let Ok(response) = reservation.scope(routes.oneshot(request)).await;
+        let Ok(mut response) = {
+            let mut serving = pin!(reservation.scope(routes.oneshot(request)));
+            poll_fn(|context| {
+                let polled = serving.as_mut().poll(context);
+                resources.end_decoding_turn();
+                polled
+            })
+            .await
+        };
+        if !is_grpc(response.headers()) {
+            // A cached list or profile could reach another person, or outlast an opt-out, an erasure or a take-down.
+            response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+        }
         let response = compression.apply(response).await;
         drop(resources);
 
@@ -104,11 +144,20 @@ impl ConnectionHandler {
     }
 }
 
+/// Returns whether the head of a request is charged. Without a body it is not, so that probes and monitoring succeed
+/// when the budget is exhausted. A browser's call of the API always is, because it can wait before it takes a slot.
+fn should_charge_head(request: &Request<Incoming>, class: CallerClass) -> bool {
+    let is_public_api_call = class == CallerClass::Public && request.uri().path().starts_with("/v1/");
+    is_public_api_call || !request.body().is_end_stream()
+}
+
 /// Estimates the memory of a request without its body. It must be charged too, because an HTTP/2 client can start
 /// many requests on one connection and finish none.
-fn estimate_header_bytes(headers: &HeaderMap) -> usize {
+fn estimate_head_bytes(request: &Request<Incoming>) -> usize {
+    let target_bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = request.headers();
     let header_sizes = headers.iter().map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
-    REQUEST_OVERHEAD_BYTES + header_sizes.sum::<usize>()
+    REQUEST_OVERHEAD_BYTES + target_bytes + header_sizes.sum::<usize>()
 }
 
 /// The resources that a request holds until its response is ready.
@@ -121,6 +170,8 @@ pub(crate) struct RequestResources {
     /// The permit to exceed the memory budget. It is set if the decoded request did not fit into the budget and is not
     /// counted in `reservation`.
     overdraft: OnceLock<OwnedSemaphorePermit>,
+    /// Only callers without a secret key take turns at decoding.
+    decoding_ticket: Option<DecodingTicket>,
 }
 
 impl RequestResources {
@@ -132,7 +183,28 @@ impl RequestResources {
         if let Some(permit) = self.reservation.grow_for_decoding(bytes).await? {
             self.overdraft.get_or_init(|| permit);
         }
+        if bytes > SMALL_BODY_DECODED_BYTES {
+            // A wait for memory has ended any earlier turn.
+            self.start_decoding_turn().await?;
+        }
         Ok(())
+    }
+
+    /// Waits until the request may do costly work on its body. The turn lasts until the request next waits.
+    ///
+    /// # Errors
+    /// `Overloaded` if its turn does not come in time.
+    pub(crate) async fn start_decoding_turn(&self) -> docent_types::Result<()> {
+        match &self.decoding_ticket {
+            Some(ticket) => ticket.start_turn().await,
+            None => Ok(()),
+        }
+    }
+
+    fn end_decoding_turn(&self) {
+        if let Some(ticket) = &self.decoding_ticket {
+            ticket.end_turn();
+        }
     }
 }
 
@@ -140,6 +212,8 @@ impl RequestResources {
 struct MeteredRequestBody {
     body: Incoming,
     received_bytes: usize,
+    /// Nothing is charged while the body is no longer than this.
+    uncharged_bytes: usize,
     /// Whether the budget was exhausted, after which the rest of the body is no longer charged.
     is_rejected: bool,
     queue_ticket: BodyQueueTicket,
@@ -178,6 +252,7 @@ impl HttpBody for MeteredRequestBody {
         // Bytes beyond the size limit are not charged. The handler reads and discards them, so that a client that is
         // still sending gets to read the error.
         if self.received_bytes <= MAX_REQUEST_BYTES
+            && self.received_bytes + bytes > self.uncharged_bytes
             && !self.is_rejected
             && let Err(error) = self.resources.reservation.grow(bytes)
         {

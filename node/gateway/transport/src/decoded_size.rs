@@ -4,7 +4,7 @@
 //! about a hundred in a map. Counting only the bytes that arrive would let a few small compressed requests take
 //! gigabytes. The fuzz target `request` checks these estimates against what decoding really allocates.
 
-use crate::connection_handler::RequestResources;
+use crate::connection_handler::{RequestResources, SMALL_BODY_BYTES};
 use crate::gzip::messages::{PREFIX_BYTES, message_bytes};
 use axum::body::Body;
 use axum::extract::Request;
@@ -64,6 +64,9 @@ async fn read_messages(body: Body) -> Result<BytesMut, axum::Error> {
 }
 
 async fn reserve_for_messages(resources: &RequestResources, layout: RequestLayout, mut messages: &[u8]) -> Result<()> {
+    if messages.len() > SMALL_BODY_BYTES {
+        resources.start_decoding_turn().await?;
+    }
     // The gRPC library decodes and drops any message after the first, so those count too.
     let decoded_bytes = block_in_place_if(messages.len() > LONG_MESSAGE_BYTES, || {
         let mut bytes = 0;

@@ -135,7 +135,8 @@ impl RequestDecompressor {
     ///
     /// # Errors
     /// `Invalid` for malformed gzip or more than [`MAX_REQUEST_BYTES`]; `Overloaded` if the budget is exhausted.
-    pub(crate) fn decompress(&mut self, compressed: &[u8]) -> Result<Vec<u8>, HttpError> {
+    pub(crate) async fn decompress(&mut self, compressed: &[u8]) -> Result<Vec<u8>, HttpError> {
+        self.resources.start_decoding_turn().await?;
         let mut decoder = MultiGzDecoder::new(compressed);
         let mut plain = Vec::new();
         // A small input can expand enormously, so whether to leave the async threads is decided again after one chunk.

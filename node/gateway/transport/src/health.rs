@@ -22,6 +22,14 @@ const WATCHES_PER_CONNECTION: usize = 2;
 /// The maximum size of a request, which contains only the name of a service.
 const MAX_HEALTH_REQUEST_BYTES: usize = 4 << 10;
 
+/// The start of the paths of the service's methods.
+pub(crate) const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
+
+/// Marks the first call of this service on a connection, to which no shared limit applies. Probes and the channels of a
+/// backend call without a key, and strangers could otherwise make the node look unhealthy to them.
+#[derive(Clone)]
+pub(crate) struct FirstHealthCall;
+
 pub(crate) fn service(gateway: Gateway) -> HealthServer<impl Health> {
     gateway.refresh_health();
     HealthServer::new(HealthService(gateway)).max_decoding_message_size(MAX_HEALTH_REQUEST_BYTES)
@@ -42,7 +50,8 @@ impl Health for HealthService {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let serving_state = self.0.serving_state();
         let settings = self.0.settings();
-        if serving_state.receiver_count() >= settings.connections_max.saturating_mul(WATCHES_PER_CONNECTION) {
+        let max_watches = settings.connections_max.saturating_mul(WATCHES_PER_CONNECTION);
+        if serving_state.receiver_count() >= max_watches && request.extensions().get::<FirstHealthCall>().is_none() {
             let message = "this node has too many health watches (two for each of gateway.connections_max)";
             return Err(to_status(Error::overloaded(message, settings.retry_after_ms)));
         }

@@ -8,7 +8,8 @@
 //! | `tls` | completes the TLS handshake, and tells a plaintext client to use TLS |
 //! | `connection` | runs HTTP/1 or HTTP/2 on a connection |
 //! | `request_count` | counts requests, including malformed ones |
-//! | `connection_handler` | charges request and response bytes to a shared memory budget |
+//! | `caller_class` | tells the backend's requests from those of browsers and unknown callers |
+//! | `connection_handler` | charges request and response bytes to the memory budget of that class |
 //! | `gzip` | decompresses requests and compresses responses |
 //! | `console` | serves the files of the web console, which need no key |
 //! | `collector` | translates the keys and errors of Segment's and RudderStack's SDKs |
@@ -21,6 +22,7 @@
 //! | `in_process` | serves gRPC to the node's own scheduled backups, past all of the above |
 
 mod access;
+mod caller_class;
 mod collector;
 mod connection;
 mod connection_handler;

@@ -14,7 +14,6 @@ use axum::extract::Request;
 use axum::middleware;
 use axum::response::Response;
 use axum::routing::any;
-use docent_gateway::admission::large_body_queue::LargeBodyQueue;
 use docent_gateway::gateway::health::GatewayServingState;
 use docent_gateway::{Gateway, GatewaySettings, QueryServer, RenderMetrics};
 use docent_proto::convert::error::to_status;
@@ -53,6 +52,12 @@ pub enum ListenScope {
     Network,
 }
 
+impl ListenScope {
+    fn requires_keys(self, settings: &GatewaySettings) -> bool {
+        self == ListenScope::Network || settings.require_keys
+    }
+}
+
 /// The server of a node's query port.
 #[derive(Default)]
 pub struct ApiServer {
@@ -88,7 +93,7 @@ impl QueryServer for ApiServer {
 /// Builds the router for both protocols. `render_metrics` produces the body of `/metrics`.
 pub fn service(gateway: Gateway, render_metrics: RenderMetrics, scope: ListenScope) -> axum::Router {
     let settings = gateway.settings();
-    let are_keys_required = scope == ListenScope::Network || settings.require_keys;
+    let are_keys_required = scope.requires_keys(settings);
     let hosts =
         if are_keys_required { AllowedHosts::Any } else { AllowedHosts::Local(settings.allowed_hosts.clone().into()) };
     let cors_policy = Arc::new(CorsPolicy::new(&settings.cors_origins));
@@ -132,7 +137,7 @@ pub fn serve(
     tls: Option<TlsAcceptor>,
     supervisor: &Supervisor,
 ) {
-    let memory_budget = gateway.memory_budget().clone();
+    let memory_budgets = gateway.pools().map(|pool| pool.memory_budget.clone());
     let is_loopback = port.local_addr().is_ok_and(|addr| addr.ip().is_loopback());
     let scope = if is_loopback { ListenScope::Loopback } else { ListenScope::Network };
     let http = connection_builder(gateway.settings());
@@ -147,17 +152,16 @@ pub fn serve(
     });
 
     let routes = console::add_routes(service(gateway.clone(), render_metrics, scope), &gateway, console_files);
-    let large_body_queue = LargeBodyQueue::default();
     let client_supervisor = supervisor.clone();
-    let client_budget = memory_budget.clone();
     supervisor.spawn_cancellable("query server", OnExit::Fatal, async move {
         loop {
             let socket = port.accept().await;
             let handler = ConnectionHandler {
                 routes: routes.clone(),
-                memory_budget: client_budget.clone(),
+                gateway: gateway.clone(),
+                are_keys_required: scope.requires_keys(gateway.settings()),
                 connection: socket.connection().clone(),
-                large_body_queue: large_body_queue.clone(),
+                has_called_health: Arc::default(),
             };
             let connection = serve_client(http.clone(), socket, tls.clone(), handler, client_supervisor.clone());
             client_supervisor.spawn("client", OnExit::Log, connection);
@@ -167,7 +171,12 @@ pub fn serve(
     supervisor.spawn_cancellable("slow clients", OnExit::Fatal, async move {
         loop {
             tokio::time::sleep(STALL_CHECK_INTERVAL).await; // A stall causes no event, so it has to be polled for.
-            memory_budget.evict_stalled_clients();
+            let mut used_bytes: usize = 0;
+            for budget in &memory_budgets {
+                budget.evict_stalled_clients();
+                used_bytes += budget.used_bytes();
+            }
+            metrics::gauge!("docent_gateway_memory_bytes").set(used_bytes as f64);
         }
     });
 }

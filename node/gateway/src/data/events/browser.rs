@@ -8,6 +8,7 @@ use super::{
     IngestParams, IngestResponse, whole_batch_error,
 };
 use crate::data::items::read_item_states;
+use crate::gateway::pool::ShardWork;
 use crate::identity::browser::{check_browser_limit, redact_error, refuse_server_field};
 use crate::routing::splits::retry_after_splits;
 use docent_runtime::Deadline;
@@ -68,6 +69,7 @@ impl EventIngester<'_> {
         params: IngestParams,
     ) -> Result<IndexedResults> {
         let deadline = self.gateway.write_deadline();
+        let _permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
         self.drop_events_of_unknown_items(&mut events, deadline).await?;
         let indexed_results = self.append_events(events, params, deadline).await?;
         for (_, result) in &indexed_results {

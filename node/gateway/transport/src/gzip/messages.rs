@@ -93,8 +93,11 @@ impl GrpcMessageReader {
             }
         };
         let plain = if message[0] == COMPRESSED {
-            let payload =
-                self.decompressor.decompress(&message[PREFIX_BYTES..]).map_err(|error| to_status(error.into()))?;
+            let payload = self
+                .decompressor
+                .decompress(&message[PREFIX_BYTES..])
+                .await
+                .map_err(|error| to_status(error.into()))?;
             with_prefix(UNCOMPRESSED, payload).into()
         } else {
             message.freeze()

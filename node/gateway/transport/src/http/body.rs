@@ -2,7 +2,7 @@
 
 use super::error::HttpError;
 use super::json_types::JsonSchemaAdapter;
-use crate::connection_handler::{RequestResources, extract_rejection};
+use crate::connection_handler::{RequestResources, SMALL_BODY_BYTES, extract_rejection};
 use crate::gzip::RequestDecompressor;
 use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequest, Request};
@@ -72,10 +72,16 @@ pub(crate) async fn read_plain_body(request: &mut Request, max_bytes: usize) -> 
     let decompressor = RequestDecompressor::for_request(request);
     // The body is read even if its encoding is rejected, so that a client that is still sending gets the error.
     let body = read_body(std::mem::take(request.body_mut()), max_bytes).await?;
-    match decompressor? {
-        Some(decompressor) => decompressor.with_limit(max_bytes).decompress(&body),
-        None => Ok(body),
+    if let Some(decompressor) = decompressor? {
+        return decompressor.with_limit(max_bytes).decompress(&body).await;
     }
+    if body.len() > SMALL_BODY_BYTES {
+        let resources = request.extensions().get::<Arc<RequestResources>>().cloned();
+        if let Some(resources) = resources {
+            resources.start_decoding_turn().await?;
+        }
+    }
+    Ok(body)
 }
 
 /// Reads and discards the body of a request that is rejected for its head. The connection would otherwise be closed

@@ -1,0 +1,200 @@
+//! The slots, memory and queues of a query port, which exist once for each class of callers (decision 0114).
+//!
+//! Anybody can get a page's credentials, so nothing that such a request holds may be missing for the backend's.
+
+use super::Gateway;
+use crate::admission::decoding_queue::DecodingQueue;
+use crate::admission::large_body_queue::LargeBodyQueue;
+use crate::admission::memory_budget::MemoryBudget;
+use crate::settings::GatewaySettings;
+use crate::state::held_lists::HeldLists;
+use crate::state::outbox::OutboxDestination;
+use docent_runtime::{Deadline, RecentAlerts};
+use docent_types::limits::MAX_REQUEST_BYTES;
+use docent_types::recommendation_store::StoredRecommendation;
+use docent_types::{Error, ErrorKind, Result, ShardId, UserId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The name under which the status reports any limit of the public pool.
+pub(super) const PUBLIC_LIMIT_NAME: &str = "the limits for callers without a secret key";
+/// Enough memory for a request of the maximum size.
+const MIN_PUBLIC_MEMORY_BYTES: usize = 2 * MAX_REQUEST_BYTES;
+/// The most events from browsers that are being written. At their largest they fill a sixth of a shard's log queue.
+const MAX_PUBLIC_EVENTS_IN_FLIGHT: usize = 1_000;
+
+/// The callers who share an [`AdmissionPool`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallerClass {
+    /// Callers with a secret key, the node itself, and callers without a key on a port that needs none.
+    Backend,
+    /// Publishable keys, user tokens, and callers who have not proved who they are.
+    Public,
+}
+
+/// The resources of one class of callers.
+pub struct AdmissionPool {
+    pub memory_budget: MemoryBudget,
+    pub large_body_queue: LargeBodyQueue,
+    /// The backend has none, and may decode on all processors.
+    pub decoding_queue: Option<DecodingQueue>,
+    pub(crate) held_lists: HeldLists,
+    pub(super) query_permits: Semaphore,
+    pub(super) long_list_permits: Semaphore,
+    pub(super) write_permits: Semaphore,
+}
+
+impl AdmissionPool {
+    pub(super) fn new(class: CallerClass, settings: &GatewaySettings, alerts: RecentAlerts) -> AdmissionPool {
+        let (memory_bytes, limit_name) = match class {
+            CallerClass::Backend => (settings.memory_bytes_max, "gateway.memory_bytes_max"),
+            CallerClass::Public => ((settings.memory_bytes_max / 4).max(MIN_PUBLIC_MEMORY_BYTES), PUBLIC_LIMIT_NAME),
+        };
+        let stall_timeout = Duration::from_millis(settings.stall_timeout_ms);
+        let decoding_queue = DecodingQueue::new(parallelism(settings) / 2, settings.retry_after_ms);
+        AdmissionPool {
+            memory_budget: MemoryBudget::new(memory_bytes, stall_timeout, settings.retry_after_ms, alerts, limit_name),
+            large_body_queue: LargeBodyQueue::default(),
+            decoding_queue: (class == CallerClass::Public).then_some(decoding_queue),
+            held_lists: HeldLists::default(),
+            query_permits: new_semaphore(settings.in_flight_max),
+            long_list_permits: new_semaphore(settings.large_queries_in_flight_max),
+            write_permits: new_semaphore(settings.writes_in_flight_max),
+        }
+    }
+}
+
+/// Work that a request hands to shards.
+#[derive(Clone, Copy, Debug)]
+pub enum ShardWork {
+    /// A read at this shard's leader.
+    LeaderRead(ShardId),
+    /// A read that any replicas can serve, such as a search of all item shards.
+    ReplicaRead,
+    /// A write of this many events.
+    EventWrite(usize),
+}
+
+/// Limits the [`ShardWork`] of browsers. Shards do not know the callers and serve them in order, so the excess has to
+/// wait at the gateway, where the backend's requests can pass it.
+pub(super) struct ShardWorkLimiter {
+    /// Each shard has its own permits, so that one without a leader delays no other.
+    leader_reads: Mutex<BTreeMap<ShardId, Arc<Semaphore>>>,
+    max_reads_per_leader: usize,
+    replica_reads: Arc<Semaphore>,
+    events: Arc<Semaphore>,
+}
+
+impl ShardWorkLimiter {
+    pub(super) fn new(settings: &GatewaySettings) -> ShardWorkLimiter {
+        ShardWorkLimiter {
+            leader_reads: Mutex::default(),
+            max_reads_per_leader: 4 * parallelism(settings),
+            replica_reads: Arc::new(Semaphore::new(8 * parallelism(settings))),
+            events: Arc::new(Semaphore::new(MAX_PUBLIC_EVENTS_IN_FLIGHT)),
+        }
+    }
+
+    fn leader_read_permits(&self, shard: ShardId) -> Arc<Semaphore> {
+        let mut by_shard = self.leader_reads.lock();
+        by_shard.entry(shard).or_insert_with(|| Arc::new(Semaphore::new(self.max_reads_per_leader))).clone()
+    }
+
+    /// Returns `None` if no permit becomes free within half of the time. A call that started later could time out, and
+    /// make a healthy node suspect for all callers.
+    async fn acquire(&self, work: ShardWork, deadline: Deadline) -> Option<OwnedSemaphorePermit> {
+        let (permits, count) = match work {
+            ShardWork::LeaderRead(shard) => (self.leader_read_permits(shard), 1),
+            ShardWork::ReplicaRead => (self.replica_reads.clone(), 1),
+            ShardWork::EventWrite(count) => (self.events.clone(), count.min(MAX_PUBLIC_EVENTS_IN_FLIGHT) as u32),
+        };
+        tokio::time::timeout(deadline.remaining() / 2, permits.acquire_many_owned(count)).await.ok()?.ok()
+    }
+}
+
+impl Gateway {
+    /// Returns the resources of a class of callers, whoever this handle acts for.
+    pub fn pool(&self, class: CallerClass) -> &AdmissionPool {
+        match class {
+            CallerClass::Backend => &self.inner.backend_pool,
+            CallerClass::Public => &self.inner.public_pool,
+        }
+    }
+
+    /// Returns the resources of both classes.
+    pub fn pools(&self) -> [&AdmissionPool; 2] {
+        [&self.inner.backend_pool, &self.inner.public_pool]
+    }
+
+    pub(super) fn caller_pool(&self) -> &AdmissionPool {
+        self.pool(if self.principal.is_browser() { CallerClass::Public } else { CallerClass::Backend })
+    }
+
+    /// Waits until the caller may hand `work` to the shards. The backend needs no permit, and never waits.
+    ///
+    /// # Errors
+    /// `DeadlineExceeded`, as if the shard had not responded in time.
+    pub async fn acquire_shard_permit(
+        &self,
+        work: ShardWork,
+        deadline: Deadline,
+    ) -> Result<Option<OwnedSemaphorePermit>> {
+        if !self.principal.is_browser() {
+            return Ok(None);
+        }
+        // The future is boxed, so that it does not enlarge those of the backend's requests.
+        let permit = Box::pin(self.inner.public_shard_work.acquire(work, deadline)).await;
+        if permit.is_none() {
+            self.inner.recent_alerts.record_limit_reached(PUBLIC_LIMIT_NAME);
+            return Err(Error::new(ErrorKind::DeadlineExceeded, "timed out behind other requests of browsers"));
+        }
+        Ok(permit)
+    }
+
+    /// Queues a served list for storage, and returns false if the queue is full. Browsers may fill only half of it.
+    pub fn enqueue_recommendation(
+        &self,
+        destination: OutboxDestination,
+        user_id: UserId,
+        recommendation: StoredRecommendation,
+    ) -> bool {
+        let outbox = self.recommendation_outbox();
+        if self.principal.is_browser() && outbox.is_half_full(&destination) {
+            return false;
+        }
+        outbox.push(destination, user_id, recommendation)
+    }
+}
+
+/// Returns the number from which the limits on processor time derive. By default it is half of the processors.
+fn parallelism(settings: &GatewaySettings) -> usize {
+    settings.large_queries_in_flight_max.clamp(2, 1_024)
+}
+
+pub(super) fn new_semaphore(max: usize) -> Semaphore {
+    Semaphore::new(max.clamp(1, Semaphore::MAX_PERMITS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::Keyspace;
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_that_wait_for_one_shard_delay_no_other_work() {
+        let limiter = ShardWorkLimiter::new(&GatewaySettings::default());
+        let acquire = |work| limiter.acquire(work, Deadline::after(Duration::from_secs(1)));
+        let read = |index| ShardWork::LeaderRead(ShardId { keyspace: Keyspace::Users, index });
+        let mut permits = Vec::new();
+        while let Some(permit) = acquire(read(0)).await {
+            permits.push(permit);
+        }
+        assert_eq!(permits.len(), 8);
+        for work in [read(1), ShardWork::ReplicaRead, ShardWork::EventWrite(usize::MAX)] {
+            assert!(acquire(work).await.is_some(), "{work:?}");
+        }
+    }
+}

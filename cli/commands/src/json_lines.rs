@@ -3,6 +3,7 @@
 //! Events and users are written as the types of the HTTP API. Items have a format of their own, [`ItemLine`].
 
 use docent_api::attributes::{self, Attributes};
+use docent_ingest::escaping::to_escaped_json;
 use docent_proto::v1;
 use docent_types::schema::AttributeTypes;
 use serde::Serialize;
@@ -11,7 +12,7 @@ use std::io::Write;
 
 /// Writes `value` as one line of JSON. An `f32` gets the shortest digits that parse back to the same value.
 pub fn write_line(out: &mut dyn Write, value: &impl Serialize) -> std::io::Result<()> {
-    serde_json::to_writer(&mut *out, value)?;
+    out.write_all(to_escaped_json(value)?.as_bytes())?;
     out.write_all(b"\n")
 }
 

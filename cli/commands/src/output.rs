@@ -1,7 +1,10 @@
 //! Command output: tables, JSON and progress.
+//!
+//! Ids, titles and names may come from strangers, so control characters are escaped in everything that is printed.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
 use docent_backup::observer::{BackupObserver, StepProgress};
+use docent_ingest::escaping::escape_controls;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
@@ -32,12 +35,17 @@ pub enum OutputFormat {
 /// Writes a line to stdout. Write errors are ignored, because a closed pipe (`docent ... | head`) is not a failure.
 pub fn print_line(text: impl AsRef<str>) {
     let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{}", text.as_ref());
+    let _ = writeln!(out, "{}", escape_controls(text.as_ref(), &['\n', '\t']));
 }
 
 /// Writes a line to stderr, which carries progress, notes and errors.
 pub fn print_note(text: impl AsRef<str>) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", text.as_ref());
+    let _ = writeln!(std::io::stderr().lock(), "{}", escape_controls(text.as_ref(), &['\n', '\t']));
+}
+
+/// Escapes line breaks too, for text that must not be able to pose as further lines or rows.
+pub fn single_line(text: &str) -> String {
+    escape_controls(text, &[])
 }
 
 /// Prints a JSON document.
@@ -61,17 +69,23 @@ pub fn print_json_line(value: &impl Serialize) {
 /// Long text is wrapped at spaces, so that the table fits 120 columns or a narrower terminal. Words are never split,
 /// because ids and paths must stay intact for copying and searching; very long ones can make the table wider.
 pub fn build_table(header: &[&str], right_aligned: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
-    lay_out_table(header, right_aligned, &mut rows.into_iter())
+    lay_out_table(header, right_aligned, &mut rows.into_iter(), &[])
 }
 
-fn lay_out_table(header: &[&str], right_aligned: &[&str], rows: &mut dyn Iterator<Item = Vec<String>>) -> Table {
+fn lay_out_table(
+    header: &[&str],
+    right_aligned: &[&str],
+    rows: &mut dyn Iterator<Item = Vec<String>>,
+    kept_controls: &[char],
+) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(table.width().map_or(MAX_TABLE_WIDTH, |terminal_width| terminal_width.min(MAX_TABLE_WIDTH)));
-    table.set_header(header.to_vec());
+    table.set_header(header.iter().copied().map(single_line).collect::<Vec<_>>());
 
     let mut min_widths: Vec<usize> = header.iter().map(|name| min_cell_width(name)).collect();
     for row in rows {
+        let row: Vec<String> = row.iter().map(|cell| escape_controls(cell, kept_controls)).collect();
         for (min_width, cell) in min_widths.iter_mut().zip(&row) {
             *min_width = min_cell_width(cell).max(*min_width);
         }
@@ -91,6 +105,11 @@ fn lay_out_table(header: &[&str], right_aligned: &[&str], rows: &mut dyn Iterato
 /// Prints a table to stdout. See [`build_table`].
 pub fn print_table(header: &[&str], right_aligned: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
     print_line(build_table(header, right_aligned, rows).to_string());
+}
+
+/// Prints a table whose cells keep their line breaks. It must hold no ids or texts of users, events or items.
+pub fn print_multiline_table(header: &[&str], right_aligned: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+    print_line(lay_out_table(header, right_aligned, &mut rows.into_iter(), &['\n']).to_string());
 }
 
 /// Returns the width in characters below which a cell must not be wrapped.
@@ -172,7 +191,7 @@ impl ProgressReporter {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        bar.set_prefix(label.to_owned());
+        bar.set_prefix(single_line(label));
         let started_at = Instant::now();
         ProgressReporter {
             bar,
@@ -196,7 +215,7 @@ impl ProgressReporter {
                 self.announce(&text);
             }
         }
-        self.bar.set_message(message);
+        self.bar.set_message(single_line(&message));
     }
 
     /// Prints a permanent line for a new stage of the work. An update with the same text is not logged again.

@@ -2,6 +2,7 @@
 
 use crate::columns::{self, ColumnMapping};
 use crate::error::{IngestError, Result};
+use crate::escaping::unescape_csv_id;
 use crate::events::{EventDefaults, EventFileContext};
 use crate::file::InputFile;
 use crate::json;
@@ -130,14 +131,14 @@ impl CsvEventSource {
         let columns = &self.columns;
         let timestamp_parser = &self.file.defaults.timestamp_parser;
         Ok(Event {
-            event_id: columns.cell_or_empty(fields, "event_id"),
-            user_id: columns.cell_or_empty(fields, "user_id"),
-            item_id: columns.cell_or_empty(fields, "item_id"),
-            r#type: columns.cell_or_empty(fields, "type"),
+            event_id: unescape_csv_id(columns.cell_or_empty(fields, "event_id")),
+            user_id: unescape_csv_id(columns.cell_or_empty(fields, "user_id")),
+            item_id: unescape_csv_id(columns.cell_or_empty(fields, "item_id")),
+            r#type: unescape_csv_id(columns.cell_or_empty(fields, "type")),
             value: parse_number(columns.cell(fields, "value"), "value")?,
             timestamp_ms: timestamp_parser.parse_cell("timestamp", columns.cell(fields, "timestamp"))?,
-            session_id: columns.cell_or_empty(fields, "session_id"),
-            recommendation_id: columns.cell_or_empty(fields, "recommendation_id"),
+            session_id: unescape_csv_id(columns.cell_or_empty(fields, "session_id")),
+            recommendation_id: unescape_csv_id(columns.cell_or_empty(fields, "recommendation_id")),
             position: parse_number(columns.cell(fields, "position"), "position")?,
             context,
             import: 0,

@@ -28,6 +28,7 @@
 //! | [`nested`] | making an event of each element of a list inside a record |
 //! | [`ga4`] | reading the exports of Google Analytics 4 |
 //! | [`json`] | turning JSON objects into events, items and users |
+//! | [`escaping`] | escaping ids for exports and terminals, and reading them back |
 //! | [`cells`] | parsing flags, lists and prices |
 //! | `item_fields` | parsing the categories and take-down flag of an item |
 //! | [`time`] | parsing timestamps |
@@ -52,6 +53,7 @@ pub mod datasets;
 mod delta;
 pub mod entities;
 mod error;
+pub mod escaping;
 pub mod events;
 pub mod feeds;
 pub mod file;

@@ -31,10 +31,10 @@ pub async fn run(flags: &GlobalFlags) -> Result<()> {
         output::print_line("no problems found");
     }
     for warning in &report.warnings {
-        output::print_line(format!("warning: {}\n  -> {}", warning.message, warning.fix));
+        print_finding("warning", &warning.message, &warning.fix);
     }
     for advice in &report.advice {
-        output::print_line(format!("advice: {}\n  -> {}", advice.message, advice.fix));
+        print_finding("advice", &advice.message, &advice.fix);
     }
     Ok(())
 }
@@ -61,4 +61,9 @@ fn format_percent(share: f64) -> String {
 
 fn describe_extent(has_all: bool) -> &'static str {
     if has_all { "all" } else { "a sample" }
+}
+
+/// Prints a warning or an advice, which may quote the names that pages have sent.
+fn print_finding(label: &str, message: &str, fix: &str) {
+    output::print_line(format!("{label}: {}\n  -> {}", output::single_line(message), output::single_line(fix)));
 }

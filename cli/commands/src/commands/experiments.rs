@@ -166,7 +166,7 @@ fn print_experiment(experiment: &v1::Experiment) {
         None => format!("experiment {name} is running since {}", output::format_time(experiment.started_ms)),
     });
     let header = ["arm", "share", "serves", "users", "clicks per user", "purchases per user", "revenue per user"];
-    output::print_table(&header, &["share", "users"], experiment.arms.iter().map(arm_row));
+    output::print_multiline_table(&header, &["share", "users"], experiment.arms.iter().map(arm_row));
     if let Some(counted_at_ms) = experiment.counted_at_ms {
         let time = output::format_time(counted_at_ms);
         output::print_line(format!("counted at {time}; differences from the control have 95% intervals"));

@@ -20,6 +20,7 @@ use crate::path_arguments::LocationParser;
 use docent_backup::snapshot::with_snapshot;
 use docent_backup::{omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient, ResponseStream};
+use docent_ingest::escaping::escape_listed_id;
 use docent_proto::v1;
 use docent_storage::Location;
 use record_writer::{ListFormat, RecordWriter, TableFormat, WrittenCount, choose_format};
@@ -385,7 +386,7 @@ async fn export_recommendations(
     let stream = source.cluster.call_idempotent(GrpcClient::export_recommendations, request).await?;
     let writer = match format {
         ListFormat::Text => {
-            RecordWriter::lines(target, |out, user| writeln!(out, "{}", format_recommendation_line(user)?))
+            RecordWriter::lines(target, |out, user| writeln!(out, "{}", format_recommendation_line(user)))
         }
         ListFormat::Parquet => RecordWriter::parquet(target, parquet_tables::recommendation_columns())?,
     };
@@ -401,13 +402,8 @@ async fn export_recommendations(
     .await
 }
 
-/// Formats `user<TAB>item item ...`. Ids that contain white space would be ambiguous, so they are rejected.
-pub fn format_recommendation_line(user: &v1::UserRecommendations) -> io::Result<String> {
-    let mut ids = std::iter::once(&user.user_id).chain(&user.item_ids);
-    if ids.any(|id| id.contains(char::is_whitespace)) {
-        return Err(io::Error::other(
-            "an id contains white space, which lines of `user<TAB>item item ...` cannot hold; use --format parquet",
-        ));
-    }
-    Ok(format!("{}\t{}", user.user_id, user.item_ids.join(" ")))
+/// Formats `user<TAB>item item ...`. Ids that contain white space would be ambiguous, so they are escaped.
+pub fn format_recommendation_line(user: &v1::UserRecommendations) -> String {
+    let item_ids: Vec<_> = user.item_ids.iter().map(|id| escape_listed_id(id)).collect();
+    format!("{}\t{}", escape_listed_id(&user.user_id), item_ids.join(" "))
 }

@@ -65,7 +65,7 @@ async fn list_jobs(flags: &GlobalFlags, cluster: &ClusterClient, page_flags: &Pa
 
 fn print_jobs(jobs: &[v1::Job]) {
     let header = ["job", "state", "progress", "loss", "seconds", "bytes", "version", "created"];
-    output::print_table(&header, &["job", "loss", "seconds", "version"], jobs.iter().map(job_row));
+    output::print_multiline_table(&header, &["job", "loss", "seconds", "version"], jobs.iter().map(job_row));
     // These sentences are too long for a column.
     for job in jobs {
         if !job.error.is_empty() {

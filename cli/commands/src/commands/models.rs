@@ -60,7 +60,7 @@ async fn list_models(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()>
         return Ok(());
     }
     let header = ["version", "state", "algorithm", "dim", "metrics", "size", "job", "created"];
-    output::print_table(&header, &["version", "dim", "job"], models.iter().map(model_row));
+    output::print_multiline_table(&header, &["version", "dim", "job"], models.iter().map(model_row));
     // These sentences are too long for a column.
     for model in &models {
         let notes = [&model.error, &model.held_back, &model.comparison];

@@ -9,6 +9,7 @@ use docent_api::experiments::ExperimentRef;
 use docent_api::user_export::{ExportedEnrollment, ExportedErasure, ExportedMerge};
 use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
+use docent_ingest::escaping::to_escaped_json;
 use docent_proto::v1;
 use docent_storage::Location;
 use docent_types::schema::AttributeTypes;
@@ -88,11 +89,11 @@ fn write_records(out: &mut dyn Write, page: &v1::UserExport, types: &AttributeTy
 }
 
 fn write_field(out: &mut dyn Write, name: &str, value: &impl Serialize) -> io::Result<()> {
-    writeln!(out, "  \"{name}\": {},", serde_json::to_string(value)?)
+    writeln!(out, "  \"{name}\": {},", to_escaped_json(value)?)
 }
 
 fn write_event(out: &mut dyn Write, event: &v1::Event, is_first: bool) -> io::Result<()> {
     let import = (event.import != 0).then_some(u64::from(event.import));
     let separator = if is_first { "" } else { "," };
-    write!(out, "{separator}\n    {}", serde_json::to_string(&Event { import, ..http_types::event(event) })?)
+    write!(out, "{separator}\n    {}", to_escaped_json(&Event { import, ..http_types::event(event) })?)
 }

@@ -1,6 +1,7 @@
 //! Writes events as JSON Lines or CSV.
 
 use crate::{http_types, json_lines};
+use docent_ingest::escaping::{escape_csv_id, to_escaped_json};
 use docent_proto::v1::Event;
 use std::io::Write;
 
@@ -41,9 +42,6 @@ impl EventWriter {
     }
 
     /// Writes one event. In CSV, the first call also writes the header.
-    ///
-    /// # Errors
-    /// Besides I/O errors, CSV fails for an id or type that begins or ends with white space.
     pub fn write(&mut self, out: &mut dyn Write, event: &Event) -> std::io::Result<()> {
         let is_first = !self.has_started;
         self.has_started = true;
@@ -61,24 +59,17 @@ impl EventWriter {
 
 /// Formats an event with the columns of [`EVENT_COLUMNS`].
 pub(crate) fn format_csv_record(event: &Event) -> std::io::Result<String> {
-    // The import trims cells, so it would merge two ids that differ only in surrounding white space.
-    let texts =
-        [&event.event_id, &event.user_id, &event.item_id, &event.r#type, &event.session_id, &event.recommendation_id];
-    if texts.iter().any(|text| text.trim() != text.as_str()) {
-        let message = "an id or a type begins or ends with white space, which CSV does not keep; use --format jsonl";
-        return Err(std::io::Error::other(message));
-    }
-    let context = if event.context.is_empty() { String::new() } else { serde_json::to_string(&event.context)? };
+    let context = if event.context.is_empty() { String::new() } else { to_escaped_json(&event.context)? };
     let fields = [
-        quote_csv_field(&event.event_id),
-        quote_csv_field(&event.user_id),
-        quote_csv_field(&event.item_id),
-        quote_csv_field(&event.r#type),
-        event.value.map(|value| value.to_string()).unwrap_or_default().into(),
-        event.timestamp_ms.map(format_csv_time).unwrap_or_default().into(),
-        quote_csv_field(&event.session_id),
-        quote_csv_field(&event.recommendation_id),
-        event.position.map(|position| position.to_string()).unwrap_or_default().into(),
+        format_csv_id(&event.event_id),
+        format_csv_id(&event.user_id),
+        format_csv_id(&event.item_id),
+        format_csv_id(&event.r#type),
+        event.value.map(|value| value.to_string()).unwrap_or_default(),
+        event.timestamp_ms.map(format_csv_time).unwrap_or_default(),
+        format_csv_id(&event.session_id),
+        format_csv_id(&event.recommendation_id),
+        event.position.map(|position| position.to_string()).unwrap_or_default(),
         quote_csv_field(&context),
     ];
     Ok(fields.join(","))
@@ -92,11 +83,12 @@ pub(crate) fn format_csv_time(time_ms: i64) -> String {
     }
 }
 
-/// Quotes a field if RFC 4180 requires it.
-pub(crate) fn quote_csv_field(text: &str) -> std::borrow::Cow<'_, str> {
-    if text.contains([',', '"', '\n', '\r']) {
-        format!("\"{}\"", text.replace('"', "\"\"")).into()
-    } else {
-        text.into()
-    }
+/// Formats an id or a name as a field that no reader alters or runs.
+pub(crate) fn format_csv_id(id: &str) -> String {
+    quote_csv_field(&escape_csv_id(id))
+}
+
+/// Quotes a field without line breaks if RFC 4180 requires it.
+fn quote_csv_field(text: &str) -> String {
+    if text.contains([',', '"']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text.to_owned() }
 }

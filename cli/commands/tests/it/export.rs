@@ -2,7 +2,6 @@
 
 use docent_commands::commands::export::{decode_vector, format_recommendation_line};
 use docent_proto::v1;
-use std::io;
 
 #[test]
 fn a_vector_keeps_its_exact_values_and_must_match_its_dimension() {
@@ -12,14 +11,13 @@ fn a_vector_keeps_its_exact_values_and_must_match_its_dimension() {
     assert!(decode_vector(&bytes[1..], 2).is_err());
 }
 
-fn format_line(user_id: &str, item_ids: [&str; 2]) -> io::Result<String> {
+fn format_line(user_id: &str, item_ids: [&str; 2]) -> String {
     let item_ids = item_ids.map(str::to_owned).to_vec();
     format_recommendation_line(&v1::UserRecommendations { user_id: user_id.to_owned(), item_ids })
 }
 
 #[test]
-fn a_line_of_recommendations_cannot_hold_ids_with_white_space() {
-    assert_eq!(format_line("u", ["a", "b"]).unwrap(), "u\ta b");
-    assert!(format_line("u v", ["a", "b"]).is_err());
-    assert!(format_line("u", ["a\tb", "b"]).is_err());
+fn a_line_of_recommendations_escapes_ids_with_white_space() {
+    assert_eq!(format_line("u", ["a", "b"]), "u\ta b");
+    assert_eq!(format_line("u v", ["a\tb", "b"]), "escaped:u%20v\tescaped:a%09b b");
 }

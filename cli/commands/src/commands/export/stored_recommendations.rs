@@ -3,7 +3,7 @@
 use super::record_writer::{RecordWriter, TableFormat, WrittenCount};
 use super::{ExportSource, parquet_tables, write_pages};
 use crate::error::Result;
-use crate::generate::event_writer::{format_csv_time, quote_csv_field};
+use crate::generate::event_writer::{format_csv_id, format_csv_time};
 use crate::http_types;
 use crate::json_lines::write_line;
 use crate::output_file::OutputFile;
@@ -105,5 +105,5 @@ fn format_csv_record(item: &ServedItem) -> String {
         item.is_purchased.to_string(),
         item.event_types.join("|"),
     ];
-    fields.each_ref().map(|field| quote_csv_field(field)).join(",")
+    fields.each_ref().map(|field| format_csv_id(field)).join(",")
 }

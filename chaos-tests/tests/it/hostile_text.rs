@@ -1,8 +1,9 @@
-//! Tests that the ids which visitors choose break no export, table or terminal.
+//! Tests that the ids which visitors choose break no export, table or terminal, and that exports are private.
 
 use crate::fatigue::send_likes;
 use crate::public_load::PublicShop;
 use serde_json::json;
+use std::os::unix::fs::PermissionsExt;
 
 const VISITOR_IDS: [&str; 6] = ["a b", "a ", "two\r\nlines", "\u{1b}[1mbold\u{1b}[0m", "next\u{85}line", "=1+1"];
 
@@ -40,4 +41,19 @@ fn no_visitor_breaks_an_export() {
     assert_eq!(lists.lines().filter(|line| line.starts_with('u')).count(), 30, "{lists}");
     assert!(lists.contains("escaped:publishable:a%20b\t"), "{lists}");
     assert!(lists.lines().all(|line| line.split_whitespace().count() == 3), "{lists}");
+}
+
+#[test]
+fn only_its_owner_can_read_an_export() {
+    let shop = start_shop_with_visitors();
+    let folder = shop.cluster.dir().join("all");
+    shop.cluster.run_cli(&["export", "all", "--out", folder.to_str().unwrap()]).unwrap();
+    std::fs::write(folder.join("person.json.partial"), "left by an earlier attempt").unwrap();
+    let person = folder.join("person.json");
+    shop.cluster.run_cli(&["users", "export", "publishable:a b", "--out", person.to_str().unwrap()]).unwrap();
+
+    assert_eq!(folder.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    for entry in folder.read_dir().unwrap().map(Result::unwrap) {
+        assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{entry:?}");
+    }
 }

@@ -252,13 +252,13 @@ impl Location {
         }
     }
 
-    /// Creates a folder that does not exist yet. In a bucket, this writes the object `_folder` into it.
+    /// Creates a private folder that does not exist yet. In a bucket, this writes the object `_folder` into it.
     ///
     /// # Errors
     /// `AlreadyExists` if there is such a folder. Of several concurrent callers, only one succeeds.
     pub fn create_new_folder(&self) -> io::Result<()> {
         match self {
-            Location::Local(path) => std::fs::create_dir(path),
+            Location::Local(path) => DirBuilder::new().mode(0o700).create(path),
             Location::Bucket(object) if object.has_children()? => {
                 Err(io::Error::new(ErrorKind::AlreadyExists, "it already has objects"))
             }

@@ -26,12 +26,12 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(15);
 const UPLOAD_RECORD_SUFFIX: &str = ".upload";
 const MAX_UPLOAD_ID_BYTES: u64 = 4_096;
 
-/// What a file is written for, which decides how it is protected.
+/// What a file is written for, which decides how it is uploaded. A local file is always private to its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FilePurpose {
-    /// A local file gets the usual permissions, and nothing but the object is written to a bucket.
+    /// Nothing but the object is written to a bucket.
     Export,
-    /// Only its owner can read a local file. While an object is uploaded in parts, `NAME.upload` holds the upload's id.
+    /// While an object is uploaded in parts, `NAME.upload` holds the upload's id.
     /// [`Location::remove_folder_with_files`] can then abort the upload even if its writer was killed.
     Backup,
 }
@@ -52,7 +52,7 @@ impl FileWriter {
     /// A local file cannot be created, or the bucket cannot be reached with the given settings.
     pub fn create(location: &Location, purpose: FilePurpose) -> io::Result<FileWriter> {
         let kind = match location {
-            Location::Local(path) => WriterKind::Local(LocalWriter::create(path, purpose)?),
+            Location::Local(path) => WriterKind::Local(LocalWriter::create(path)?),
             Location::Bucket(object) => WriterKind::Bucket(ObjectWriter::create(object, purpose)?),
         };
         Ok(FileWriter(kind))
@@ -89,14 +89,12 @@ struct LocalWriter {
 }
 
 impl LocalWriter {
-    fn create(path: &Path, purpose: FilePurpose) -> io::Result<LocalWriter> {
+    fn create(path: &Path) -> io::Result<LocalWriter> {
         let mut partial_path = path.as_os_str().to_owned();
         partial_path.push(".partial");
-        let mode = match purpose {
-            FilePurpose::Export => 0o666,
-            FilePurpose::Backup => 0o600,
-        };
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&partial_path)?;
+        // A file that is left from an earlier attempt would keep its permissions, and a link would be followed.
+        Location::Local(PathBuf::from(&partial_path)).remove_file()?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial_path)?;
         Ok(LocalWriter { file, partial_path: partial_path.into(), final_path: path.to_owned(), is_complete: false })
     }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -65,7 +66,9 @@ impl ImportReport {
     pub fn new(max_errors: u64, rejects: Option<&Path>, is_dry_run: bool) -> Result<ImportReport> {
         let mut rejects_file = None;
         if let Some(path) = rejects {
-            let file = File::create(path).map_err(|error| CliError::io("write", path, &error))?;
+            // The reasons quote the input, which may be personal data.
+            let created = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+            let file = created.map_err(|error| CliError::io("write", path, &error))?;
             rejects_file = Some((path.to_owned(), BufWriter::new(file)));
         }
         Ok(ImportReport {

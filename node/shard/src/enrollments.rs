@@ -44,11 +44,29 @@ impl UserShard {
         }
     }
 
-    /// Returns a user's standing in an experiment for a list that is served at `now_ms`.
+    /// Returns a user's standing in an experiment for a list that is served at `now_ms`. A user who was erased is
+    /// ineligible until a write makes them known again, because a mere query must not store their id.
     ///
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
     pub fn enrollment_status(
+        &self,
+        view: &dyn StateView,
+        tenant: &TenantId,
+        user_id: &UserId,
+        experiment: ExperimentId,
+        now_ms: i64,
+    ) -> Result<EnrollmentStatus> {
+        let status = self.status_in_log(view, tenant, user_id, experiment, now_ms)?;
+        let is_still_erased = status == EnrollmentStatus::Eligible
+            && !view.contains(&self.key(tenant, RecordKind::User, user_id))?
+            && self.erasures(view, tenant, user_id)?.latest_ms().is_some();
+        Ok(if is_still_erased { EnrollmentStatus::Ineligible } else { status })
+    }
+
+    /// Returns the standing that decides whether a logged enrollment is stored. Replicas of every release must agree on
+    /// it, so it excludes only enrollments from before an erasure.
+    fn status_in_log(
         &self,
         view: &dyn StateView,
         tenant: &TenantId,
@@ -77,7 +95,7 @@ impl UserShard {
         user_id: &UserId,
         enrollment: Enrollment,
     ) -> Result<()> {
-        let status = self.enrollment_status(tx, tenant, user_id, enrollment.experiment, enrollment.enrolled_ms)?;
+        let status = self.status_in_log(tx, tenant, user_id, enrollment.experiment, enrollment.enrolled_ms)?;
         if status == EnrollmentStatus::Eligible {
             let mut enrollments = self.enrollments(tx, tenant, user_id)?;
             enrollments.push(enrollment);

@@ -179,7 +179,8 @@ fn the_browser_sdk_delivers_a_visitors_events_and_cannot_change_a_known_user() {
     let ann_before = shop.user("ann");
 
     // The rate limit makes the SDK repeat some of its calls.
-    let key = create_key(&shop.admin, json!({ "kind": "publishable", "rate_limit": 3 }));
+    let event_types = ["view", "add_to_cart", "purchase"];
+    let key = create_key(&shop.admin, json!({ "kind": "publishable", "rate_limit": 3, "event_types": event_types }));
     let report = SdkProgram::start("node", "browser.mjs", &["visitor", &url, &key]).finish();
     println!("with a publishable key: {report}");
     let anonymous_id = report["anonymousId"].as_str().unwrap();

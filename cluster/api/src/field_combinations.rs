@@ -83,7 +83,7 @@ fn fields_of_each_placement_action() -> Value {
     ])
 }
 
-/// Returns a JSON Schema that requires roles for a secret key, and allows origins, scenarios and attributes only for
+/// Returns a JSON Schema that requires roles for a secret key, and allows the limits of a browser credential only for
 /// the other kinds. The server enforces the same rules in `docent_types::api_key::ApiKey::validate`.
 fn fields_of_each_kind_of_key() -> Value {
     let is_empty = |field| if_present(field, json!({"maxItems": 0}));
@@ -94,6 +94,7 @@ fn fields_of_each_kind_of_key() -> Value {
             is_empty("origins"),
             is_empty("scenarios"),
             is_empty("attributes"),
+            is_empty("event_types"),
         ]),
         all_of([has_matching("kind", json!({"enum": ["publishable", "signing"]})), is_empty("roles")]),
     ])

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 #[schema(examples(json!({"roles": ["ingest", "query"], "name": "shop", "expires_in": "90d", "rate_limit": 500})))]
 pub struct CreateKeyRequest {
     /// `secret` (the default), `publishable` for web pages, or `signing` for user tokens. Only a secret key has roles,
-    /// and only the others have origins, scenarios and attributes.
+    /// and only the others have origins, scenarios, attributes and event types.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
     /// One or more of `ingest`, `query`, `catalog`, `train`, `operate`, `metrics`, `personal-data` and `admin`.
@@ -36,6 +36,9 @@ pub struct CreateKeyRequest {
     /// Up to 64 item attributes that responses include. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
+    /// Up to 200 event types that browsers may send. Default: all declared types but purchases and refunds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub event_types: Vec<String>,
 }
 
 impl CreateKeyRequest {
@@ -48,7 +51,12 @@ impl CreateKeyRequest {
             name: self.name,
             kind: self.kind.as_deref().map(str::parse).transpose()?.unwrap_or_default(),
             roles: RoleSet::parse(&self.roles)?,
-            scope: BrowserScope { origins: self.origins, scenarios: self.scenarios, attributes: self.attributes },
+            scope: BrowserScope {
+                origins: self.origins,
+                scenarios: self.scenarios,
+                attributes: self.attributes,
+                event_types: self.event_types,
+            },
             expires_in_ms: self.expires_in.as_deref().map(parse_lifetime_ms).transpose()?,
             rate_limit: self.rate_limit,
         })
@@ -97,6 +105,9 @@ pub struct ApiKey {
     /// The item attributes that responses to browsers include.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
+    /// The event types that browsers may send. If absent, all declared types but purchases and refunds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub event_types: Vec<String>,
 }
 
 impl ApiKey {
@@ -116,6 +127,7 @@ impl ApiKey {
             origins: key.scope.origins.clone(),
             scenarios: key.scope.scenarios.clone(),
             attributes: key.scope.attributes.clone(),
+            event_types: key.scope.event_types.clone(),
         }
     }
 }

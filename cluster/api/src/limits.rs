@@ -265,6 +265,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("CreateKeyRequest", "rate_limit", Integer(1, MAX_RATE_LIMIT)),
     ("CreateKeyRequest", "origins", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&ORIGIN)])),
     ("CreateKeyRequest", "scenarios", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&NAME)])),
+    ("CreateKeyRequest", "event_types", EVENT_TYPES),
     ("CreateKeyRequest", "attributes", All(&[Entries(0, MAX_ATTRIBUTES), Each(&LABEL)])),
     ("UploadRequest", "data", FILE_CHUNK),
     ("UploadChunkRequest", "data", FILE_CHUNK),

@@ -1,9 +1,12 @@
 //! API keys and their roles, as the cluster metadata stores them. `docent-security` generates and verifies the secrets.
 
+use crate::codec::FieldSince34;
 use crate::event::validate_name;
+use crate::experiment::DEFAULT_REFUND_TYPES;
 use crate::limits::{MAX_ATTRIBUTES, MAX_ID_BYTES};
 use crate::rules::validate_list;
 use crate::schedule::check_name;
+use crate::schema::{MAX_TYPES, Schema};
 use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -191,9 +194,22 @@ pub struct BrowserScope {
     pub scenarios: Vec<String>,
     /// The item attributes that responses include. Empty includes none.
     pub attributes: Vec<String>,
+    /// The types of the events that may be sent. Empty allows all but purchases and refunds.
+    #[serde(with = "FieldSince34::<4>")]
+    pub event_types: Vec<String>,
 }
 
 impl BrowserScope {
+    /// Returns true if the credential may send events of a type that `schema` declares.
+    pub fn allows_event_type(&self, event_type: &str, schema: &Schema) -> bool {
+        if !self.event_types.is_empty() {
+            return self.event_types.iter().any(|name| name == event_type);
+        }
+        // The collector stores orders as `purchase`, whichever types the schema names.
+        let is_purchase = event_type == "purchase" || schema.is_purchase(event_type);
+        !is_purchase && !DEFAULT_REFUND_TYPES.contains(&event_type)
+    }
+
     /// Checks the sizes. The gateway checks the syntax of origins.
     fn validate(&self) -> Result<()> {
         validate_list("origins", Some(&self.origins), MAX_SCOPE_ENTRIES, |origin, _| {
@@ -203,6 +219,7 @@ impl BrowserScope {
             Ok(())
         })?;
         validate_list("scenarios", Some(&self.scenarios), MAX_SCOPE_ENTRIES, |name, _| check_name(name))?;
+        validate_list("event_types", Some(&self.event_types), MAX_TYPES, |name, _| validate_name("type", name))?;
         validate_list("attributes", Some(&self.attributes), MAX_ATTRIBUTES, |name, _| validate_name("name", name))
     }
 }
@@ -323,7 +340,8 @@ impl ApiKey {
                 return Err(Error::invalid("roles", "a key needs at least one role"));
             }
             if self.scope != BrowserScope::default() {
-                let message = "only a publishable key or a signing key can have origins, scenarios or attributes";
+                let message =
+                    "only a publishable key or a signing key can have origins, scenarios, attributes or event types";
                 return Err(Error::invalid("kind", message));
             }
         } else if has_roles {

@@ -60,6 +60,7 @@ const FIELD_ATTRIBUTES: &[(&str, &str)] = &[
     ("ApiKey.origins", SKIP_IF_EMPTY),
     ("ApiKey.scenarios", SKIP_IF_EMPTY),
     ("ApiKey.attributes", SKIP_IF_EMPTY),
+    ("ApiKey.event_types", SKIP_IF_EMPTY),
     ("AudienceResponse.next_cursor", r#"skip_serializing_if = "String::is_empty""#),
 ];
 

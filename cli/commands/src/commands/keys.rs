@@ -68,6 +68,9 @@ pub struct CreateKeyArgs {
     /// Item attribute that browsers may see; may be repeated. Default: none
     #[arg(long = "attribute", value_name = "NAME", value_delimiter = ',', conflicts_with = "roles")]
     attributes: Vec<String>,
+    /// Event type that browsers may send; may be repeated. Default: all declared types but purchases and refunds
+    #[arg(long = "event-type", value_name = "TYPE", value_delimiter = ',', conflicts_with = "roles")]
+    event_types: Vec<String>,
     /// Label for listings and the audit log: 1 to 64 characters from a-z, 0-9, - and _. Default: the roles
     #[arg(long)]
     name: Option<String>,
@@ -128,6 +131,7 @@ async fn create(flags: &GlobalFlags, args: &CreateKeyArgs) -> Result<()> {
         origins: args.origins.clone(),
         scenarios: args.scenarios.clone(),
         attributes: args.attributes.clone(),
+        event_types: args.event_types.clone(),
     };
     let created = flags.cluster_client()?.call_at_most_once(GrpcClient::create_key, request).await?;
     if flags.is_json() {
@@ -176,7 +180,12 @@ fn describe_access(key: &v1::ApiKey) -> String {
         return key.roles.join(", ");
     }
     let mut description = key.kind.clone();
-    for (label, names) in [("origins", &key.origins), ("scenarios", &key.scenarios), ("attributes", &key.attributes)] {
+    for (label, names) in [
+        ("origins", &key.origins),
+        ("scenarios", &key.scenarios),
+        ("attributes", &key.attributes),
+        ("event types", &key.event_types),
+    ] {
         if !names.is_empty() {
             description += &format!("; {label} {}", names.join(", "));
         }

@@ -8,6 +8,7 @@ use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_security::api_key::ApiKeySecret;
 use docent_security::user_token::SigningRootKey;
 use docent_types::api_key::{ApiKeyId, ApiKeyKind, ApiKeySpec, ApiKeyState};
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
@@ -39,6 +40,9 @@ impl<'a> KeyHandlers<'a> {
             let now_ms = self.gateway.clock().now_ms();
             let key = spec.into_key(secret.id(), secret.hash(), now_ms)?;
             key.scope.origins.iter().try_for_each(|origin| validate_origin("origins", origin))?;
+            if !key.scope.event_types.is_empty() {
+                self.gateway.newest_metadata().require_format(NUMBERED_FIELDS_FORMAT, "a key with event types")?;
+            }
             self.gateway.principal().set_audited_target_key(key.id);
             self.gateway.change_cluster_metadata(CoordinatorRequest::CreateApiKey(key.clone())).await?;
             self.wait_for_key_change(key.id, |metadata| metadata.api_keys.contains_key(&key.id)).await?;

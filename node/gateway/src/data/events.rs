@@ -25,6 +25,7 @@ use docent_proto::convert::absent_if_empty;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_proto::v1;
 use docent_runtime::Deadline;
+use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::id::user_or_visitor;
@@ -169,6 +170,8 @@ impl From<EventOutcome> for IngestOutcome {
 struct EventConverter<'a> {
     ids: IdTranslator,
     id_generator: &'a IdGenerator,
+    /// The limits of the caller, if that is a browser.
+    browser_scope: Option<&'a BrowserScope>,
     /// This node's clock.
     now_ms: i64,
     previous_user: LastConversion<UserId>,
@@ -198,6 +201,7 @@ impl EventConverter<'_> {
         EventConverter {
             ids: gateway.id_translator(),
             id_generator: gateway.id_generator(),
+            browser_scope: gateway.principal().browser_key().map(|key| &key.scope),
             now_ms,
             previous_user: LastConversion(None),
             previous_session: LastConversion(None),

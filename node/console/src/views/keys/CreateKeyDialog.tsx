@@ -151,6 +151,13 @@ function BrowserFields({ form, onChange }: FieldGroupProps) {
           onChange={(attributes) => onChange({ attributes })}
         />
       </div>
+      <TextField
+        label="Event types"
+        placeholder="All but purchases and refunds"
+        hint="Pages may send only these."
+        value={form.eventTypes}
+        onChange={(eventTypes) => onChange({ eventTypes })}
+      />
     </>
   );
 }

@@ -74,6 +74,7 @@ function KeyAccess({ apiKey: key }: { apiKey: ApiKey }) {
     key.origins && `Origins: ${key.origins.join(", ")}`,
     key.scenarios && `Scenarios: ${key.scenarios.join(", ")}`,
     key.attributes && `Attributes: ${key.attributes.join(", ")}`,
+    key.event_types && `Event types: ${key.event_types.join(", ")}`,
     key.rate_limit != null && `${formatCount(key.rate_limit)} requests per second on each node`,
   ].filter(Boolean);
   return (

@@ -13,10 +13,11 @@ export interface KeyForm {
   /** Such as `90d`, or empty for a key that never expires. */
   lifetime: string;
   rateLimit: string;
-  /** This and the next two are lists, separated by commas or spaces. */
+  /** This and the next three are lists, separated by commas or spaces. */
   origins: string;
   scenarios: string;
   attributes: string;
+  eventTypes: string;
 }
 
 export const EMPTY_KEY_FORM: KeyForm = {
@@ -28,6 +29,7 @@ export const EMPTY_KEY_FORM: KeyForm = {
   origins: "",
   scenarios: "",
   attributes: "",
+  eventTypes: "",
 };
 
 /** Leaves out empty fields, and those that were filled in for another kind of key. */
@@ -46,6 +48,7 @@ export function toCreateKeyRequest(form: KeyForm): CreateKeyRequest {
     origins: splitList(form.origins),
     scenarios: splitList(form.scenarios),
     attributes: splitList(form.attributes),
+    event_types: splitList(form.eventTypes),
   };
 }
 

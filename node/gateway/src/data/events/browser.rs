@@ -9,7 +9,7 @@ use super::{
 };
 use crate::data::items::read_item_states;
 use crate::gateway::pool::ShardWork;
-use crate::identity::browser::{check_browser_limit, redact_error, refuse_server_field};
+use crate::identity::browser::{check_browser_limit, permission_denied, redact_error, refuse_server_field};
 use crate::routing::splits::retry_after_splits;
 use docent_runtime::Deadline;
 use docent_types::event::Event;
@@ -160,6 +160,14 @@ pub(super) fn convert_browser_event(
         let message =
             format!("the schema does not declare the type {}, so a browser may not send it", event.event_type);
         return Err(Error::invalid("type", message));
+    }
+    if !converter.browser_scope.is_some_and(|scope| scope.allows_event_type(&event.event_type, schema)) {
+        let message = format!(
+            "this key may not send events of the type {}; send them from your backend, or create a key whose \
+             event_types include it",
+            event.event_type
+        );
+        return Err(permission_denied("type", message));
     }
     if event.value.is_some_and(|value| value.abs() > MAX_VALUE) {
         return Err(Error::invalid("value", format!("a browser may send a value from -{MAX_VALUE} to {MAX_VALUE}")));

@@ -16,7 +16,12 @@ pub(super) async fn create(gateway: &Gateway, request: v1::CreateKeyRequest) -> 
         name: absent_if_empty(request.name),
         roles: RoleSet::parse(&request.roles).map_err(to_status)?,
         kind: kind.unwrap_or_default(),
-        scope: BrowserScope { origins: request.origins, scenarios: request.scenarios, attributes: request.attributes },
+        scope: BrowserScope {
+            origins: request.origins,
+            scenarios: request.scenarios,
+            attributes: request.attributes,
+            event_types: request.event_types,
+        },
         expires_in_ms: request.expires_in_ms,
         rate_limit: request.rate_limit,
     };
@@ -54,5 +59,6 @@ fn encode_key(key: ApiKey) -> v1::ApiKey {
         origins: key.origins,
         scenarios: key.scenarios,
         attributes: key.attributes,
+        event_types: key.event_types,
     }
 }

@@ -8,6 +8,7 @@
 //! | [`id`] | external ids (tenant, user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
 //! | [`product`] | products, whose variants are items |
+//! | [`event_source`] | the mark of the events that browsers have sent |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
 //! | [`retention`] | retention periods of events, and the progress of their deletion |
@@ -65,6 +66,7 @@ pub mod command;
 pub mod context;
 pub mod error;
 pub mod event;
+pub mod event_source;
 pub mod experiment;
 pub mod health;
 pub mod history_items;

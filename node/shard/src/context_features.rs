@@ -3,6 +3,7 @@
 
 use docent_placement::hash::fingerprint;
 use docent_types::context::{ContextFeature, EncodedContext, LOCATION_KEY};
+use docent_types::event_source::BROWSER_MARK_KEY;
 use docent_types::schema::Schema;
 use docent_types::schema::attribute::{AttributeType, parse_location};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +17,13 @@ pub fn context_feature(key: &str, value: &str) -> ContextFeature {
 }
 
 /// Encodes the context of an event or a request. The location is parsed as coordinates; all other keys become features.
+/// The mark of a browser's event is left out, because no request has it.
 pub fn encode_context<'a>(context: impl Iterator<Item = (&'a str, &'a str)>) -> EncodedContext {
     let mut encoded = EncodedContext::default();
     for (key, value) in context {
         if key == LOCATION_KEY {
             encoded.location = parse_location(value).map(|degrees| degrees.map(|degree| degree as f32));
-        } else {
+        } else if key != BROWSER_MARK_KEY {
             encoded.features.push(context_feature(key, value));
         }
     }

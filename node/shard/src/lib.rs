@@ -13,6 +13,7 @@
 //! | [`user`] | [`UserShard`]: writes of profiles, consent, blocks and deduplicated events |
 //! | [`event_view`] | events that are read in place from an encoded command |
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
+//! | [`browser_quota`] | the bound on the events that browsers can store for one user |
 //! | `user_export` | reads of everything that is stored under one id |
 //! | [`history`] | reads of users, histories and pages of events |
 //! | `history_items` | reads of the items of a user's history that filters name |
@@ -46,6 +47,7 @@
 
 mod attribution;
 pub mod audience;
+pub mod browser_quota;
 mod conditional_write;
 pub mod conformance;
 pub mod context_features;
@@ -105,6 +107,8 @@ pub struct ApplyEffects {
     pub users_changed: Vec<UserId>,
     /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
     pub users_with_changed_lists: Vec<UserId>,
+    /// The number of events that were deleted to keep users within their [quota](browser_quota).
+    pub evicted_event_count: u64,
     /// The current state of items that were created or had their metadata changed.
     pub items_upserted: Vec<ItemState>,
     /// Items that were taken down.

@@ -6,6 +6,7 @@
 //! person is at most one step away from the account.
 
 use crate::ApplyEffects;
+use crate::browser_quota::BrowserUsage;
 use crate::key::{self, RecordKind};
 use crate::record::{EventRecord, EventSequence, MergeTarget, MergedVisitor, UserRecord, decode, encode};
 use crate::user::UserShard;
@@ -114,20 +115,23 @@ impl UserShard {
         step: MergeStep,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let users_changed = vec![step.target(link).clone()];
+        let mut evicted_event_count = 0;
         let outcome = match step {
             MergeStep::Freeze => self.freeze_visitor(tx, &tenant, link)?,
             MergeStep::AcceptVisitor { profile, enrollments } => {
                 self.accept_visitor(tx, &tenant, link, profile, enrollments)?
             }
             MergeStep::CopyEvents { after, events, next } => {
-                self.copy_events(tx, log_index, &tenant, link, after, &events, next)?
+                let outcome = self.copy_events(tx, log_index, &tenant, link, after, &events, next)?;
+                evicted_event_count = self.enforce_browser_quota(tx, &tenant, &link.account)?;
+                outcome
             }
             MergeStep::Commit => self.commit_merge(tx, &tenant, link)?,
             MergeStep::Abort => self.abort_merge(tx, &tenant, link)?,
             MergeStep::EraseAlias { erased_ms, consent } => self.erase_alias(tx, &tenant, link, erased_ms, consent)?,
             MergeStep::ConfirmAliasErased => self.confirm_alias_erased(tx, &tenant, link)?,
         };
-        Ok((outcome, ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        Ok((outcome, ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::for_tenant(tenant) }))
     }
 
     /// Records that a merge or erasure step changed this id, and whether the merge or erasure is still unfinished.
@@ -274,8 +278,9 @@ impl UserShard {
                 merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }
-            let record = || encode(&EventRecord::from_event(event, EventSequence { log_index, offset }));
-            tx.put_if_absent(key::event(&event_prefix, &event.event_id), true, record)?;
+            let record = EventRecord::from_event(event, EventSequence { log_index, offset });
+            tx.put_if_absent(key::event(&event_prefix, &event.event_id), true, || record.encode())?;
+            account.browser_usage += BrowserUsage::for_event(&record).unwrap_or_default();
             merged_visitor.progress.counts.events += 1;
         }
         merged_visitor.progress.is_complete = next.is_none();
@@ -299,6 +304,7 @@ impl UserShard {
 
         visitor.moved_event_hashes = removed.newest_id_hashes.into_iter().rev().collect();
         visitor.attributes.clear();
+        visitor.browser_usage = BrowserUsage::default();
         visitor.consent = Consent::default();
         if let Some(target) = &mut visitor.merge_target {
             target.is_committed = true;

@@ -3,11 +3,13 @@
 //! Event records borrow from the stored bytes, because a scan decodes hundreds of thousands of them and retains little
 //! of each.
 
+use crate::browser_quota::BrowserUsage;
 use crate::event_view::EventView;
 use bytes::Bytes;
 use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
+use docent_types::event_source::BROWSER_MARK_KEY;
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
 use docent_types::user::Consent;
@@ -44,6 +46,9 @@ pub struct UserRecord {
     /// For an alias, hashes of the ids of the latest events that went to the account, newest last. An erasure puts them
     /// into the alias's mark.
     pub moved_event_hashes: Vec<[u8; 4]>,
+    /// An upper bound on the stored events that browsers have sent.
+    #[serde(with = "FieldSince34::<11>")]
+    pub browser_usage: BrowserUsage,
 }
 
 /// The visitor's side of a merge.
@@ -121,6 +126,11 @@ impl<'a> EventRecord<'a> {
             context: event.context,
             import: event.import,
         }
+    }
+
+    /// Returns true if the event is the claim of a browser, and not the report of a backend.
+    pub fn is_from_browser(&self) -> bool {
+        self.context.first().is_some_and(|(key, _)| *key == BROWSER_MARK_KEY)
     }
 
     /// Returns the same bytes as [`encode`], with a single allocation.

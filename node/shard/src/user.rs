@@ -1,5 +1,6 @@
 //! The state machine of a user shard: profiles, consent, blocks, and events deduplicated by id.
 
+use crate::browser_quota::BrowserUsage;
 use crate::erasure::{self, ErasureHasher, UserErasures};
 use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
@@ -40,9 +41,8 @@ struct UserAppendState {
     /// Whether the committed state may have events of this user.
     is_in_base: bool,
     is_changed: bool,
-    /// Whether the id is an alias whose events were forwarded to the account, so that its list of forwarded event ids
-    /// must be saved.
-    has_forwarded: bool,
+    /// Whether `user` must be saved, because its forwarded event ids or its usage of the quota have changed.
+    is_record_changed: bool,
 }
 
 /// The policy for duplicate events and for events that the user no longer consents to.
@@ -255,7 +255,7 @@ impl UserShard {
                 if target.is_committed {
                     outcomes.push(EventOutcome::Alias(target.link(&state.user_id)));
                     self.record_moved_event(&tenant, &mut state.user, event.event_id);
-                    state.has_forwarded = true;
+                    state.is_record_changed = true;
                 } else {
                     outcomes.push(EventOutcome::MergePending);
                 }
@@ -285,6 +285,10 @@ impl UserShard {
 
             let is_new = tx.put_if_absent(event_key, state.is_in_base, || record.encode())?;
             let outcome = if is_new {
+                if let Some(usage) = BrowserUsage::for_event(&record) {
+                    state.user.browser_usage += usage;
+                    state.is_record_changed = true;
+                }
                 EventOutcome::Accepted
             } else {
                 let event_key = key::event_from_text(&state.event_prefix, event_id);
@@ -299,12 +303,17 @@ impl UserShard {
             outcomes.push(outcome);
         }
 
-        for state in user_states.values().filter(|state| state.has_forwarded) {
+        let mut evicted_event_count = 0;
+        for state in user_states.values().filter(|state| state.is_record_changed) {
             tx.put(self.key(&tenant, RecordKind::User, &state.user_id), encode(&state.user));
+            if state.user.browser_usage.is_over_quota() {
+                evicted_event_count += self.enforce_browser_quota(tx, &tenant, &state.user_id)?;
+            }
         }
         let changed_states = user_states.into_values().filter(|state| state.is_changed);
         let users_changed = changed_states.map(|state| state.user_id).collect();
-        Ok((UserOutcome::Events(outcomes), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
+        let effects = ApplyEffects { users_changed, evicted_event_count, ..ApplyEffects::for_tenant(tenant) };
+        Ok((UserOutcome::Events(outcomes), effects))
     }
 
     fn load_append_state(
@@ -334,7 +343,7 @@ impl UserShard {
             missing_record_key,
             is_in_base,
             is_changed: false,
-            has_forwarded: false,
+            is_record_changed: false,
         })
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 pub(crate) fn register_counters() {
     for name in [
         "docent_event_expiry_errors_total",
+        "docent_events_evicted_total",
         "docent_events_expired_total",
         "docent_popularity_counts_total",
         "docent_popularity_updates_total",

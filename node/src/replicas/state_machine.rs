@@ -117,6 +117,9 @@ fn apply_user_command(
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     purge::record_removal(tx, may_remove_data, &outcome).map_err(machine_error)?;
     ingest_count::record(tx, &outcome).map_err(machine_error)?;
+    if effects.evicted_event_count > 0 {
+        metrics::counter!("docent_events_evicted_total").increment(effects.evicted_event_count);
+    }
     if effects.is_restored {
         // A restored cluster has no model, so schedules should count all of its events as new. The number of records
         // approximates the number of events.

@@ -75,6 +75,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_disk_reserve_bytes", Gauge, "Space that this node keeps free on its disk by rejecting writes."),
     ("docent_disk_size_bytes", Gauge, "Size of the file system of the data directory."),
     ("docent_event_expiry_errors_total", Counter, "Failed attempts to delete expired events, which are retried."),
+    ("docent_events_evicted_total", Counter, "Events from browsers that replicas deleted to keep a user in quota."),
     ("docent_events_expired_total", Counter, "Stored events deleted at the end of their retention period."),
     ("docent_events_total", Counter, "Events received, by outcome."),
     ("docent_experiment_enrollments_total", Counter, "Writes that enroll a user in an experiment, by outcome."),

@@ -28,6 +28,7 @@ use docent_runtime::Deadline;
 use docent_types::api_key::BrowserScope;
 use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::event_source::EVENT_SOURCE_FORMAT;
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
@@ -172,6 +173,8 @@ struct EventConverter<'a> {
     id_generator: &'a IdGenerator,
     /// The limits of the caller, if that is a browser.
     browser_scope: Option<&'a BrowserScope>,
+    /// False until the upgrade to the format that marks browsers' events is finalized.
+    should_record_source: bool,
     /// This node's clock.
     now_ms: i64,
     previous_user: LastConversion<UserId>,
@@ -202,6 +205,7 @@ impl EventConverter<'_> {
             ids: gateway.id_translator(),
             id_generator: gateway.id_generator(),
             browser_scope: gateway.principal().browser_key().map(|key| &key.scope),
+            should_record_source: gateway.newest_metadata().format() >= EVENT_SOURCE_FORMAT,
             now_ms,
             previous_user: LastConversion(None),
             previous_session: LastConversion(None),
@@ -209,7 +213,7 @@ impl EventConverter<'_> {
         }
     }
 
-    /// Fills in the defaults, replaces the ids and validates the event.
+    /// Fills in the defaults, replaces the ids, validates the event and records who reported it.
     fn convert(&mut self, input: EventInput) -> Result<Event> {
         let event_id =
             self.ids.pseudonymize_event_id(&input.event_id.unwrap_or_else(|| self.id_generator.next_id()))?;
@@ -224,7 +228,7 @@ impl EventConverter<'_> {
         if *self.previous_type != *event_type {
             self.previous_type = event_type.into();
         }
-        let event = Event {
+        let mut event = Event {
             event_id,
             user_id,
             item_id: ItemId::new(input.item_id)?,
@@ -238,6 +242,9 @@ impl EventConverter<'_> {
             import: input.import,
         };
         event.validate(self.now_ms)?;
+        if self.should_record_source {
+            event.record_source(self.browser_scope.is_some());
+        }
         Ok(event)
     }
 }

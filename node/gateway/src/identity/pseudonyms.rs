@@ -153,6 +153,7 @@ impl IdTranslator {
         for events_of_user in events.chunk_by_mut(|a, b| a.user_id == b.user_id) {
             let user_id = self.present_user_id(&events_of_user[0].user_id)?;
             for event in events_of_user {
+                event.present_source();
                 event.user_id = user_id.clone();
                 event.event_id = self.present_event_id(&event.event_id)?;
                 if let Some(session_id) = &mut event.session_id {

@@ -146,6 +146,7 @@ pub(super) fn convert_browser_event(
         check_browser_limit("event_id", event_id.len(), MAX_EVENT_ID_BYTES - EVENT_ID_PREFIX.len())?;
         event_id.insert_str(0, EVENT_ID_PREFIX);
     }
+    check_browser_limit("context", input.context.len(), MAX_CONTEXT_ENTRIES)?;
     // The clocks of browsers are often wrong. An event from the future would outlast an erasure of its user.
     input.timestamp_ms = input.timestamp_ms.map(|timestamp_ms| timestamp_ms.min(converter.now_ms));
 
@@ -172,7 +173,6 @@ pub(super) fn convert_browser_event(
     if event.value.is_some_and(|value| value.abs() > MAX_VALUE) {
         return Err(Error::invalid("value", format!("a browser may send a value from -{MAX_VALUE} to {MAX_VALUE}")));
     }
-    check_browser_limit("context", event.context.len(), MAX_CONTEXT_ENTRIES)?;
     for (key, value) in &event.context {
         check_browser_limit(&format!("context.{key}"), value.len(), MAX_CONTEXT_VALUE_BYTES)?;
     }

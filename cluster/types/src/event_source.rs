@@ -1,0 +1,38 @@
+//! The mark that tells a browser's claim from a backend's report (decision 0112).
+//!
+//! Events are packed and cannot gain a field, so the mark is an entry of their context. Inside the cluster its key is
+//! empty. No release accepts that key from a client, so no logged event has the mark by accident. Clients see the entry
+//! as `docent.source = browser`, and an import of an export turns that into the mark again.
+
+use crate::codec::NUMBERED_FIELDS_FORMAT;
+use crate::event::Event;
+
+/// The first format in which events are marked.
+pub const EVENT_SOURCE_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
+/// The key of the mark in a stored context. It sorts before all other keys.
+pub const BROWSER_MARK_KEY: &str = "";
+
+const PUBLIC_KEY: &str = "docent.source";
+const PUBLIC_VALUE: &str = "browser";
+
+impl Event {
+    /// Returns true if a stored event is the claim of a browser.
+    pub fn is_from_browser(&self) -> bool {
+        self.context.contains_key(BROWSER_MARK_KEY)
+    }
+
+    /// Marks a validated event if a browser has sent it, or if a backend says that it came from one.
+    pub fn record_source(&mut self, is_sent_by_browser: bool) {
+        if is_sent_by_browser || self.context.get(PUBLIC_KEY).is_some_and(|source| source == PUBLIC_VALUE) {
+            self.context.remove(PUBLIC_KEY);
+            self.context.insert(BROWSER_MARK_KEY.to_owned(), String::new());
+        }
+    }
+
+    /// Replaces the mark by the entry that clients see.
+    pub fn present_source(&mut self) {
+        if self.context.remove(BROWSER_MARK_KEY).is_some() {
+            self.context.insert(PUBLIC_KEY.to_owned(), PUBLIC_VALUE.to_owned());
+        }
+    }
+}

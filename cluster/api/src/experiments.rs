@@ -46,6 +46,8 @@ pub struct StartExperimentRequest {
     /// Event types that take a purchase back. Default: `cancel`, `refund`, `return`.
     #[serde(default, deserialize_with = "list::optional")]
     pub refund_types: Option<Vec<String>>,
+    /// Also count the events of publishable keys and user tokens, which anybody can forge. Default: false.
+    pub trust_browsers: Option<bool>,
 }
 
 /// What the users of one arm get. With only a name, they get what they would get without the experiment.
@@ -97,6 +99,7 @@ impl StartExperimentRequest {
                 window_hours,
                 purchase_types: self.purchase_types.unwrap_or_else(|| schema.purchase_types()),
                 refund_types: self.refund_types.unwrap_or_else(|| DEFAULT_REFUND_TYPES.map(str::to_owned).into()),
+                trust_browsers: self.trust_browsers.unwrap_or_default(),
             },
         };
         definition.validate()?;
@@ -129,6 +132,9 @@ pub struct Experiment {
     pub purchase_types: Vec<String>,
     /// Event types that take a purchase back.
     pub refund_types: Vec<String>,
+    /// Whether the events of publishable keys and user tokens count.
+    #[serde(default)]
+    pub trust_browsers: bool,
     pub state: ExperimentPhase,
     /// Start, in milliseconds since 1970.
     pub started_ms: i64,
@@ -217,7 +223,7 @@ pub struct ExperimentArm {
 pub struct ArmMetric {
     /// Sum over the arm's users.
     pub total: f64,
-    /// Mean over the arm's users, including those who did nothing.
+    /// Mean over the arm's users, including those who did nothing. Outliers are capped here and in `comparison`.
     pub per_user: f64,
     /// Null for the control.
     pub comparison: Option<ArmComparison>,
@@ -311,7 +317,8 @@ impl Experiment {
             history.push(results.history_point(counts.counted_at_ms));
         }
 
-        let AttributionRules { window_hours, purchase_types, refund_types } = definition.attribution.clone();
+        let AttributionRules { window_hours, purchase_types, refund_types, trust_browsers } =
+            definition.attribution.clone();
         let is_whole_days = window_hours.is_multiple_of(24);
         Experiment {
             name: definition.name.clone(),
@@ -325,6 +332,7 @@ impl Experiment {
             guardrail: definition.guardrail,
             purchase_types,
             refund_types,
+            trust_browsers,
             state: if state.is_running() { ExperimentPhase::Running } else { ExperimentPhase::Ended },
             started_ms: state.started_ms,
             ended_ms: state.end.as_ref().map(|end| end.ended_ms),
@@ -337,7 +345,7 @@ impl Experiment {
                 p_value: results.sample_ratio.p_value,
             },
             history: history.into_iter().map(|point| ExperimentHistoryPoint::new(definition, point)).collect(),
-            warnings: warnings(state, &arms),
+            warnings: [warnings(state, &arms), omission_warnings(definition, counts, &results)].concat(),
             arms,
         }
     }
@@ -358,6 +366,35 @@ fn warnings(state: &ExperimentState, arms: &[ExperimentArm]) -> Vec<String> {
             warnings.push(format!("the guardrail stopped arm {}; its figures are those of that time", arm.name));
         } else if state.is_running() && is_like_control {
             warnings.push(format!("arm {} has the same model version and scenario as the control", arm.name));
+        }
+    }
+    warnings
+}
+
+/// Returns a warning for everything that the comparisons leave out.
+fn omission_warnings(
+    definition: &ExperimentDefinition,
+    counts: Option<&ExperimentCounts>,
+    results: &ExperimentResults,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let untrusted_count = counts.map_or(0, |counts| counts.untrusted_event_count);
+    if untrusted_count > 0 {
+        warnings.push(format!(
+            "events from browsers are not counted ({untrusted_count} so far), although their clicks credit the \
+             backend's purchases; to count them, start an experiment with trust_browsers"
+        ));
+    }
+    for (arm, result) in definition.arms.iter().zip(&results.arms) {
+        for metric in ExperimentMetric::ALL {
+            let excess = result.counts.get(metric).excess();
+            if excess > 0.0 {
+                warnings.push(format!(
+                    "outliers in arm {} are capped: the figures per user leave out {excess} of its {}",
+                    arm.name,
+                    metric.name()
+                ));
+            }
         }
     }
     warnings

@@ -1,9 +1,11 @@
 //! Experiments: their definitions, their state in the cluster metadata, and the enrollment of users (decision 0076).
 //!
-//! [`results`] has the counts and what follows from them.
+//! [`results`] has the counts and what follows from them, and [`outliers`] limits the influence of single users.
 
+pub mod outliers;
 pub mod results;
 
+use crate::codec::{FieldSince34, NUMBERED_FIELDS_FORMAT};
 use crate::error::{Error, Result};
 use crate::event;
 use crate::metadata::{ClusterMetadata, ModelState};
@@ -101,6 +103,9 @@ pub struct AttributionRules {
     pub window_hours: u32,
     pub purchase_types: Vec<String>,
     pub refund_types: Vec<String>,
+    /// Whether events from browsers count like those of the backend. Otherwise their clicks only credit purchases.
+    #[serde(with = "FieldSince34::<4>")]
+    pub trust_browsers: bool,
 }
 
 /// An experiment as its author declared it. It never changes, because results would otherwise mix two experiments.
@@ -136,7 +141,7 @@ impl ExperimentDefinition {
             check_range("weight", arm.weight, 1..=MAX_ARM_WEIGHT)
         })?;
 
-        let AttributionRules { window_hours, purchase_types, refund_types } = &self.attribution;
+        let AttributionRules { window_hours, purchase_types, refund_types, .. } = &self.attribution;
         if !(1..=MAX_ATTRIBUTION_WINDOW_HOURS).contains(window_hours) {
             return Err(invalid_attribution_window());
         }
@@ -234,13 +239,14 @@ impl ExperimentState {
         self.end.is_none()
     }
 
-    /// Returns what a shard must know to count the experiment.
-    pub fn count_request(&self) -> CountRequest {
+    /// Returns what a shard must know to count the experiment in a cluster of this format.
+    pub fn count_request(&self, format: u8) -> CountRequest {
         CountRequest {
             id: self.id,
             arm_count: self.arms.len(),
             attribution: self.definition.attribution.clone(),
             has_ended: !self.is_running(),
+            wants_details: format >= NUMBERED_FIELDS_FORMAT,
         }
     }
 }
@@ -253,6 +259,9 @@ pub struct CountRequest {
     pub attribution: AttributionRules,
     /// If true, a count that was cached while the experiment ran is too old.
     pub has_ended: bool,
+    /// Whether the response may have more than the sums of the arms, which is all that the first release reads.
+    #[serde(with = "FieldSince34::<5>")]
+    pub wants_details: bool,
 }
 
 /// A change of the experiments in the cluster metadata. Times are by the proposer's clock.
@@ -369,7 +378,12 @@ mod tests {
             arms: arms.collect(),
             metric: ExperimentMetric::Clicks,
             guardrail: None,
-            attribution: AttributionRules { window_hours: 1, purchase_types: Vec::new(), refund_types: Vec::new() },
+            attribution: AttributionRules {
+                window_hours: 1,
+                purchase_types: Vec::new(),
+                refund_types: Vec::new(),
+                trust_browsers: false,
+            },
         }
     }
 

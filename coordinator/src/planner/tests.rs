@@ -367,7 +367,12 @@ fn start_experiment(model: ArmModel) -> CoordinatorCommand {
         arms: vec![arm("control", ArmModel::Live), arm("other", model)],
         metric: Default::default(),
         guardrail: None,
-        attribution: AttributionRules { window_hours: 1, purchase_types: Vec::new(), refund_types: Vec::new() },
+        attribution: AttributionRules {
+            window_hours: 1,
+            purchase_types: Vec::new(),
+            refund_types: Vec::new(),
+            trust_browsers: false,
+        },
     };
     CoordinatorCommand::ChangeExperiment(ExperimentChange::Start { definition, now_ms: 0 })
 }

@@ -10,7 +10,7 @@ use crate::record::{EventRecord, check_stored_id, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_placement::ExperimentHasher;
-use docent_types::experiment::results::ArmCounts;
+use docent_types::experiment::results::{ArmCounts, ExperimentCounts, PerMetric};
 use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, EnrollmentStatus, ExperimentId};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
@@ -26,8 +26,31 @@ const FULL_CONSENT: Consent = Consent { collect: true, recommend: true, train: t
 pub struct CountContext<'a> {
     pub request: &'a CountRequest,
     pub schema: &'a Schema,
+    /// The time that the counts report as theirs, in milliseconds since 1970.
+    pub counted_at_ms: i64,
     /// Returns the product of a variant, and any other item unchanged.
     pub product_id: &'a dyn Fn(ItemId) -> ItemId,
+}
+
+/// A user's events that may matter to an experiment, by how far it trusts them.
+#[derive(Default)]
+struct EventsByTrust {
+    trusted: Vec<AttributableEvent>,
+    untrusted: Vec<AttributableEvent>,
+}
+
+impl EventsByTrust {
+    /// Returns the user's totals. An untrusted click is not counted, but it credits a trusted purchase: only the page
+    /// sees the click, and a stranger gains nothing by it without paying.
+    fn into_totals(self, window_ms: i64) -> PerMetric<f64> {
+        let EventsByTrust { mut trusted, untrusted } = self;
+        if untrusted.is_empty() {
+            return user_totals(trusted, window_ms);
+        }
+        let clicks = user_totals(trusted.clone(), window_ms).clicks;
+        trusted.extend(untrusted.into_iter().filter(|event| event.role == EventRole::Click));
+        PerMetric { clicks, ..user_totals(trusted, window_ms) }
+    }
 }
 
 impl UserShard {
@@ -148,23 +171,26 @@ impl UserShard {
         tenant: &TenantId,
         slots: SlotRange,
         context: CountContext<'_>,
-    ) -> Result<Vec<ArmCounts>> {
+    ) -> Result<ExperimentCounts> {
         let request = context.request;
         let window_ms = i64::from(request.attribution.window_hours) * HOUR_MS;
-        let mut arms = vec![ArmCounts::default(); request.arm_count];
+        let mut counts = ExperimentCounts::new(context.counted_at_ms, vec![ArmCounts::default(); request.arm_count]);
         scan_enrollments(view, tenant, slots, |user_id, enrollments| {
             let enrollment = enrollments.iter().find(|enrollment| enrollment.experiment == request.id);
-            let Some(counts) = enrollment.and_then(|enrollment| arms.get_mut(enrollment.arm)) else { return Ok(()) };
+            let Some(enrollment) = enrollment.filter(|enrollment| enrollment.arm < request.arm_count) else {
+                return Ok(());
+            };
             let events = match self.user_record(view, tenant, &user_id)? {
-                None => Vec::new(),
+                None => EventsByTrust::default(),
                 // A visitor who is being merged is counted with the account.
                 Some(user) if user.consent != FULL_CONSENT || user.redirects_writes() => return Ok(()),
                 Some(_) => self.attributable_events(view, tenant, &user_id, context)?,
             };
-            *counts += ArmCounts::for_user(user_totals(events, window_ms));
+            counts.untrusted_event_count += events.untrusted.len() as u64;
+            counts.add_user(enrollment.arm, events.into_totals(window_ms));
             Ok(())
         })?;
-        Ok(arms)
+        Ok(counts)
     }
 
     /// Reads a user's purchases and refunds, and their positive events on the experiment's lists.
@@ -173,11 +199,11 @@ impl UserShard {
         view: &dyn StateView,
         tenant: &TenantId,
         user_id: &UserId,
-        CountContext { request, schema, product_id }: CountContext<'_>,
-    ) -> Result<Vec<AttributableEvent>> {
+        CountContext { request, schema, product_id, .. }: CountContext<'_>,
+    ) -> Result<EventsByTrust> {
         let hasher = ExperimentHasher::new(&self.hasher, request.id);
         let AttributionRules { purchase_types, refund_types, .. } = &request.attribution;
-        let mut events = Vec::new();
+        let mut events = EventsByTrust::default();
         view.scan_prefix(&self.key(tenant, RecordKind::Event, user_id), &mut |_, value| {
             let event: EventRecord<'_> = decode("event", value)?;
             let recommendation_id = event.recommendation_id.filter(|id| hasher.has_mark(id));
@@ -190,7 +216,9 @@ impl UserShard {
             } else {
                 return Ok(ControlFlow::Continue(()));
             };
-            events.push(AttributableEvent {
+            let is_trusted = request.attribution.trust_browsers || !event.is_from_browser();
+            let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
+            group.push(AttributableEvent {
                 timestamp_ms: event.timestamp_ms,
                 role,
                 product_id: product_id(check_stored_id(ItemId::new(event.item_id))?),

@@ -246,8 +246,9 @@ impl ShardService {
                     clock: self.clock.clone(),
                     threads: self.threads,
                 };
+                let wants_details = request.wants_details;
                 let counts = counter.count(&replica, users, tenant, request, deadline).await?;
-                Ok(ShardResponse::ExperimentCounts(counts))
+                Ok(ShardResponse::ExperimentCounts(if wants_details { counts } else { counts.without_details() }))
             }
 
             // Listings.

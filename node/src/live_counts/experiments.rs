@@ -104,9 +104,8 @@ impl ExperimentCounter<'_> {
                 Some(directory) => directory.product_id(&item_id),
                 None => item_id,
             };
-            let context = CountContext { request: &request, schema: &schema, product_id: &product_id };
-            let arms = users.machine.count_experiment(&*view, &tenant, slots, context)?;
-            let counts = ExperimentCounts { counted_at_ms, arms };
+            let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
+            let counts = users.machine.count_experiment(&*view, &tenant, slots, context)?;
 
             let cost = clock.monotonic().saturating_sub(started_at) * COUNT_COST_FACTOR;
             let paid_until = cached.as_ref().map_or(started_at, |cached| cached.paid_until.max(started_at)) + cost;

@@ -58,6 +58,9 @@ pub struct StartArgs {
     /// Event types that take a purchase back [default: cancel,refund,return]
     #[arg(long, value_name = "TYPES", value_delimiter = ',')]
     refund_types: Vec<String>,
+    /// Also count the events of publishable keys and user tokens, which anybody can forge
+    #[arg(long)]
+    trust_browsers: bool,
 }
 
 fn parse_arm(text: &str) -> std::result::Result<v1::ArmRequest, String> {
@@ -92,8 +95,17 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
             return Ok(());
         }
         ExperimentsCommand::Start(args) => {
-            let StartArgs { name, arms, scenario, metric, guardrail, attribution_window, purchase_types, refund_types } =
-                *args;
+            let StartArgs {
+                name,
+                arms,
+                scenario,
+                metric,
+                guardrail,
+                attribution_window,
+                purchase_types,
+                refund_types,
+                trust_browsers,
+            } = *args;
             let request = v1::StartExperimentRequest {
                 name,
                 scenario,
@@ -103,6 +115,7 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
                 guardrail,
                 purchase_types,
                 refund_types,
+                trust_browsers,
             };
             cluster.call_idempotent(GrpcClient::start_experiment, request).await?
         }

@@ -1,6 +1,8 @@
 //! The counts of an experiment, and what follows from them: comparisons, the verdict, the guardrail and the history.
 
+use super::outliers::UserTotal;
 use super::{CONTROL_ARM, ExperimentMetric, ExperimentState};
+use crate::codec::FieldSince34;
 use crate::statistics::{ArmSize, Interval, MeanComparison, MetricSums, SampleRatioCheck, Verdict};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ops::AddAssign;
@@ -50,6 +52,15 @@ impl<T> PerMetric<T> {
             ExperimentMetric::Revenue => &self.revenue,
         }
     }
+
+    /// Returns the value of one metric for changing it.
+    pub(super) fn get_mut(&mut self, metric: ExperimentMetric) -> &mut T {
+        match metric {
+            ExperimentMetric::Clicks => &mut self.clicks,
+            ExperimentMetric::Purchases => &mut self.purchases,
+            ExperimentMetric::Revenue => &mut self.revenue,
+        }
+    }
 }
 
 /// The sums over the enrolled users of one arm.
@@ -81,14 +92,42 @@ pub struct ExperimentCounts {
     /// The counts include every event that was acknowledged before this time, in milliseconds since 1970.
     pub counted_at_ms: i64,
     pub arms: Vec<ArmCounts>,
+    /// The number of clicks, purchases and refunds that were left out, because browsers reported them.
+    #[serde(with = "FieldSince34::<3>")]
+    pub untrusted_event_count: u64,
+    /// The largest totals of single users. [`ExperimentCounts::cap_outliers`] removes them, so they are never stored.
+    #[serde(with = "FieldSince34::<4>")]
+    pub(super) largest_totals: Vec<UserTotal>,
 }
 
 impl ExperimentCounts {
+    /// Creates counts that have only the sums of the arms.
+    pub fn new(counted_at_ms: i64, arms: Vec<ArmCounts>) -> ExperimentCounts {
+        ExperimentCounts { counted_at_ms, arms, untrusted_event_count: 0, largest_totals: Vec::new() }
+    }
+
+    /// Returns what the first release can read of a shard's counts.
+    pub fn without_details(self) -> ExperimentCounts {
+        ExperimentCounts::new(self.counted_at_ms, self.arms)
+    }
+
+    /// Adds a user to the arm with this index, which must exist.
+    pub fn add_user(&mut self, arm: usize, totals: PerMetric<f64>) {
+        self.arms[arm] += ArmCounts::for_user(totals);
+        for metric in ExperimentMetric::ALL {
+            self.keep_if_among_largest(UserTotal { metric, arm, value: *totals.get(metric) });
+        }
+    }
+
     /// Adds the counts of another shard. The sum is as old as its oldest part.
     pub fn add_shard(&mut self, shard: ExperimentCounts) {
         self.counted_at_ms = self.counted_at_ms.min(shard.counted_at_ms);
         for (total, part) in self.arms.iter_mut().zip(shard.arms) {
             *total += part;
+        }
+        self.untrusted_event_count += shard.untrusted_event_count;
+        for total in shard.largest_totals {
+            self.keep_if_among_largest(total);
         }
     }
 }
@@ -252,7 +291,7 @@ mod tests {
     }
 
     fn evaluate(experiment: &ExperimentState, arms: &[ArmCounts]) -> ExperimentResults {
-        ExperimentResults::new(experiment, Some(&ExperimentCounts { counted_at_ms: 0, arms: arms.to_vec() }))
+        ExperimentResults::new(experiment, Some(&ExperimentCounts::new(0, arms.to_vec())))
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The sums from which the mean and the variance of a per-user metric follow.
 
+use crate::codec::FieldSince34;
 use serde::{Deserialize, Serialize};
 use std::iter::Sum;
 use std::ops::{AddAssign, SubAssign};
@@ -18,6 +19,9 @@ pub struct MetricSums {
     user_count: u64,
     sum: i128,
     sum_of_squares: i128,
+    /// What [`MetricSums::cap_user`] has taken out of `sum`.
+    #[serde(with = "FieldSince34::<4>")]
+    excess: u64,
 }
 
 impl MetricSums {
@@ -26,7 +30,20 @@ impl MetricSums {
     /// The value is rounded to four decimals and limited to ±10¹¹. NaN counts as 0.
     pub fn for_user(value: f64) -> MetricSums {
         let units = i128::from((value.clamp(-MAX_VALUE, MAX_VALUE) * UNITS_PER_ONE).round() as i64);
-        MetricSums { user_count: 1, sum: units, sum_of_squares: units * units }
+        MetricSums { user_count: 1, sum: units, sum_of_squares: units * units, excess: 0 }
+    }
+
+    /// Makes a user who was added with `value` count with the lower `cap` in the mean and the variance.
+    pub fn cap_user(&mut self, value: f64, cap: f64) {
+        let original = MetricSums::for_user(value);
+        let capped = MetricSums::for_user(cap);
+        *self -= original;
+        *self += MetricSums { excess: u64::try_from(original.sum - capped.sum).unwrap_or_default(), ..capped };
+    }
+
+    /// Returns the part of the total that lies above the caps of its users.
+    pub fn excess(&self) -> f64 {
+        self.excess as f64 / UNITS_PER_ONE
     }
 
     /// Returns the number of users who were added.
@@ -34,14 +51,14 @@ impl MetricSums {
         self.user_count
     }
 
-    /// Returns the sum of all users' values.
+    /// Returns the sum of all users' values, without any cap.
     pub fn total(&self) -> f64 {
-        self.sum as f64 / UNITS_PER_ONE
+        self.sum.saturating_add(i128::from(self.excess)) as f64 / UNITS_PER_ONE
     }
 
-    /// Returns the mean value per user, or 0 if there are no users.
+    /// Returns the mean of the capped values, or 0 if there are no users.
     pub fn mean(&self) -> f64 {
-        self.total() / self.user_count.max(1) as f64
+        self.sum as f64 / UNITS_PER_ONE / self.user_count.max(1) as f64
     }
 
     /// Returns the unbiased sample variance of the users' values, or 0 if there are fewer than two users.
@@ -66,6 +83,7 @@ impl AddAssign for MetricSums {
         self.user_count = self.user_count.saturating_add(other.user_count);
         self.sum = self.sum.saturating_add(other.sum);
         self.sum_of_squares = self.sum_of_squares.saturating_add(other.sum_of_squares);
+        self.excess = self.excess.saturating_add(other.excess);
     }
 }
 
@@ -74,6 +92,7 @@ impl SubAssign for MetricSums {
         self.user_count = self.user_count.saturating_sub(other.user_count);
         self.sum = self.sum.saturating_sub(other.sum);
         self.sum_of_squares = self.sum_of_squares.saturating_sub(other.sum_of_squares);
+        self.excess = self.excess.saturating_sub(other.excess);
     }
 }
 

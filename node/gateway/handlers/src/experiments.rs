@@ -12,6 +12,7 @@ use docent_gateway::routing::splits::retry_after_splits;
 use docent_proto::internal::coordinator::CoordinatorRequest;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
+use docent_types::event_source::EVENT_SOURCE_FORMAT;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, ExperimentResults, MAX_HISTORY_POINTS};
 use docent_types::experiment::{ExperimentChange, ExperimentMetric, ExperimentState};
 use docent_types::schedule::check_name;
@@ -49,6 +50,9 @@ impl<'a> ExperimentHandlers<'a> {
     pub fn start_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<Experiment>> {
         let work = async move {
             let definition = request.into_definition(&self.gateway.current_schema())?;
+            if definition.attribution.trust_browsers {
+                self.gateway.newest_metadata().require_format(EVENT_SOURCE_FORMAT, "trust_browsers")?;
+            }
             let name = definition.name.clone();
             self.change_experiment(ExperimentChange::Start { definition, now_ms: self.gateway.clock().now_ms() })
                 .await?;
@@ -152,11 +156,12 @@ impl<'a> ExperimentHandlers<'a> {
         Experiment::new(experiment, counts, self.gateway.newest_metadata().collection.live.map(|live| live.version))
     }
 
-    /// Sums the counts of all user shards. Fails if any of them is missing.
+    /// Sums the counts of all user shards, and caps outliers. Fails if any shard is missing.
     async fn count_experiment(self, experiment: &ExperimentState, timeout: Duration) -> Result<ExperimentCounts> {
         let deadline = Deadline::after(timeout);
+        let format = self.gateway.routing_metadata().format();
         let count_shard = |shard| async move {
-            let request = experiment.count_request();
+            let request = experiment.count_request(format);
             let request = ShardRequest::CountExperiment { shard, tenant: self.gateway.tenant(), request };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
                 ShardResponse::ExperimentCounts(counts) => Ok(counts),
@@ -168,10 +173,11 @@ impl<'a> ExperimentHandlers<'a> {
         };
 
         let arms = vec![ArmCounts::default(); experiment.arms.len()];
-        let mut total = ExperimentCounts { counted_at_ms: i64::MAX, arms };
+        let mut total = ExperimentCounts::new(i64::MAX, arms);
         for counts in retry_after_splits(count_all_shards).await? {
             total.add_shard(counts);
         }
+        total.cap_outliers();
         Ok(total)
     }
 

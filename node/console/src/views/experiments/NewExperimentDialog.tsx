@@ -61,6 +61,7 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
   const [metric, setMetric] = useState<ExperimentMetric>("clicks");
   const [guardrail, setGuardrail] = useState<ExperimentMetric | "">("");
   const [attributionWindow, setAttributionWindow] = useState("7d");
+  const [trusted, setTrusted] = useState("backend");
   const scenarioChoices = Array.from(useScenarios().keys(), (name) => ({ value: name, label: name }));
 
   async function start(): Promise<string> {
@@ -71,6 +72,7 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
       metric,
       guardrail: guardrail || undefined,
       attribution_window: attributionWindow,
+      trust_browsers: trusted === "browsers" || undefined,
     });
     navigate(hrefTo(["experiments", name]));
     return `Started the experiment ${name}.`;
@@ -118,6 +120,16 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
           choices={ATTRIBUTION_WINDOWS}
           value={attributionWindow}
           onChange={setAttributionWindow}
+        />
+        <SelectField
+          label="Count events from"
+          hint="Anybody can forge what a page sends."
+          choices={[
+            { value: "backend", label: "Your backend" },
+            { value: "browsers", label: "Your backend and pages" },
+          ]}
+          value={trusted}
+          onChange={setTrusted}
         />
       </div>
     </ActionDialog>

@@ -21,6 +21,7 @@ pub(super) fn decode_start_request(request: v1::StartExperimentRequest) -> Resul
         guardrail: request.guardrail.map(|name| ExperimentMetric::parse("guardrail", &name)).transpose()?,
         purchase_types: Some(request.purchase_types).filter(|types| !types.is_empty()),
         refund_types: Some(request.refund_types).filter(|types| !types.is_empty()),
+        trust_browsers: Some(request.trust_browsers),
     })
 }
 
@@ -42,6 +43,7 @@ pub(super) fn encode_experiment(experiment: Experiment) -> v1::Experiment {
         guardrail: experiment.guardrail.map(|metric| metric.name().to_owned()),
         purchase_types: experiment.purchase_types,
         refund_types: experiment.refund_types,
+        trust_browsers: experiment.trust_browsers,
         state: state.to_owned(),
         started_ms: experiment.started_ms,
         ended_ms: experiment.ended_ms,

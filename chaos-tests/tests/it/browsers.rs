@@ -15,13 +15,13 @@ const SHOP_ORIGIN: &str = "https://shop.example";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 
 /// A cluster with three items, whose user `ann` has blocked the item `lamp`.
-struct BrowserTestCluster {
+pub(crate) struct BrowserTestCluster {
     cluster: TestCluster,
-    admin: NodeClient,
+    pub(crate) admin: NodeClient,
 }
 
 impl BrowserTestCluster {
-    fn start() -> BrowserTestCluster {
+    pub(crate) fn start() -> BrowserTestCluster {
         let options = TestClusterOptions {
             nodes: 1,
             coordinators: 1,
@@ -42,16 +42,16 @@ impl BrowserTestCluster {
         BrowserTestCluster { cluster, admin }
     }
 
-    fn create_key(&self, flags: &[&str]) -> String {
+    pub(crate) fn create_key(&self, flags: &[&str]) -> String {
         let output = self.cluster.run_cli(&[&["keys", "create", "--output", "json"], flags].concat()).unwrap();
         serde_json::from_str::<Value>(&output).unwrap()["secret"].as_str().unwrap().to_owned()
     }
 
-    fn browser(&self, credential: &str) -> NodeClient {
+    pub(crate) fn browser(&self, credential: &str) -> NodeClient {
         self.admin.with_key(Some(credential))
     }
 
-    fn events_of(&self, user_id: &str) -> Vec<Value> {
+    pub(crate) fn events_of(&self, user_id: &str) -> Vec<Value> {
         must(self.admin.get(&format!("/v1/users/{user_id}/events")))["events"].as_array().unwrap().clone()
     }
 
@@ -81,7 +81,7 @@ pub(crate) fn sign_token(signing_key: &str, user_id: &str, scenarios: Option<Vec
     SigningKey::parse(signing_key).unwrap().sign(&token)
 }
 
-fn send_events(client: &NodeClient, events: Value) -> (u16, Value) {
+pub(crate) fn send_events(client: &NodeClient, events: Value) -> (u16, Value) {
     client.post("/v1/events", &json!({ "events": events })).unwrap()
 }
 

@@ -29,12 +29,12 @@ impl Visit {
         event
     }
 
-    fn event_without_list(&self, kind: &str) -> Value {
+    pub(crate) fn event_without_list(&self, kind: &str) -> Value {
         json!({ "user_id": self.user, "item_id": self.response["items"][0]["id"], "type": kind })
     }
 }
 
-fn with(mut object: Value, key: &str, value: impl Into<Value>) -> Value {
+pub(crate) fn with(mut object: Value, key: &str, value: impl Into<Value>) -> Value {
     object[key] = value.into();
     object
 }
@@ -58,15 +58,15 @@ fn visit_with(client: &NodeClient, users: &[String], request: &Value) -> Vec<Vis
     visits
 }
 
-fn visit(client: &NodeClient, users: &[String]) -> Vec<Visit> {
+pub(crate) fn visit(client: &NodeClient, users: &[String]) -> Vec<Visit> {
     visit_with(client, users, &json!({ "n": 3 }))
 }
 
-fn in_arm<'a>(visits: &'a [Visit], arm: &'a str) -> impl Iterator<Item = &'a Visit> {
+pub(crate) fn in_arm<'a>(visits: &'a [Visit], arm: &'a str) -> impl Iterator<Item = &'a Visit> {
     visits.iter().filter(move |visit| visit.arm() == arm)
 }
 
-fn send(client: &NodeClient, events: impl IntoIterator<Item = Value>) {
+pub(crate) fn send(client: &NodeClient, events: impl IntoIterator<Item = Value>) {
     let outcomes = client.ingest(&events.into_iter().collect::<Vec<_>>()).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome == "accepted"), "{outcomes:?}");
 }
@@ -101,7 +101,7 @@ pub(crate) fn totals(experiment: &Value) -> [u64; 4] {
 }
 
 #[track_caller]
-fn wait_for_totals(client: &NodeClient, name: &str, expected: [u64; 4]) -> Value {
+pub(crate) fn wait_for_totals(client: &NodeClient, name: &str, expected: [u64; 4]) -> Value {
     poll_until(|| read(client, name), |experiment| totals(experiment) == expected)
 }
 

@@ -13,6 +13,7 @@ mod audience;
 mod backup;
 mod blend;
 mod blocks_in_failover;
+mod browser_claims;
 mod browsers;
 mod business_rules;
 mod client_faults;

@@ -16,11 +16,6 @@ const PUBLIC_KEY: &str = "docent.source";
 const PUBLIC_VALUE: &str = "browser";
 
 impl Event {
-    /// Returns true if a stored event is the claim of a browser.
-    pub fn is_from_browser(&self) -> bool {
-        self.context.contains_key(BROWSER_MARK_KEY)
-    }
-
     /// Marks a validated event if a browser has sent it, or if a backend says that it came from one.
     pub fn record_source(&mut self, is_sent_by_browser: bool) {
         if is_sent_by_browser || self.context.get(PUBLIC_KEY).is_some_and(|source| source == PUBLIC_VALUE) {

@@ -89,8 +89,8 @@ pub(crate) async fn enroll(
     report: &mut QueryReport,
 ) {
     let (Some(assignment), Some(resolved)) = (credited_arm(context, user), &user.resolved) else { return };
-    // A scenario's `shown` is ignored, because it could differ between the arms. So is a browser's: a stranger who could
-    // see an id's arm without enrolling it could fill one arm with visitors who buy nothing.
+    // A scenario's `shown` is ignored, because it could differ between the arms. So is a browser's: a stranger who
+    // could see an id's arm without enrolling it could fill one arm with visitors who buy nothing.
     let is_unseen = context.request.rules.shown == Some(false) && !context.backend.is_browser();
     if resolved.enrollment != EnrollmentStatus::Eligible || is_unseen {
         return;

@@ -5,11 +5,13 @@ use crate::coordinator_join::CoordinatorPeers;
 use crate::data_dir::CoordinatorDataDir;
 use crate::handler::CoordinatorHandler;
 use crate::leader_view::LeaderView;
+use crate::metadata::CoordinatorState;
 use crate::metadata_watch::MetadataWatchHandler;
 use crate::monitoring;
 use crate::proposer::CommandProposer;
 use crate::readiness::readiness_check;
 use crate::reconciler::{ClusterReconciler, send_heartbeats};
+use crate::recovery::{OfferCollector, RecoveryReport};
 use crate::secret_rotation::SecretRotation;
 use crate::settings::CoordinatorSettings;
 use crate::state_machine::MetadataStateMachine;
@@ -23,8 +25,9 @@ use docent_runtime::telemetry::MetricsExporter;
 use docent_runtime::{BackgroundRuntime, BlockingExecutor, LimitedListener, OnExit, Platform, Supervisor, entropy};
 use docent_security::api_key::authorize_metrics;
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{ClusterId, Error, ErrorKind, Result};
+use docent_types::{ClusterId, Error, ErrorKind, NodeId, Result, codec};
 use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -35,6 +38,8 @@ pub const METADATA_GROUP: u64 = 0;
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// The time allowed for leadership transfer at shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the tasks of a recovery get to stop.
+const RECOVERY_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running coordinator.
 pub struct Coordinator {
@@ -86,16 +91,7 @@ impl Coordinator {
         settings.validate()?;
         monitoring::register_counters();
         // Bind the port first, so that a port in use fails the start before anything is written.
-        let listener = platform.net.listen(&settings.listen).await.map_err(|error| {
-            let message = match error.kind() {
-                std::io::ErrorKind::AddrInUse => {
-                    format!("{} is in use; stop that process or change listen", settings.listen)
-                }
-                _ => format!("cannot listen on {}: {error}", settings.listen),
-            };
-            Error::invalid("listen", message)
-        })?;
-        let port = LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors));
+        let port = listen(&settings, &platform).await?;
         let issuer = Arc::new(CertificateIssuer::load(&settings, &platform)?);
         let coordinator = Coordinator::open(settings, &issuer, &platform, &supervisor).await?;
         if metrics.is_some() {
@@ -109,37 +105,45 @@ impl Coordinator {
         Ok(coordinator)
     }
 
-    /// Makes a stopped coordinator the only voter after the majority has been lost permanently, and returns the log
-    /// index from which it is the only one.
+    /// Rebuilds a stopped coordinator from the newest metadata that the running nodes or its own directory have,
+    /// as the only voter of a new generation. Once it runs, the others can join it with empty data directories.
     ///
-    /// Changes that only the lost coordinators had are gone. Once this one runs again, the others can join it with
-    /// empty data directories.
+    /// It serves `settings.listen` for a few seconds, and shuts `supervisor` down at the end.
     ///
     /// # Errors
-    /// `Conflict` if this coordinator has no log, or if enough of the others are running to form a majority.
+    /// `Conflict` if the running coordinators still form a majority, if a node that is not `given_up` does not
+    /// send its metadata, or if the nodes' copies contradict each other. The stored state is then unchanged.
     pub fn recover(
         settings: CoordinatorSettings,
         platform: Platform,
         supervisor: Supervisor,
-    ) -> BoxFuture<'static, Result<u64>> {
+        given_up: BTreeSet<NodeId>,
+    ) -> BoxFuture<'static, Result<RecoveryReport>> {
         Box::pin(async move {
             settings.validate()?;
+            let port = listen(&settings, &platform).await?;
             let issuer = CertificateIssuer::load(&settings, &platform)?;
-            let (storage, multi_raft, peers) =
+            let (mut storage, multi_raft, peers) =
                 Coordinator::open_storage_and_raft(&settings, &issuer, &platform, &supervisor).await?;
-            let Some(last_index) = last_metadata_log_index(&multi_raft) else {
-                let dir = settings.data_dir.display();
-                let message = format!("{dir} has no cluster metadata: recover from a coordinator that still has it");
-                return Err(Error::new(ErrorKind::Conflict, message));
-            };
-            peers.check_majority_is_lost(storage.replica_id).await?;
+            let collector = Arc::new(OfferCollector::default());
+            let handler: Arc<dyn docent_rpc::RpcHandler> = collector.clone();
+            let handlers = vec![(ServiceId::Coordinator, handler.clone()), (ServiceId::MetadataWatch, handler)];
+            let server = RpcServer::new(supervisor.clone(), peers.client.identity().clone(), handlers, None);
+            server.serve(port, &BackgroundRuntime::default(), None);
 
-            let local_member = peers
-                .raft_member(settings.node_id(), storage.replica_id)
-                .ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
-            let result = multi_raft.force_sole_voter(METADATA_GROUP, &local_member, last_index).await;
+            let recovery = async {
+                peers.check_majority_is_lost(storage.replica_id).await?;
+                let local = storage.replay_whole_log()?;
+                let now_ms = platform.clock.now_ms();
+                let (state, report) = collector.recover_state(peers.local_id, &local, &given_up, now_ms).await?;
+                storage.reset_replica(&multi_raft, &platform, settings.id).await?;
+                storage.seed(&peers, &state).await?;
+                Ok::<_, Error>(report)
+            };
+            let result = recovery.await;
+            supervisor.shutdown(RECOVERY_SHUTDOWN_TIMEOUT).await;
             storage.journal.close();
-            result.map_err(|error| internal_error("make this coordinator the only one", error))
+            result
         })
     }
 
@@ -243,7 +247,7 @@ impl Coordinator {
         metrics: Option<MetricsExporter>,
     ) -> Result<()> {
         let Platform { clock, build, .. } = platform;
-        let proposer = CommandProposer::new(self.group.clone(), self.state_machine.watch());
+        let proposer = CommandProposer::new(self.group.clone(), self.state_machine.watch(), clock.clone());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
         let drawn_key = entropy::bytes().map_err(|error| internal_error("generate a placement key", error))?;
         let policy = Arc::new(self.settings.planner_policy(self.cluster, drawn_key)?);
@@ -386,6 +390,36 @@ struct CoordinatorStorage {
 }
 
 impl CoordinatorStorage {
+    /// Returns the state after the last entry of the log. It changes nothing.
+    fn replay_whole_log(&self) -> Result<CoordinatorState> {
+        let action = "read this coordinator's log (move data_dir away to recover without it)";
+        let applied = self.state_machine.applied_state().map_err(|error| internal_error(action, error))?;
+        let first_index = applied.last_entry.map_or(0, |last| last.index + 1);
+        let log = self.journal.group(METADATA_GROUP);
+        let entries = docent_raft::read_surviving_log(METADATA_GROUP, log, self.replica_id, first_index);
+
+        let mut state = self.state_machine.read(CoordinatorState::clone);
+        for entry in entries.map_err(|error| internal_error(action, error))? {
+            if let Some(payload) = entry.payload {
+                // The log also holds the commands that were rejected.
+                let _outcome = state.apply(entry.index, codec::decode("a metadata command", &payload)?);
+            }
+        }
+        Ok(state)
+    }
+
+    /// Makes this replica, which must have been reset, the only voter of a group that has `state`.
+    async fn seed(&mut self, peers: &CoordinatorPeers, state: &CoordinatorState) -> Result<()> {
+        let member = peers
+            .raft_member(peers.local_id, self.replica_id)
+            .ok_or_else(|| Error::invalid("id", "is not a position in coordinators"))?;
+        let log = self.journal.group(METADATA_GROUP);
+        let index = state.metadata().index;
+        docent_raft::seed_sole_voter(METADATA_GROUP, log, &member, index, &*self.state_machine, codec::encode(state))
+            .await
+            .map_err(|error| internal_error("store the recovered cluster metadata", error))
+    }
+
     /// Deletes the metadata and its log, and continues as a new, empty replica that the leader will fill.
     async fn reset_replica(&mut self, multi_raft: &MultiRaft, platform: &Platform, coordinator: u64) -> Result<()> {
         let old_replica_id = self.replica_id;
@@ -395,6 +429,19 @@ impl CoordinatorStorage {
         self.state_machine = Arc::new(MetadataStateMachine::open(platform.disk.clone(), self.dir.metadata_file())?);
         Ok(())
     }
+}
+
+async fn listen(settings: &CoordinatorSettings, platform: &Platform) -> Result<LimitedListener> {
+    let listener = platform.net.listen(&settings.listen).await.map_err(|error| {
+        let message = match error.kind() {
+            std::io::ErrorKind::AddrInUse => {
+                format!("{} is in use; stop that process or change listen", settings.listen)
+            }
+            _ => format!("cannot listen on {}: {error}", settings.listen),
+        };
+        Error::invalid("listen", message)
+    })?;
+    Ok(LimitedListener::new("internal", listener, admission::connection_limits(platform.max_descriptors)))
 }
 
 /// Returns the index of the last entry in the metadata group's log, or `None` if there is no such log.

@@ -84,7 +84,8 @@ impl CoordinatorPeers {
             .collect();
         if (running.len() + 1) * 2 > self.members.len() && !running.is_empty() {
             let message = format!(
-                "the cluster metadata is still available on {}: start this one too, together they are a majority",
+                "the cluster metadata is still available on {}: start this one too, if together they are a \
+                 majority with current data. Otherwise stop all coordinators, and run the command again",
                 format_coordinators(&running)
             );
             return Err(Error::new(ErrorKind::Conflict, message));

@@ -66,7 +66,7 @@ impl docent_rpc::RpcHandler for CoordinatorHandler {
     fn call_from(&self, caller: Caller, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
         let handler = self.clone();
         async move {
-            let request = CoordinatorRequest::decode(&body)?;
+            let request = handler.decode_request(caller, &body, deadline).await?;
             let name = request_name(&request);
             traces::name_handler_span(name);
             let response = handler.handle(caller, request, deadline).await;
@@ -80,6 +80,20 @@ impl docent_rpc::RpcHandler for CoordinatorHandler {
 }
 
 impl CoordinatorHandler {
+    /// Decodes a request. If it states the position of its sender's metadata, checks that and unwraps it.
+    async fn decode_request(&self, caller: Caller, body: &[u8], deadline: Deadline) -> Result<CoordinatorRequest> {
+        let (position, inner) = match CoordinatorRequest::decode(body)? {
+            CoordinatorRequest::AtPosition { position, request } => (position, request),
+            request => return Ok(request),
+        };
+        let member = match caller {
+            Caller::Member(member) => Some(member),
+            Caller::Anonymous => None,
+        };
+        self.proposer.check_position(position, member, deadline.remaining()).await?;
+        CoordinatorRequest::decode(&inner)
+    }
+
     async fn handle(
         &self,
         caller: Caller,
@@ -178,6 +192,9 @@ impl CoordinatorHandler {
             }
             CoordinatorRequest::RestoreServingRecord(record) => {
                 self.propose_update(CoordinatorCommand::RestoreServingRecord(record), deadline).await
+            }
+            CoordinatorRequest::AtPosition { .. } | CoordinatorRequest::OfferMetadata { .. } => {
+                Err(Error::new(ErrorKind::Invalid, "the request is wrapped twice, or is meant for a recovery"))
             }
             CoordinatorRequest::ReportPurge { node, mut report } => {
                 if let PurgeReport::Progress(progress) = &mut report {
@@ -519,7 +536,7 @@ fn accept_backup_report(mut report: BackupReport, leader_now_ms: i64) -> Result<
 }
 
 /// Hashes a node's nonce, so that a copy of the coordinators' state does not suffice to get the node's certificates.
-fn hash_nonce(nonce: u128) -> u128 {
+pub(crate) fn hash_nonce(nonce: u128) -> u128 {
     let hash = blake3::derive_key("docent 2026-12 hash of a node's nonce", &nonce.to_be_bytes());
     let mut prefix = [0; 16];
     prefix.copy_from_slice(&hash[..16]);
@@ -742,6 +759,7 @@ request_names! {
     CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
     CoordinatorRequest::RecordImport(_) => "record_import",
     CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
+    CoordinatorRequest::AtPosition { .. } | CoordinatorRequest::OfferMetadata { .. } => "unexpected",
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@
 //! | `leader_view` | locking the state and the observations in a fixed order |
 //! | `reconciler` | the leader's planning loop and the followers' heartbeats |
 //! | `coordinator_join` | bootstrapping the group and admitting empty coordinators |
+//! | `recovery` | collecting the nodes' copies of the cluster metadata, and choosing the newest |
 //! | `readiness` | the answer to `GET /readyz` |
 //! | `certificates` | issuing certificates to nodes, and renewing the coordinator's own |
 //! | `secret_rotation` | deciding the next step of a rotation of the cluster secret (pure) |
@@ -54,6 +55,7 @@ pub mod proposer;
 mod purges;
 mod readiness;
 mod reconciler;
+mod recovery;
 mod replacement;
 mod secret_rotation;
 pub mod settings;
@@ -64,5 +66,6 @@ pub mod state_machine;
 mod upgrades;
 
 pub use coordinator::Coordinator;
+pub use recovery::RecoveryReport;
 pub use settings::CoordinatorSettings;
 pub use settings_check::find_settings_problems;

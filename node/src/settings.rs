@@ -48,6 +48,9 @@ pub struct NodeSettings {
     /// The longest time that a purge waits for the training jobs, backups and exports that began before it, at most a
     /// week. After that, the jobs are cancelled and the others fail.
     pub purge_wait_s: u64,
+    /// How long the files of a replica stay on disk after a move or a split has deleted it. A purge, low disk space or
+    /// a new replica of the same shard removes them sooner.
+    pub deleted_replica_keep_s: u64,
     /// The existing directory that holds the cluster's backups, such as a mounted network volume, or their `s3://` URL.
     /// One of the nodes that have this setting writes each scheduled backup there, and at each purge the list of
     /// erasures and opt-outs.
@@ -169,6 +172,7 @@ impl Default for NodeSettings {
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
             purge_wait_s: 14_400,
+            deleted_replica_keep_s: 3_600,
             backup_dir: None,
             raft: docent_raft::RaftOptions::default(),
             journal: JournalSettings::default(),

@@ -23,6 +23,7 @@ use crate::membership::coordinators::{
 };
 use crate::membership::data_key;
 use crate::membership::identity::NodeIdentity;
+use crate::membership::peer_metadata::{PeerMetadataPoller, PeerMetadataService};
 use crate::membership::query_tls;
 use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
 use crate::membership::stale_data_dir;
@@ -143,6 +144,8 @@ struct NodeDependencies {
     peers: GrpcPeerClient,
     coordinators: RemoteCoordinators,
     recent_alerts: RecentAlerts,
+    /// The nonce with which this node joined.
+    nonce: u128,
     /// Whether a coordinator responded to this node's join request.
     has_reached_coordinators: bool,
 }
@@ -240,7 +243,8 @@ impl Node {
         let certificates = Arc::new(certificates);
         let background = BackgroundRuntime::start(platform.threads, settings.train.niceness).map_err(internal_error)?;
         let peers = GrpcPeerClient::new(process, platform.net.clone(), background.clone());
-        let coordinators = RemoteCoordinators::new(peers.clone(), settings.coordinators.clone());
+        let (metadata_publisher, local_metadata) = watch::channel(Arc::new(stored_metadata));
+        let coordinators = RemoteCoordinators::new(peers.clone(), settings.coordinators.clone(), local_metadata);
         let storage = open_storage(&settings, &platform, &supervisor, reserve)?;
         disk_monitor::check_identity(dir, &identity, &storage.journal)?;
 
@@ -269,9 +273,10 @@ impl Node {
             peers,
             coordinators,
             recent_alerts,
+            nonce,
             has_reached_coordinators: joined.has_reached_coordinators,
         };
-        let cluster_metadata = dependencies.watch_cluster_metadata(stored_metadata).await?;
+        let cluster_metadata = dependencies.watch_cluster_metadata(metadata_publisher).await?;
         dependencies.record_data_key(&cluster_metadata.borrow())?;
         if !joined.has_reached_coordinators {
             let report = registration.report_changed_settings(joined.node_id, cluster_metadata.clone());
@@ -350,12 +355,30 @@ fn read_stored_metadata(meta_store: &LocalMetaStore) -> Result<ClusterMetadata> 
 
 impl NodeDependencies {
     /// Starts watching the cluster metadata from the stored copy, and waits until it describes a bootstrapped cluster.
-    async fn watch_cluster_metadata(&self, stored: ClusterMetadata) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
-        self.peers.identity().apply_metadata(&stored);
-        let (sender, mut receiver) = watch::channel(Arc::new(stored));
+    async fn watch_cluster_metadata(
+        &self,
+        publisher: watch::Sender<Arc<ClusterMetadata>>,
+    ) -> Result<watch::Receiver<Arc<ClusterMetadata>>> {
+        let mut receiver = publisher.subscribe();
+        self.peers.identity().apply_metadata(&receiver.borrow());
+        let poller = PeerMetadataPoller {
+            peers: self.peers.clone(),
+            coordinators: self.coordinators.clone(),
+            meta_store: self.meta_store.clone(),
+            publisher: publisher.clone(),
+        };
+        if !self.has_reached_coordinators {
+            poller.poll().await?;
+        }
         let watch_task =
-            coordinators::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), sender);
-        self.supervisor.spawn_cancellable("metadata watch", OnExit::Fatal, watch_task);
+            coordinators::watch_cluster_metadata(self.coordinators.clone(), self.meta_store.clone(), publisher);
+        // Both run in one task, so that their updates cannot overtake each other.
+        self.supervisor.spawn_cancellable("metadata watch", OnExit::Fatal, async move {
+            tokio::select! {
+                result = watch_task => result,
+                result = poller.run() => result,
+            }
+        });
 
         while receiver.borrow_and_update().cluster.is_none() {
             match tokio::time::timeout(WARNING_INTERVAL, receiver.changed()).await {
@@ -596,6 +619,7 @@ impl NodeDependencies {
             (ServiceId::Statistics, Arc::new(statistics_service)),
             (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
+            (ServiceId::MetadataWatch, Arc::new(PeerMetadataService(shared.cluster_metadata.clone()))),
             (ServiceId::Parts, Arc::new(PartsHandler(shared.part_store.clone()))),
             (ServiceId::Train, Arc::new(TrainService::new(worker, self.background.clone()))),
         ]
@@ -617,6 +641,7 @@ impl NodeDependencies {
             journal: storage.journal.clone(),
             multi_raft: multi_raft.clone(),
             store: storage.store.clone(),
+            reserve: storage.reserve.clone(),
             replicas: shared.replicas.clone(),
             hasher: shared.hasher,
             settings: self.settings.clone(),
@@ -674,6 +699,7 @@ impl NodeDependencies {
     ) {
         let sender = HeartbeatSender {
             node: shared.node_id,
+            nonce: self.nonce,
             build: self.platform.build.clone(),
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),

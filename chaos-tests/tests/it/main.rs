@@ -59,6 +59,7 @@ mod malformed_requests;
 mod member_security;
 mod membership;
 mod merges;
+mod metadata_recovery;
 mod metrics;
 mod migration;
 mod moves;

@@ -182,8 +182,13 @@ pub trait BinaryCommands {
     fn check_config(&self, flags: &GlobalFlags, command: &ConfigCommand) -> Result<()>;
     /// Runs `docent data-dir`.
     fn search_data_dir(&self, flags: &GlobalFlags, command: &DataDirCommand) -> Result<()>;
-    /// Runs `docent recover --coordinator` with the survivor's settings file.
-    fn recover_coordinators<'a>(&self, flags: &'a GlobalFlags, config: Option<PathBuf>) -> CommandFuture<'a>;
+    /// Runs `docent recover --coordinator` with a coordinator's settings file and the nodes of `--give-up`.
+    fn recover_coordinators<'a>(
+        &self,
+        flags: &'a GlobalFlags,
+        config: Option<PathBuf>,
+        given_up: &'a [u64],
+    ) -> CommandFuture<'a>;
     /// Runs `docent connect kafka`, whose flags have been validated.
     fn connect_kafka<'a>(&self, flags: &'a GlobalFlags, args: &'a connect::KafkaArgs) -> CommandFuture<'a>;
 }

@@ -41,8 +41,13 @@ impl BinaryCommands for DocentBinary {
         data_dir::run(flags, command)
     }
 
-    fn recover_coordinators<'a>(&self, flags: &'a GlobalFlags, config: Option<PathBuf>) -> CommandFuture<'a> {
-        Box::pin(recover::recover_coordinators(flags, config))
+    fn recover_coordinators<'a>(
+        &self,
+        flags: &'a GlobalFlags,
+        config: Option<PathBuf>,
+        given_up: &'a [u64],
+    ) -> CommandFuture<'a> {
+        Box::pin(recover::recover_coordinators(flags, config, given_up))
     }
 
     #[cfg(feature = "kafka")]

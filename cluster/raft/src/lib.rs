@@ -60,6 +60,7 @@ pub use log_tail::LogTail;
 pub use multi_raft::MultiRaft;
 pub use options::RaftOptions;
 pub use read_barrier::ReadGuard;
+pub use recovery::{read_surviving_log, seed_sole_voter};
 pub use state_machine::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
 pub use status::{GroupStatus, RaftMemberStatus, RaftRole};
 pub use transport::{GroupTransport, RaftMember, RaftMessageKind, TransportError};

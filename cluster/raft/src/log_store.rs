@@ -82,7 +82,7 @@ impl JournalLogStore {
     }
 
     /// Reads those entries in the range of Raft indexes `start..end` that exist.
-    fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let state = self.journal.state();
         let (Some(first), Some((last, _))) = (state.first_index, state.last_entry) else { return Ok(Vec::new()) };
         let range = Self::journal_index(start).max(first)..Self::journal_index(end).min(last.saturating_add(1));

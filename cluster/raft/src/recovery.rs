@@ -6,12 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use docent_journal::GroupLog;
 use openraft::Membership;
+use openraft::storage::RaftLogStorage;
 
 use crate::log_store::{self, JournalLogStore};
-use crate::type_config::{Entry, EntryPayload, LogId, ReplicaAddress};
-use crate::{GroupError, RaftMember};
+use crate::options::MAX_APPEND_BYTES;
+use crate::type_config::{Entry, EntryPayload, LeaderId, LogId, ReplicaAddress, StoredMembership, Vote};
+use crate::{CommittedCommand, GroupError, RaftMember, StateMachine, StateMachineError, record};
 
 /// Appends a membership with `member` as the only voter to its log, as if the last leader had proposed it, and returns
 /// the entry's index. Committing it also commits all earlier entries, including any that never reached a majority.
@@ -35,11 +38,71 @@ pub(crate) async fn force_sole_voter(
         return Err(rejection(message));
     }
 
-    let voters = BTreeSet::from([member.replica]);
-    let addresses = BTreeMap::from([(member.replica, ReplicaAddress::from_member(member))]);
-    let membership = Membership::new(vec![voters], addresses).map_err(|error| rejection(error.to_string()))?;
+    let membership = sole_voter_membership(group, member)?;
     let log_id = LogId::new(last.leader_id, last.index + 1);
     let entry = log_store::to_journal_entry(&Entry { log_id, payload: EntryPayload::Membership(membership) });
     log_store::write_durably(|done| group_log.append(vec![entry], done)).await.map_err(storage_error)?;
     Ok(log_id.index)
+}
+
+/// Returns the consecutive entries from `first_index` on in the log of a group that is not open. As in every recovery,
+/// all of them count as committed.
+///
+/// # Errors
+/// Returns [`GroupError::WrongReplica`], [`GroupError::Quarantined`] or [`GroupError::Storage`].
+pub fn read_surviving_log(
+    group: u64,
+    group_log: GroupLog,
+    replica: u64,
+    first_index: u64,
+) -> Result<Vec<CommittedCommand>, GroupError> {
+    let storage_error = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
+    let log = JournalLogStore::open(group, replica, group_log, MAX_APPEND_BYTES)?;
+    let mut commands = Vec::new();
+    for (index, entry) in (first_index..).zip(log.read(first_index, u64::MAX).map_err(storage_error)?) {
+        if entry.log_id.index != index {
+            break;
+        }
+        let payload = match entry.payload {
+            EntryPayload::Normal(payload) => Some(payload.0),
+            _ => None,
+        };
+        commands.push(CommittedCommand { index, term: entry.log_id.leader_id.term, payload });
+    }
+    Ok(commands)
+}
+
+/// Makes a new, empty replica the only voter of a group whose state at `index` is `snapshot`. The earlier log counts
+/// as purged, so replicas that join later receive a snapshot. The group must not be open, and installing the state
+/// blocks the thread.
+///
+/// # Errors
+/// Returns [`GroupError::Storage`] or [`GroupError::StateMachine`].
+pub async fn seed_sole_voter(
+    group: u64,
+    group_log: GroupLog,
+    member: &RaftMember,
+    index: u64,
+    state_machine: &dyn StateMachine,
+    snapshot: Bytes,
+) -> Result<(), GroupError> {
+    let storage_error = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
+    let mut log = JournalLogStore::open(group, member.replica, group_log, MAX_APPEND_BYTES)?;
+    log.save_vote(&Vote::new_committed(1, member.replica)).await.map_err(storage_error)?;
+
+    let log_id = LogId::new(LeaderId { term: 1, node_id: member.replica }, index);
+    let membership = StoredMembership::new(Some(log_id), sole_voter_membership(group, member)?);
+    let applied = record::encode_applied(Some(log_id), &membership);
+    let chunks = std::iter::once(Ok::<_, StateMachineError>(snapshot));
+    state_machine
+        .install_snapshot(applied, Box::new(chunks))
+        .map_err(|source| GroupError::StateMachine { group, source })?;
+    log.purge(log_id).await.map_err(storage_error)
+}
+
+fn sole_voter_membership(group: u64, member: &RaftMember) -> Result<Membership<u64, ReplicaAddress>, GroupError> {
+    let voters = BTreeSet::from([member.replica]);
+    let addresses = BTreeMap::from([(member.replica, ReplicaAddress::from_member(member))]);
+    Membership::new(vec![voters], addresses)
+        .map_err(|error| GroupError::Membership { group, message: error.to_string() })
 }

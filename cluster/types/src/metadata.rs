@@ -4,8 +4,13 @@
 //! copies with an increasing [`ClusterMetadata::index`], and never goes back to a lower one.
 
 mod layout;
+mod lineage;
 
 pub use layout::PackedMetadata;
+pub use lineage::{
+    GENERATION_SHIFT, MAX_GENERATION, MetadataPosition, MetadataTimeline, REPLICA_ID_SHIFT, is_outdated_metadata_error,
+    outdated_metadata_error,
+};
 
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
@@ -65,6 +70,10 @@ pub struct ClusterMetadata {
     pub purges: PurgeState,
     /// The backups from which this cluster descends, the nodes that write its erasure list, and its own backups.
     pub backups: BackupState,
+    /// The latest timelines, oldest first.
+    pub timelines: Vec<MetadataTimeline>,
+    /// The rest of the coordinators' state, encoded. Nodes only store it, so that lost coordinators can be rebuilt.
+    pub bookkeeping: Vec<u8>,
 }
 
 /// What describes one catalog with its users and events: its shards, schema, models and rules.

@@ -225,6 +225,8 @@ pub enum CoordinatorCommand {
     AbandonSplit { parent: ShardId, split: SplitId },
     /// Applies one record of a backup's serving state.
     RestoreServingRecord(ServingRecord),
+    /// Begins a timeline with a random id. From format 34 on, it is each leader's first command.
+    BeginTimeline { id: u64, now_ms: i64 },
 }
 
 /// See [`CoordinatorCommand::Join`]. The proposer has verified the token.

@@ -12,6 +12,7 @@
 //! | `jobs` | the lifecycle of a training job |
 //! | `continuation` | the version from which a job continues, and the full runs in between |
 //! | `purges` | purges, and how far each replica is purged |
+//! | `recovery` | timelines, and rebuilding the state from a node's copy |
 //! | `restore` | the models and experiments of a backup |
 //! | `imports` | the import registry |
 //! | `api_keys` | the keys with which clients authenticate |
@@ -35,6 +36,7 @@ mod placement;
 #[cfg(test)]
 pub(crate) mod property_tests;
 mod purges;
+mod recovery;
 mod restore;
 mod scenarios;
 mod schedules;
@@ -120,6 +122,7 @@ impl CoordinatorState {
                 let metadata = self.metadata_mut();
                 metadata.index = index;
                 metadata.update_purge_state();
+                self.publish_bookkeeping();
                 output
             }
         })
@@ -187,6 +190,7 @@ impl CoordinatorState {
             CoordinatorCommand::RecordPurgeReport { node, report } => self.record_purge_report(node, report),
             CoordinatorCommand::RecordBackupReport(report) => Ok(self.record_backup_report(report)),
             CoordinatorCommand::RestoreServingRecord(record) => self.restore_serving_record(record),
+            CoordinatorCommand::BeginTimeline { id, now_ms } => Ok(self.begin_timeline(id, now_ms)),
             CoordinatorCommand::SetStudy { study, now_ms } => self.set_study(study, now_ms),
             CoordinatorCommand::RemoveStudy(name) => self.remove_study(&name),
             CoordinatorCommand::StartTrial { name, trial, values, now_ms } => {

@@ -8,9 +8,7 @@ use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, S
 use docent_types::placement::{MoveCause, NodeState, PendingDeletion, ReplicaMove};
 use docent_types::{Error, NodeId, ReplicaId, ShardId};
 
-/// Replicas created at log index `i` get ids from `i << REPLICA_ID_SHIFT` upwards. Two keyspaces of 64 shards with 255
-/// replicas each fit in these 16 bits.
-pub(super) const REPLICA_ID_SHIFT: u32 = 16;
+pub(super) use docent_types::metadata::REPLICA_ID_SHIFT;
 
 impl CoordinatorState {
     /// Changes a node's state. The safety checks are here, because the state may have changed since the command was

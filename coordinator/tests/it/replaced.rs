@@ -137,7 +137,8 @@ fn the_last_coordinator_with_metadata_can_recover_alone_and_replicate_to_the_oth
     let recover = |cluster: &CoordinatorTestCluster, position: usize| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let settings = cluster.settings[position].clone();
-        runtime.block_on(Coordinator::recover(settings, Platform::real(), Supervisor::new()))
+        // The node is only an entry in the metadata, so it cannot send its copy.
+        runtime.block_on(Coordinator::recover(settings, Platform::real(), Supervisor::new(), [node].into()))
     };
     cluster.stop(0);
     let error = recover(&cluster, 0).unwrap_err();

@@ -14,6 +14,7 @@ use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::membership_reconciler::replica_key;
+use crate::replicas::replica_manager::PURGED_THROUGH_KEY;
 use docent_gateway::Gateway;
 use docent_gateway::data::purges::PurgeAccess;
 use docent_journal::Journal;
@@ -33,9 +34,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
-
-/// The meta store's key for the number of the last purge that this data directory went through.
-const PURGED_THROUGH_KEY: &str = "purged_through";
 
 /// The pause after an attempt that failed before it wrote anything, and between attempts to report.
 const SHORT_RETRY_PAUSE: Duration = Duration::from_secs(1);

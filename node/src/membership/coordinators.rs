@@ -6,13 +6,15 @@ use crate::replicas::local_replica::LocalReplicas;
 use bytes::Bytes;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::ServiceId;
-use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse, Heartbeat, WatchRequest};
-use docent_proto::internal::encoding::decode_metadata;
+use docent_proto::internal::coordinator::{
+    CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, WatchRequest,
+};
+use docent_proto::internal::encoding::{decode_metadata, encode_metadata};
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
 use docent_types::health::HealthProblem;
-use docent_types::metadata::ClusterMetadata;
+use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
 use docent_types::upgrade::BuildInfo;
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
@@ -33,6 +35,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a watch may lag behind the index that the leader reports before it switches to another coordinator.
 const MAX_WATCH_LAG: Duration = Duration::from_secs(2);
+/// The wait for a committed change to reach this node. It lets a lagging watch switch to another coordinator.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The meta store's key for the last cluster metadata. The value is part of the on-disk format.
 pub const CLUSTER_METADATA_KEY: &str = "catalog";
@@ -47,6 +51,10 @@ pub struct RemoteCoordinators {
     newest_metadata_index: Arc<watch::Sender<u64>>,
     has_last_heartbeat_failed: Arc<AtomicBool>,
     authentication: Authentication,
+    /// This node's copy of the cluster metadata.
+    local_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    /// The address at which a recovery of the coordinators has asked for that copy.
+    recovery_address: Arc<Mutex<Option<String>>>,
 }
 
 /// How a node and the coordinators authenticate each other.
@@ -60,7 +68,11 @@ enum Authentication {
 
 impl RemoteCoordinators {
     /// Creates a client for the coordinators at these internal addresses.
-    pub fn new(peers: GrpcPeerClient, addresses: Vec<String>) -> RemoteCoordinators {
+    pub fn new(
+        peers: GrpcPeerClient,
+        addresses: Vec<String>,
+        local_metadata: watch::Receiver<Arc<ClusterMetadata>>,
+    ) -> RemoteCoordinators {
         RemoteCoordinators {
             peers,
             addresses: Arc::new(addresses),
@@ -68,6 +80,8 @@ impl RemoteCoordinators {
             newest_metadata_index: Arc::new(watch::channel(0).0),
             has_last_heartbeat_failed: Arc::default(),
             authentication: Authentication::Mutual,
+            local_metadata,
+            recovery_address: Arc::default(),
         }
     }
 
@@ -89,11 +103,12 @@ impl RemoteCoordinators {
     /// Returns `Unknown` if a request that is not idempotent may have been applied, `Unavailable` if no leader
     /// responded, and otherwise the leader's own error.
     pub async fn call(&self, request: &CoordinatorRequest, deadline: Deadline) -> Result<CoordinatorResponse> {
-        let body = request.encode();
+        let body = self.encode_with_position(request);
         let mut last_error = Error::new(ErrorKind::Unavailable, "no coordinator responded");
         while !deadline.has_passed() {
             let candidates = self.candidate_addresses();
             let mut untrusted_count = 0;
+            let mut has_met_outdated_leader = false;
             for (i, address) in candidates.iter().enumerate() {
                 // Split the remaining time, so that a coordinator that hangs leaves time for the others.
                 let timeout = deadline.remaining() / u32::try_from(candidates.len() - i).unwrap_or(1);
@@ -107,6 +122,8 @@ impl RemoteCoordinators {
                         }
                         last_error = error;
                     }
+                    // The others are still tried, because one of them may have been recovered.
+                    Err(error) if is_outdated_metadata_error(&error) => has_met_outdated_leader = true,
                     Err(error) if is_permanent_error(error.kind) || is_queue_full(&error) => return Err(error),
                     Err(error) if is_outcome_unknown(error.kind) && !is_idempotent(request) => {
                         let message = format!(
@@ -120,6 +137,9 @@ impl RemoteCoordinators {
                     break;
                 }
             }
+            if has_met_outdated_leader {
+                return Err(outdated_metadata_error());
+            }
             tokio::time::sleep(RETRY_INTERVAL.min(deadline.remaining())).await;
         }
         // Only a leader reports overload, so this error is a real response.
@@ -127,6 +147,39 @@ impl RemoteCoordinators {
             return Err(last_error);
         }
         Err(Error::new(ErrorKind::Unavailable, format!("the coordinators have no leader that responds: {last_error}")))
+    }
+
+    /// Encodes a request so that coordinators refuse it if they lack this node's metadata.
+    fn encode_with_position(&self, request: &CoordinatorRequest) -> Bytes {
+        let metadata = self.local_metadata.borrow().clone();
+        if metadata.format() < codec::NUMBERED_FIELDS_FORMAT {
+            return request.encode();
+        }
+        CoordinatorRequest::AtPosition { position: metadata.position(), request: request.encode().to_vec() }.encode()
+    }
+
+    /// Waits until this node has stored the change that `response` confirms, so that a change which a client sees
+    /// acknowledged survives the loss of all coordinators.
+    async fn wait_until_stored(&self, response: &CoordinatorResponse) -> Result<()> {
+        let mut local_metadata = self.local_metadata.clone();
+        let stored = async { local_metadata.wait_for(|metadata| reflects(metadata, response)).await.is_ok() };
+        if tokio::time::timeout(STORE_TIMEOUT, stored).await.unwrap_or(false) {
+            return Ok(());
+        }
+        let message = "the coordinators applied the change, but it has not reached this node; check before retrying";
+        Err(Error::new(ErrorKind::Unknown, message))
+    }
+
+    /// Sends this node's metadata to a recovery of the coordinators, if one has asked for it since the last call.
+    async fn offer_metadata_if_wanted(&self, nonce: u128) {
+        let address = self.recovery_address.lock().take();
+        let Some(address) = address else { return };
+        let metadata = encode_metadata(&self.local_metadata.borrow()).to_vec();
+        let body = CoordinatorRequest::OfferMetadata { nonce, metadata }.encode();
+        match self.call_address(&address, body, Deadline::after(ATTEMPT_TIMEOUT)).await {
+            Ok(_) => tracing::info!(%address, "sent the cluster metadata to a recovery of the coordinators"),
+            Err(error) => tracing::info!(%address, %error, "a recovery did not take the cluster metadata"),
+        }
     }
 
     /// Calls one coordinator, and then the leader if the response names one.
@@ -153,6 +206,9 @@ impl RemoteCoordinators {
             }
         };
         self.update_last_good_address(address, response.is_ok());
+        if response.as_ref().is_err_and(|error| error.field.as_deref() == Some(METADATA_WANTED_FIELD)) {
+            *self.recovery_address.lock() = Some(address.to_owned());
+        }
         CoordinatorResponse::decode(&response?)
     }
 
@@ -191,6 +247,23 @@ impl RemoteCoordinators {
             }
         }
         Err(last_error)
+    }
+}
+
+/// Returns true if `metadata` has the change that `response` confirms, or if it confirms none.
+fn reflects(metadata: &ClusterMetadata, response: &CoordinatorResponse) -> bool {
+    let collection = &metadata.collection;
+    match response {
+        CoordinatorResponse::MetadataIndex(index) => metadata.index >= *index,
+        CoordinatorResponse::Placement(plan) => metadata.index >= plan.metadata_index,
+        CoordinatorResponse::SchemaRevision(revision) => collection.schema.revision >= *revision,
+        CoordinatorResponse::ImportNumber(number) => collection.imports.range(*number..).next().is_some(),
+        CoordinatorResponse::Job(job) => metadata.jobs.range(job.id..).next().is_some(),
+        CoordinatorResponse::Activated(activation) => {
+            collection.live.is_some_and(|live| live.epoch >= activation.epoch)
+        }
+        CoordinatorResponse::ClusterFormat(format) => metadata.format() >= *format,
+        _ => true,
     }
 }
 
@@ -233,7 +306,11 @@ fn is_idempotent(request: &CoordinatorRequest) -> bool {
 impl docent_gateway::CoordinatorClient for RemoteCoordinators {
     fn call(&self, request: CoordinatorRequest, deadline: Deadline) -> BoxFuture<'static, Result<CoordinatorResponse>> {
         let coordinators = self.clone();
-        Box::pin(async move { RemoteCoordinators::call(&coordinators, &request, deadline).await })
+        Box::pin(async move {
+            let response = RemoteCoordinators::call(&coordinators, &request, deadline).await?;
+            coordinators.wait_until_stored(&response).await?;
+            Ok(response)
+        })
     }
 
     fn certificate_problem(&self) -> Option<HealthProblem> {
@@ -242,8 +319,8 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
     }
 }
 
-/// Watches the cluster metadata for the life of the process. Each update is applied to the address book, stored if a
-/// restart would need it, and published through `publisher`.
+/// Watches the cluster metadata for the life of the process. Each update is applied to the address book, stored,
+/// and only then published through `publisher`.
 ///
 /// # Errors
 /// `Unsupported` if the cluster has a newer format than this binary.
@@ -252,6 +329,7 @@ pub async fn watch_cluster_metadata(
     meta_store: LocalMetaStore,
     publisher: watch::Sender<Arc<ClusterMetadata>>,
 ) -> Result<()> {
+    let mut last_warning = None;
     for attempt in 0.. {
         let result = tokio::select! {
             result = follow_metadata_stream(&coordinators, &meta_store, &publisher, attempt) => result,
@@ -262,8 +340,11 @@ pub async fn watch_cluster_metadata(
         match result {
             // The upgrade has been finalized without this node. It must not serve data that it may not understand.
             Err(error) if error.kind == ErrorKind::Unsupported => return Err(error),
-            Err(error) if error.kind == ErrorKind::Conflict => {
-                tracing::warn!(%error, "ignoring unusable cluster metadata");
+            Err(error) if error.kind == ErrorKind::Conflict || is_outdated_metadata_error(&error) => {
+                if last_warning.as_ref() != Some(&error) {
+                    tracing::warn!(%error, "ignoring unusable cluster metadata");
+                }
+                last_warning = Some(error);
             }
             Err(error) => tracing::debug!(%error, "the metadata watch ended; trying another coordinator"),
             Ok(()) => {}
@@ -308,7 +389,8 @@ async fn wait_until_watch_lags(coordinators: &RemoteCoordinators, publisher: &wa
     }
 }
 
-fn apply_metadata_update(
+/// Stores and publishes metadata that continues this node's own. Calls must not overlap.
+pub(super) fn apply_metadata_update(
     coordinators: &RemoteCoordinators,
     meta_store: &LocalMetaStore,
     publisher: &watch::Sender<Arc<ClusterMetadata>>,
@@ -324,10 +406,13 @@ fn apply_metadata_update(
                        This node keeps its data. See docs/operations.md, Replace a coordinator";
         return Err(Error::new(ErrorKind::Conflict, message));
     }
+    if received.has_diverged_from(current.position()) {
+        return Err(outdated_metadata_error());
+    }
     received.check_format_is_supported()?;
 
     coordinators.peers.identity().apply_metadata(&received);
-    if !has_same_placement(&received, &current) {
+    if without_job_progress(&received) != without_job_progress(&current) {
         meta_store.put(CLUSTER_METADATA_KEY, &received).map_err(internal_error)?;
     }
     publisher.send_replace(Arc::new(received));
@@ -340,22 +425,15 @@ fn is_from_another_cluster(received: &ClusterMetadata, current: &ClusterMetadata
     received.cluster.as_ref().is_none_or(|cluster| cluster.placement_key != current_cluster.placement_key)
 }
 
-/// Returns true if the two agree on everything that a restart needs. Jobs change often and are not needed, so they do
-/// not cause a write to disk.
-fn has_same_placement(a: &ClusterMetadata, b: &ClusterMetadata) -> bool {
-    a.cluster == b.cluster
-        && a.format() == b.format()
-        && a.nodes == b.nodes
-        && a.admission == b.admission
-        && a.coordinators == b.coordinators
-        && a.collection.shards == b.collection.shards
-        && a.collection.shard_splits == b.collection.shard_splits
-        && a.purges.latest == b.purges.latest
-        && a.purges.replicas == b.purges.replicas
-        && a.collection.live == b.collection.live
-        && a.collection.models == b.collection.models
-        && a.collection.schema == b.collection.schema
-        && a.api_keys == b.api_keys
+/// Returns the part of the metadata whose change causes a write to disk. A job's progress changes often, and is only
+/// displayed. Of the index, only the generation counts.
+fn without_job_progress(metadata: &ClusterMetadata) -> ClusterMetadata {
+    let mut stored =
+        ClusterMetadata { index: metadata.generation(), progress_history: BTreeMap::new(), ..metadata.clone() };
+    for job in stored.jobs.values_mut() {
+        job.progress = None;
+    }
+    stored
 }
 
 /// The models staged on this node, as reported in heartbeats.
@@ -373,6 +451,8 @@ pub struct StagedModels {
 /// Reports this node's liveness, replicas and staged models to the coordinators.
 pub(crate) struct HeartbeatSender {
     pub(crate) node: NodeId,
+    /// The nonce with which this node joined.
+    pub(crate) nonce: u128,
     pub(crate) build: BuildInfo,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
@@ -394,6 +474,7 @@ impl HeartbeatSender {
             trigger.mark_unchanged();
             let heartbeat = self.build_heartbeat(staged_models, &deleted_replicas);
             self.send_heartbeat(heartbeat).await;
+            self.coordinators.offer_metadata_if_wanted(self.nonce).await;
             let needs_event_counts = has_schedule_triggered_by_events(&cluster_metadata.borrow());
             if needs_event_counts {
                 self.report_event_counts().await;

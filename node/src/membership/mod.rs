@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `coordinators` | calls the coordinators, watches the cluster metadata, and sends heartbeats |
+//! | `peer_metadata` | gets newer cluster metadata from other nodes while the coordinators are down |
 //! | `identity` | the node's id, stored in its data directory |
 //! | `data_key` | reads the data key, and rejects one that the stored data does not have |
 //! | `certificates` | stores and renews the node's certificates |
@@ -16,6 +17,7 @@ pub mod coordinators;
 pub(crate) mod data_key;
 pub mod identity;
 pub(crate) mod join;
+pub(crate) mod peer_metadata;
 pub(crate) mod query_tls;
 pub(crate) mod registration;
 pub(crate) mod stale_data_dir;

@@ -1,8 +1,10 @@
-//! Opens the replicas that the cluster metadata assigns to this node, and deletes those that it no longer assigns.
+//! Opens the replicas that the cluster metadata assigns to this node, and deletes those whose deletion it orders.
 //!
 //! A replica that has lost its log or was deleted must never come back under the same id: it would vote as if it had
 //! acknowledged nothing. The meta store therefore records, for each shard, the replica that has had a log here and a
 //! tombstone with the highest id that was deleted here.
+
+mod set_aside;
 
 use crate::internal_error;
 use crate::replicas::local_replica::{
@@ -19,6 +21,7 @@ use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{GroupError, MultiRaft, StateMachineError};
+use docent_runtime::disk::DiskReserve;
 use docent_runtime::{BlockingExecutor, Clock, OnExit, Supervisor};
 use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
@@ -34,7 +37,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause before a failed deletion is retried.
+/// The meta store's key for the number of the last purge that this data directory went through.
+pub(crate) const PURGED_THROUGH_KEY: &str = "purged_through";
+/// The pause before a failed deletion is retried, and between checks of the replicas that are set aside.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of changed users that a shard tracks individually.
 const MAX_TRACKED_USER_CHANGES: usize = 100_000;
@@ -48,6 +53,7 @@ pub(crate) struct ReplicaManager {
     pub(crate) journal: Journal,
     pub(crate) multi_raft: MultiRaft,
     pub(crate) store: StateStore,
+    pub(crate) reserve: DiskReserve,
     /// The registry of open replicas.
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) hasher: SlotHasher,
@@ -103,6 +109,7 @@ impl ReplicaManager {
             return Err(internal_error("the replica manager is already running"));
         };
         self.clean_up_deleted_replicas().await;
+        let mut reported_unknown = BTreeSet::new();
         loop {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
             self.replicas.record_retired(cluster_metadata.collection.retired_shards.keys().copied());
@@ -110,15 +117,18 @@ impl ReplicaManager {
             // Delete first, because a new replica of a shard uses the same storage as the old one.
             let are_deletions_done = self.process_pending_deletions(&cluster_metadata, &metadata_watch).await;
             for shard in cluster_metadata.hosted_shards() {
-                match self.assigned_replica(&cluster_metadata, shard) {
-                    Some(replica) => self.ensure_open(&cluster_metadata, shard, replica, &metadata_watch).await?,
-                    None => self.delete_if_unassigned(&cluster_metadata, shard.id).await?,
+                if let Some(replica) = self.assigned_replica(&cluster_metadata, shard) {
+                    self.ensure_open(&cluster_metadata, shard, replica, &metadata_watch).await?;
                 }
             }
 
-            self.delete_former_shards(&cluster_metadata).await?;
+            self.check_unassigned_replicas(&cluster_metadata, &mut reported_unknown).await?;
+            let is_nothing_set_aside = self.expire_set_aside(&cluster_metadata).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "could not delete a replica that was set aside; retrying");
+                false
+            });
 
-            let pause = if are_deletions_done { Duration::MAX } else { RETRY_INTERVAL };
+            let pause = if are_deletions_done && is_nothing_set_aside { Duration::MAX } else { RETRY_INTERVAL };
             tokio::select! {
                 changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
                 () = tokio::time::sleep(pause) => {}
@@ -278,30 +288,37 @@ impl ReplicaManager {
         self.replicas.mark_lost(shard, replica, reason.to_owned());
     }
 
-    /// Deletes a replica that the cluster metadata no longer mentions. Such a replica was deleted before, and came back
-    /// with an old copy of the data directory.
-    async fn delete_if_unassigned(&self, cluster_metadata: &ClusterMetadata, shard: ShardId) -> Result<()> {
-        let replica_id = match self.open_replica_id(shard) {
-            Some(open_id) => Some(open_id),
-            None => self.recorded_replica_id(shard)?,
-        };
-        if let Some(replica_id) = replica_id
-            && !cluster_metadata.pending_deletions.contains_key(&replica_id)
-            && cluster_metadata.nodes.contains_key(&self.node)
-        {
-            self.delete_replica(shard, replica_id).await?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the replicas of retired shards, and of the children of cancelled splits, that came back with an old copy
-    /// of the data directory.
-    async fn delete_former_shards(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
+    /// Handles the local replicas that the cluster metadata does not mention. One whose deletion was ordered has come
+    /// back with an old copy of the data directory, and is deleted again. Any other is kept, and reported once.
+    async fn check_unassigned_replicas(
+        &self,
+        cluster_metadata: &ClusterMetadata,
+        reported_unknown: &mut BTreeSet<ReplicaId>,
+    ) -> Result<()> {
         let mut shards: BTreeSet<ShardId> = cluster_metadata.collection.retired_shards.keys().copied().collect();
+        shards.extend(cluster_metadata.hosted_shards().map(|shard| shard.id));
+        shards.extend(self.journal.group_ids().into_iter().filter_map(ShardId::from_group));
         shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));
-        shards.retain(|shard| cluster_metadata.hosted_shard(*shard).is_none());
         for shard in shards {
-            self.delete_if_unassigned(cluster_metadata, shard).await?;
+            let placement = cluster_metadata.hosted_shard(shard);
+            if placement.is_some_and(|placement| self.assigned_replica(cluster_metadata, placement).is_some()) {
+                continue;
+            }
+            let Some(replica) = self.open_replica_id(shard).or(self.recorded_replica_id(shard)?) else { continue };
+            if cluster_metadata.pending_deletions.contains_key(&replica)
+                || !cluster_metadata.nodes.contains_key(&self.node)
+            {
+                continue;
+            }
+            if cluster_metadata.has_ordered_deletion(shard, replica) {
+                self.set_aside(shard, replica).await?;
+            } else if reported_unknown.insert(replica) {
+                tracing::warn!(
+                    %shard,
+                    %replica,
+                    "keeping a replica that the cluster metadata does not know; to remove it, replace this node"
+                );
+            }
         }
         Ok(())
     }
@@ -340,7 +357,7 @@ impl ReplicaManager {
         is_done
     }
 
-    /// Deletes a replica unless it has become a voter. Returns true if nothing is left of it.
+    /// Deletes a replica unless it has become a voter. Returns true if it is deleted or set aside.
     async fn process_pending_deletion(
         &self,
         cluster_metadata: &ClusterMetadata,
@@ -349,8 +366,10 @@ impl ReplicaManager {
         metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<bool> {
         let open_id = self.open_replica_id(deletion.shard);
-        // If another replica of the shard is open here, this one has already been deleted or was never created.
-        if open_id.is_some_and(|open_id| open_id != replica) {
+        // If another replica of the shard is here, this one has already been deleted or was never created.
+        if open_id.is_some_and(|open_id| open_id != replica)
+            || self.recorded_replica_id(deletion.shard)? > Some(replica)
+        {
             return Ok(true);
         }
         // `may_vote` marks the target of a cancelled move. Its leader may have made it a voter before learning of the
@@ -371,8 +390,11 @@ impl ReplicaManager {
                 Ok(()) | Err(OpenReplicaError::Lost(_)) => {}
                 Err(OpenReplicaError::Fatal(error)) => return Err(error),
             }
+            // A replica that never voted has nothing that the voters lack.
+            self.delete_replica(deletion.shard, replica).await?;
+            return Ok(true);
         }
-        self.delete_replica(deletion.shard, replica).await?;
+        self.set_aside(deletion.shard, replica).await?;
         Ok(true)
     }
 
@@ -442,6 +464,7 @@ impl ReplicaManager {
         metadata_watch: &watch::Receiver<Arc<ClusterMetadata>>,
     ) -> std::result::Result<(), OpenReplicaError> {
         let shard_id = shard.id;
+        self.release_set_aside(shard_id, Some(replica.id)).await?;
         self.ensure_log_exists(shard_id, replica.id)?;
         // Opening a new shard writes to the disk, which blocks while the disk is full.
         let state_store = self.store.clone();

@@ -8,7 +8,9 @@ use docent_types::backup::serving::ServingRecord;
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
 use docent_types::import::ImportEntry;
-use docent_types::metadata::{ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrainingJob};
+use docent_types::metadata::{
+    MetadataPosition, ModelActivation, ModelPart, ProgressSample, ReplicaPlacement, TrainingJob,
+};
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::pseudonym::DataKeyFingerprint;
 use docent_types::purge::PurgeReport;
@@ -22,6 +24,9 @@ use docent_types::upgrade::BuildInfo;
 use docent_types::{ClusterId, LogPosition, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The field of the error with which a recovery asks a node for [`CoordinatorRequest::OfferMetadata`].
+pub const METADATA_WANTED_FIELD: &str = "metadata_wanted";
 
 /// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -102,6 +107,17 @@ pub enum CoordinatorRequest {
     FinalizeUpgrade,
     /// Applies one record of a backup's serving state. Repeating it changes nothing.
     RestoreServingRecord(ServingRecord),
+    /// Wraps another encoded request, which is refused if the coordinators lack the metadata that its sender has. From
+    /// format 34 on, nodes send every request in this way.
+    AtPosition {
+        position: MetadataPosition,
+        request: Vec<u8>,
+    },
+    /// Gives a node's encoded cluster metadata and its nonce to a recovery that has asked for them.
+    OfferMetadata {
+        nonce: u128,
+        metadata: Vec<u8>,
+    },
 }
 
 /// See [`CoordinatorRequest::Join`].

@@ -42,7 +42,7 @@ pub enum ServiceId {
     Train = 3,
     /// Streams a model part for a [`parts::FetchPartRequest`], and handles [`parts::StorePartRequest`].
     Parts = 4,
-    /// Streams the cluster metadata for a [`coordinator::WatchRequest`].
+    /// Streams the cluster metadata for a [`coordinator::WatchRequest`]. On a node, it returns that node's copy.
     MetadataWatch = 5,
     /// Streams the pages for a [`shard::ExportShardRequest`].
     Export = 6,

@@ -26,16 +26,20 @@ pub struct RecoverArgs {
     /// restarted
     #[arg(long)]
     accept_loss: bool,
-    /// Settings file of the only coordinator that still has its data directory. Run the command on that machine while
-    /// the coordinator is stopped. Leave out FILE if its settings come from the environment
+    /// Rebuild the coordinator with this settings file from the newest cluster metadata on the running nodes or in its
+    /// own directory. Run the command on its machine while all coordinators are stopped. Leave out FILE if its settings
+    /// come from the environment
     #[arg(long, value_name = "FILE", requires = "accept_loss", conflicts_with = "shard")]
     coordinator: Option<Option<PathBuf>>,
+    /// Rebuild the coordinator without the cluster metadata of these nodes. Changes that only they know are undone
+    #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "coordinator")]
+    give_up: Vec<u64>,
 }
 
 /// Recovers the coordinators or one shard if the flags ask for it, and otherwise lists the shards that need recovery.
 pub async fn run(flags: &GlobalFlags, args: &RecoverArgs, binary: &dyn BinaryCommands) -> Result<()> {
     if let Some(config) = &args.coordinator {
-        return binary.recover_coordinators(flags, config.clone()).await;
+        return binary.recover_coordinators(flags, config.clone(), &args.give_up).await;
     }
     match (&args.shard, args.from, args.last_index) {
         (Some(shard), Some(node), Some(last_index)) => recover_shard(flags, shard.clone(), node, last_index).await,

@@ -1,0 +1,119 @@
+//! Keeps in the cluster metadata what a recovery needs, and rebuilds the coordinators' state from it (decision 0109).
+
+use super::{Bookkeeping, CommandEffect, CommandOutput, CoordinatorState};
+use docent_types::codec::{self, NUMBERED_FIELDS_FORMAT};
+use docent_types::metadata::{ClusterMetadata, GENERATION_SHIFT};
+use docent_types::{NodeId, Result};
+use std::sync::Arc;
+
+/// A recovery skips this many node ids, job ids, model versions and import numbers, because the lost coordinators may
+/// have handed out some that reached no surviving copy.
+const SKIPPED_NUMBERS: u32 = 100;
+/// The same for shard indexes. It exceeds what all possible splits of a keyspace take.
+const SKIPPED_SHARD_INDEXES: u16 = 256;
+
+impl CoordinatorState {
+    pub(super) fn begin_timeline(&mut self, id: u64, now_ms: i64) -> CommandEffect {
+        self.metadata_mut().begin_timeline(id, now_ms);
+        CommandEffect::Changed(CommandOutput::Done)
+    }
+
+    /// Copies the bookkeeping into the metadata, so that every node stores it.
+    pub(super) fn publish_bookkeeping(&mut self) {
+        if self.metadata.format() >= NUMBERED_FIELDS_FORMAT {
+            let encoded = codec::encode(&self.bookkeeping).to_vec();
+            self.metadata_mut().bookkeeping = encoded;
+        }
+    }
+
+    /// Returns the first state of `generation`, which continues `metadata`.
+    ///
+    /// Metadata in the format of 0.1.0 has no bookkeeping. That is then put together from this state, if it belongs to
+    /// the same cluster, and from the `nonce_hashes` that the nodes have reported.
+    pub(crate) fn recovered(
+        &self,
+        mut metadata: ClusterMetadata,
+        nonce_hashes: &[(NodeId, u128)],
+        generation: u64,
+        timeline: u64,
+        now_ms: i64,
+    ) -> Result<CoordinatorState> {
+        let mut bookkeeping = Bookkeeping::default();
+        if metadata.bookkeeping.is_empty() {
+            if self.metadata.cluster == metadata.cluster {
+                bookkeeping = self.bookkeeping.clone();
+            }
+            bookkeeping.node_nonces.extend(nonce_hashes.iter().copied());
+            bookkeeping.node_nonces.retain(|node, _| metadata.nodes.contains_key(node));
+            bookkeeping.version_schedules.retain(|version, _| metadata.collection.models.contains_key(version));
+        } else {
+            bookkeeping = codec::decode("the coordinators' bookkeeping", &metadata.bookkeeping)?;
+        }
+        bookkeeping.skip_numbers(&metadata);
+
+        if metadata.format() >= NUMBERED_FIELDS_FORMAT {
+            metadata.begin_timeline(timeline, now_ms);
+        }
+        metadata.index = generation << GENERATION_SHIFT;
+        let mut state = CoordinatorState { metadata: Arc::new(metadata), bookkeeping };
+        state.publish_bookkeeping();
+        Ok(state)
+    }
+}
+
+impl Bookkeeping {
+    /// Moves each counter well beyond its own value and the numbers in `metadata`.
+    fn skip_numbers(&mut self, metadata: &ClusterMetadata) {
+        let collection = &metadata.collection;
+        let skipped = u64::from(SKIPPED_NUMBERS);
+        let node_ids = metadata.nodes.keys().chain(&metadata.admission.removed_nodes).map(|node| node.0);
+        self.last_node_id = node_ids.fold(self.last_node_id, u64::max).saturating_add(skipped);
+        self.last_job_id = metadata.jobs.keys().copied().fold(self.last_job_id, u64::max).saturating_add(skipped);
+        let last_version = collection.models.keys().copied().fold(self.last_version, u64::max);
+        self.last_version = last_version.saturating_add(skipped);
+        let last_import_number = collection.imports.keys().copied().fold(self.last_import_number, u32::max);
+        self.last_import_number = last_import_number.saturating_add(SKIPPED_NUMBERS);
+
+        let children = collection.shard_splits.values().flat_map(|split| &split.children);
+        for shard in collection.shards.values().chain(children) {
+            let last_index = self.last_shard_indexes.entry(shard.id.keyspace).or_default();
+            *last_index = shard.id.index.max(*last_index);
+        }
+        for last_index in self.last_shard_indexes.values_mut() {
+            *last_index = last_index.saturating_add(SKIPPED_SHARD_INDEXES);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::CoordinatorCommand;
+    use crate::metadata::property_tests::MetadataFixture;
+    use docent_types::import::ImportEntry;
+    use docent_types::training::TrainSettings;
+
+    #[test]
+    fn a_recovered_state_keeps_its_format_and_its_nodes_and_reuses_no_number() {
+        let import = ImportEntry { source: "csv f".to_owned(), ..ImportEntry::default() };
+        for format in [codec::BASE_FORMAT, NUMBERED_FIELDS_FORMAT] {
+            let mut lost = MetadataFixture::with_nodes(2);
+            lost.expect_ok(CoordinatorCommand::InitializeFormat(format));
+            lost.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
+            let on_node = ClusterMetadata::clone(lost.state.metadata());
+            let position = on_node.position();
+            let lost_version = lost.train(TrainSettings::default());
+
+            let state = CoordinatorState::default().recovered(on_node, &[(NodeId(101), 1)], 1, 7, 0).unwrap();
+
+            assert_eq!(codec::format_of(&codec::encode(&state)), format);
+            assert!(state.metadata().includes(position));
+            assert!(state.authenticate_node(NodeId(101), 1).is_ok());
+            assert_eq!(state.authenticate_node(NodeId(102), 2).is_ok(), format == NUMBERED_FIELDS_FORMAT);
+            let mut recovered = MetadataFixture { index: state.metadata().index, state };
+            assert!(recovered.train(TrainSettings::default()) > lost_version);
+            let next_import = recovered.expect_ok(CoordinatorCommand::RecordImport(import.clone()));
+            assert_eq!(next_import, CommandOutput::Import(2 + SKIPPED_NUMBERS));
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Lets a node get newer cluster metadata from the other nodes while no coordinator serves it.
+//!
+//! A node that has missed changes would otherwise accept revoked keys, and leave those changes out of its backups,
+//! until the coordinators return.
+
+use crate::membership::coordinators::{RemoteCoordinators, apply_metadata_update};
+use bytes::Bytes;
+use docent_meta::LocalMetaStore;
+use docent_proto::internal::ServiceId;
+use docent_proto::internal::encoding::encode_metadata;
+use docent_rpc::{GrpcPeerClient, PeerClient, RpcHandler};
+use docent_runtime::Deadline;
+use docent_types::codec::{self, NUMBERED_FIELDS_FORMAT};
+use docent_types::metadata::{ClusterMetadata, MetadataPosition};
+use docent_types::placement::NodeState;
+use docent_types::{ErrorKind, Result};
+use futures::future::{BoxFuture, join_all};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Responds to a [`MetadataPosition`] with this node's metadata if that is newer, and otherwise with no bytes.
+pub(crate) struct PeerMetadataService(pub(crate) watch::Receiver<Arc<ClusterMetadata>>);
+
+impl RpcHandler for PeerMetadataService {
+    fn call(&self, body: Bytes, _deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let metadata = self.0.borrow().clone();
+        Box::pin(async move {
+            let position: MetadataPosition = codec::decode("a metadata position", &body)?;
+            let is_newer = metadata.index > position.index && metadata.supersedes(position);
+            Ok(if is_newer { encode_metadata(&metadata) } else { Bytes::new() })
+        })
+    }
+}
+
+/// Asks the other nodes for newer metadata, and applies it like an update from the coordinators.
+pub(crate) struct PeerMetadataPoller {
+    pub(crate) peers: GrpcPeerClient,
+    pub(crate) coordinators: RemoteCoordinators,
+    pub(crate) meta_store: LocalMetaStore,
+    pub(crate) publisher: watch::Sender<Arc<ClusterMetadata>>,
+}
+
+impl PeerMetadataPoller {
+    /// Polls whenever this node's heartbeats fail. It returns only with an error of [`Self::poll`].
+    pub(crate) async fn run(&self) -> Result<()> {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if self.coordinators.has_last_heartbeat_failed() {
+                self.poll().await?;
+            }
+        }
+    }
+
+    /// Asks each node once.
+    ///
+    /// # Errors
+    /// `Unsupported` if the cluster has a newer format than this binary.
+    pub(crate) async fn poll(&self) -> Result<()> {
+        let current = self.publisher.borrow().clone();
+        if current.format() < NUMBERED_FIELDS_FORMAT {
+            return Ok(());
+        }
+        let body = codec::encode(&current.position());
+        let deadline = Deadline::after(REQUEST_TIMEOUT);
+        let mut calls = Vec::new();
+        for node in current.nodes.values() {
+            if node.state != NodeState::Removed && Some(node.id) != self.peers.identity().node() {
+                calls.push(self.peers.call(node.id, ServiceId::MetadataWatch, body.clone(), deadline));
+            }
+        }
+        let responses = join_all(calls).await;
+        for bytes in responses.into_iter().flatten().filter(|bytes| !bytes.is_empty()) {
+            match apply_metadata_update(&self.coordinators, &self.meta_store, &self.publisher, &bytes) {
+                Err(error) if error.kind == ErrorKind::Unsupported => return Err(error),
+                Err(error) => tracing::warn!(%error, "cannot use another node's cluster metadata"),
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -273,13 +273,15 @@ pub struct Degradation {
 
 /// Kind of degradation. `missing_shard`: a shard did not respond in time, so its items are missing. `user_state`: the
 /// user's history was unavailable, so the response is not personalized. `stale_items`: a shard's items may lack the
-/// last few seconds of changes.
+/// last few seconds of changes. `incomplete_counts`: after a restart, a shard ranked its items without the likes and
+/// clicks of some users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DegradationKind {
     MissingShard,
     UserState,
     StaleItems,
+    IncompleteCounts,
 }
 
 /// An event of an anonymous session.
@@ -442,6 +444,9 @@ impl From<query::Degradation> for Degradation {
             query::Degradation::MissingShard { shard } => (DegradationKind::MissingShard, shard, None),
             query::Degradation::UserState { shard } => (DegradationKind::UserState, shard, None),
             query::Degradation::StaleItems { shard, node } => (DegradationKind::StaleItems, shard, Some(node.0)),
+            query::Degradation::IncompleteCounts { shard, node } => {
+                (DegradationKind::IncompleteCounts, shard, Some(node.0))
+            }
         };
         Degradation { kind, shard: shard.to_string(), node }
     }

@@ -306,6 +306,12 @@ pub enum Degradation {
         /// The node that hosts that replica.
         node: NodeId,
     },
+    /// An item shard was ranked by a replica that has not received the counts of every user shard since it was opened.
+    IncompleteCounts {
+        shard: ShardId,
+        /// The node that hosts that replica.
+        node: NodeId,
+    },
 }
 
 /// How much of the catalog was searched for a response.

@@ -14,6 +14,7 @@ pub(crate) struct CoverageTracker {
     missing_shards: BTreeSet<ShardId>,
     item_counts: BTreeMap<ShardId, u64>,
     stale_replicas: BTreeMap<ShardId, NodeId>,
+    replicas_with_incomplete_counts: BTreeMap<ShardId, NodeId>,
     failed_user_state_shard: Option<ShardId>,
     /// The attributes that a rule names and that no item of any shard has.
     pub(crate) absent_attributes: BTreeSet<String>,
@@ -33,6 +34,9 @@ impl CoverageTracker {
         *items = hits.items.max(*items);
         for (attribute, kinds) in &hits.value_kinds {
             self.value_kinds.entry(attribute.clone()).or_default().0 |= kinds;
+        }
+        if hits.has_incomplete_counts {
+            self.replicas_with_incomplete_counts.insert(shard, node);
         }
         if hits.is_stale {
             self.stale_replicas.insert(shard, node);
@@ -80,12 +84,16 @@ impl CoverageTracker {
         let missing = self.missing_shards.iter().map(|shard| Degradation::MissingShard { shard: *shard });
         let stale =
             self.stale_replicas.iter().map(|(shard, node)| Degradation::StaleItems { shard: *shard, node: *node });
+        let incomplete = self
+            .replicas_with_incomplete_counts
+            .iter()
+            .map(|(shard, node)| Degradation::IncompleteCounts { shard: *shard, node: *node });
         let user = self.failed_user_state_shard.iter().map(|shard| Degradation::UserState { shard: *shard });
         Coverage {
             asked: self.queried_shards.len() as u32,
             answered: (self.queried_shards.len() - self.missing_shards.len()) as u32,
             items: self.item_counts.values().sum(),
-            degraded: user.chain(missing).chain(stale).collect(),
+            degraded: user.chain(missing).chain(stale).chain(incomplete).collect(),
         }
     }
 }
@@ -106,6 +114,7 @@ mod tests {
             items,
             applied_index: 1,
             is_stale,
+            has_incomplete_counts: false,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
             clicks: None,
@@ -124,6 +133,14 @@ mod tests {
         assert_eq!((coverage.asked, coverage.answered, coverage.items), (3, 2, 22));
         let stale = Degradation::StaleItems { shard: shard(1), node: NodeId(2) };
         assert_eq!(coverage.degraded, [Degradation::MissingShard { shard: shard(2) }, stale]);
+    }
+
+    #[test]
+    fn hits_that_were_ranked_by_incomplete_counts_degrade_the_response() {
+        let mut tracker = CoverageTracker::default();
+        tracker.record_queried([shard(0)]);
+        tracker.record_response(shard(0), NodeId(1), &ShardHits { has_incomplete_counts: true, ..hits(10, false) });
+        assert_eq!(tracker.finish().degraded, [Degradation::IncompleteCounts { shard: shard(0), node: NodeId(1) }]);
     }
 
     #[test]

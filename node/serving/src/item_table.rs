@@ -53,8 +53,7 @@ pub struct ItemTable {
     /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
     /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.
     unpublished_counts: Mutex<UnpublishedCounts>,
-    /// The number of rounds of fetching counts so far, or [`MAX_COUNT_FETCH_ROUNDS`] once all user shards have
-    /// responded.
+    /// The number of rounds of fetching counts so far, or [`COMPLETE_COUNTS`] once all user shards have responded.
     count_fetch_rounds: AtomicU32,
     indexes: RwLock<BTreeMap<u64, Arc<ModelIndex>>>,
     /// The new indexes that already follow all changes, but cannot be searched until they have all live counts.
@@ -77,6 +76,8 @@ const LIVE_COUNTS_BATCH_ITEMS: usize = 2_048;
 
 /// After this many rounds in which some user shard did not respond, popularity is served without that shard's counts.
 const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
+/// Takes the place of the number of rounds once every user shard has responded in one of them.
+const COMPLETE_COUNTS: u32 = u32::MAX;
 
 /// The number of boost tiers searched between two checks of the deadline. An index searches them in one pass over its
 /// items.
@@ -604,10 +605,19 @@ impl ItemTable {
         self.count_fetch_rounds.load(Ordering::Relaxed) >= MAX_COUNT_FETCH_ROUNDS
     }
 
+    /// Returns true if a search would rank by counts that some user shard has not sent since this replica was opened.
+    /// `model_version` is given for a search that uses nothing but that version's index.
+    pub fn ranks_by_incomplete_counts(&self, model_version: Option<u64>) -> bool {
+        if self.count_fetch_rounds.load(Ordering::Relaxed) == COMPLETE_COUNTS {
+            return false;
+        }
+        model_version.is_none_or(|version| self.index(version).is_ok_and(|index| index.retriever().uses_live_counts()))
+    }
+
     /// Records a round of fetching counts. `is_complete` means that every user shard responded.
     pub fn record_count_fetch_round(&self, is_complete: bool) {
         let previous_rounds = self.count_fetch_rounds.load(Ordering::Relaxed);
-        let rounds = if is_complete { MAX_COUNT_FETCH_ROUNDS } else { previous_rounds.saturating_add(1) };
+        let rounds = if is_complete { COMPLETE_COUNTS } else { previous_rounds.saturating_add(1) };
         self.count_fetch_rounds.store(rounds, Ordering::Relaxed);
     }
 

@@ -623,7 +623,7 @@ impl ShardService {
         };
         let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
         let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
-        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+        let (hits, template) = self.search_shard(exclusions.shard, None, |items| {
             items.serving.popular_items(limit, &popularity_filter, filter.as_deref(), deadline)
         })?;
         Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
@@ -650,7 +650,7 @@ impl ShardService {
             ..Default::default()
         };
         let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
-        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+        let (hits, template) = self.search_shard(exclusions.shard, None, |items| {
             Ok(items.serving.top_scored_items(search.n as usize, scored, &not_excluded, filter.as_deref()))
         })?;
         Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
@@ -678,7 +678,7 @@ impl ShardService {
         };
         let filter = self.evaluate_filter(exclusions.shard, search.scan_filter.as_ref(), deadline)?;
         let limit = search.n.min(MAX_HITS_PER_SHARD) as usize;
-        let (hits, template) = self.search_shard(exclusions.shard, |items| {
+        let (hits, template) = self.search_shard(exclusions.shard, None, |items| {
             items.serving.sample_unliked_items(limit, &excluded, filter.as_deref(), seed)
         })?;
         Ok(with_attribute_summary(ShardHits { hits, ..template }, filter.as_deref()))
@@ -797,7 +797,7 @@ impl ShardService {
         // The shared pass continues for as long as any of its callers is waiting.
         let deadline = group.iter().map(|search| search.deadline).fold(group[0].deadline, Deadline::max);
         let requests: Vec<_> = group.iter().map(|search| (search.request, search.filter.as_deref())).collect();
-        match self.search_shard(shard, |items| items.serving.scan(version, &requests, limit, deadline)) {
+        match self.search_shard(shard, Some(version), |items| items.serving.scan(version, &requests, limit, deadline)) {
             Ok((all_hits, template)) => {
                 all_hits.into_iter().map(|hits| Ok(ShardHits { hits: hits?, ..template.clone() })).collect()
             }
@@ -812,18 +812,25 @@ impl ShardService {
     }
 
     /// Checks that a shard is fresh enough to serve, and runs `search` on it. `search` returns its result and the
-    /// shard's item count.
+    /// shard's item count. `model_version` is given if it uses nothing but that version's index.
     ///
     /// Returns that result, and a [`ShardHits`] in which everything but the hits and the attribute summary is filled
     /// in.
     fn search_shard<T>(
         &self,
         shard: ShardId,
+        model_version: Option<u64>,
         search: impl FnOnce(&ItemReplicaState) -> Result<(T, u64)>,
     ) -> Result<(T, ShardHits)> {
         let (replica, items) = self.readable_item_replica(shard)?;
         replica.split.ensure_owns_slots()?;
-        let is_stale = self.staleness.check(&replica)?;
+        let mut is_stale = self.staleness.check(&replica)?;
+        let mut has_incomplete_counts = items.serving.ranks_by_incomplete_counts(model_version);
+        // A gateway of the previous release knows only one way in which hits can be degraded.
+        if has_incomplete_counts && self.popularity_counter.cluster_format() < codec::NUMBERED_FIELDS_FORMAT {
+            is_stale = true;
+            has_incomplete_counts = false;
+        }
         let applied_index = replica.group.applied_index();
 
         let started_at = tokio::time::Instant::now();
@@ -836,6 +843,7 @@ impl ShardService {
             items: item_count,
             applied_index,
             is_stale,
+            has_incomplete_counts,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
             clicks: None,

@@ -75,6 +75,11 @@ impl PopularityCounter {
         }
     }
 
+    /// Returns the format in which the cluster exchanges counts and hits.
+    pub(crate) fn cluster_format(&self) -> u8 {
+        self.cluster_metadata.borrow().format()
+    }
+
     /// Counts the shard if that is due, and returns the counts that the caller lacks. `led_shard_count` is the number of
     /// user shards that this node leads.
     ///

@@ -291,6 +291,7 @@ impl From<Degradation> for v1::Degradation {
             Degradation::MissingShard { shard } => ("missing_shard", shard, NodeId(0)),
             Degradation::UserState { shard } => ("user_state", shard, NodeId(0)),
             Degradation::StaleItems { shard, node } => ("stale_items", shard, node),
+            Degradation::IncompleteCounts { shard, node } => ("incomplete_counts", shard, node),
         };
         v1::Degradation { kind: kind.to_owned(), shard: shard.to_string(), node: node.0 }
     }
@@ -306,6 +307,7 @@ impl TryFrom<v1::Degradation> for Degradation {
             "missing_shard" => Ok(Degradation::MissingShard { shard }),
             "user_state" => Ok(Degradation::UserState { shard }),
             "stale_items" => Ok(Degradation::StaleItems { shard, node: NodeId(degradation.node) }),
+            "incomplete_counts" => Ok(Degradation::IncompleteCounts { shard, node: NodeId(degradation.node) }),
             other => Err(Error::invalid("kind", format!("unknown degradation {other:?}"))),
         }
     }
@@ -451,6 +453,7 @@ mod tests {
                 Degradation::MissingShard { shard },
                 Degradation::UserState { shard: ShardId { keyspace: Keyspace::Users, index: 1 } },
                 Degradation::StaleItems { shard, node: NodeId(5) },
+                Degradation::IncompleteCounts { shard, node: NodeId(6) },
             ],
         };
         assert_eq!(Coverage::try_from(v1::Coverage::from(coverage.clone())).unwrap(), coverage);

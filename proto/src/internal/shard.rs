@@ -626,6 +626,9 @@ pub struct ShardHits {
     /// Set in reply to a [`ClickSearch`] if the click model could learn from the list.
     #[serde(with = "FieldSince34::<8>")]
     pub clicks: Option<ClickResults>,
+    /// True if the hits are ranked by counts that lack a user shard, as they do for a while after a restart.
+    #[serde(with = "FieldSince34::<9>")]
+    pub has_incomplete_counts: bool,
 }
 
 /// What a gateway asks of a user shard's leader while it takes or ends a snapshot.

@@ -402,6 +402,8 @@ named! {
         UserState = "user_state",
         /// A lagging replica served the items.
         StaleItems = "stale_items",
+        /// A replica ranked the items before it had the counts of every user shard.
+        IncompleteCounts = "incomplete_counts",
     }
 }
 

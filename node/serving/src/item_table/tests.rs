@@ -143,6 +143,22 @@ fn a_new_index_receives_all_counts_and_is_ready_after_the_first_complete_round()
 }
 
 #[test]
+fn counts_are_incomplete_until_every_user_shard_has_responded_once() {
+    let mut shard = TestShard::new();
+    shard.create_items(&["a"]);
+    shard.install_model();
+    assert!(shard.table.ranks_by_incomplete_counts(Some(1)));
+    while !shard.table.has_popularity_counts() {
+        shard.table.record_count_fetch_round(false);
+    }
+    assert!(shard.table.ranks_by_incomplete_counts(None), "giving up the wait does not complete the counts");
+
+    shard.table.record_count_fetch_round(true);
+    shard.table.record_count_fetch_round(false);
+    assert!(!shard.table.ranks_by_incomplete_counts(None));
+}
+
+#[test]
 fn a_model_follows_extensions_replacements_new_items_and_the_anonymity_threshold() {
     let mut shard = TestShard::new();
     shard.create_items(&["a", "b"]);

@@ -70,7 +70,7 @@ impl ShardService {
             evaluated: filter.as_deref(),
             deadline,
         };
-        let ((hits, results), template) = self.search_shard(exclusions.shard, |items| {
+        let ((hits, results), template) = self.search_shard(exclusions.shard, None, |items| {
             Ok((items.serving.search_by_clicks(&request)?, items.serving.visible_count()))
         })?;
         Ok(with_attribute_summary(ShardHits { hits, clicks: Some(results), ..template }, filter.as_deref()))

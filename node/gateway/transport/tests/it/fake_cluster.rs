@@ -377,6 +377,7 @@ impl FakeClusterState {
             items: scored_count,
             applied_index: self.index,
             is_stale: self.stale.contains(&exclusions.shard),
+            has_incomplete_counts: false,
             missing_attributes: Vec::new(),
             value_kinds: Vec::new(),
             clicks: None,

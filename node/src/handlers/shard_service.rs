@@ -331,7 +331,7 @@ impl ShardService {
                 let replica = self.replicas.get(shard)?;
                 Ok(ShardResponse::RestoreStatus(read_restore_status(&replica, deadline).await?))
             }
-            ShardRequest::ReplicaLog { shard } => Ok(ShardResponse::ReplicaLog(self.replicas.get(shard)?.log_status())),
+            ShardRequest::ReplicaLog { shard } => Ok(ShardResponse::ReplicaLog(self.replicas.log_status(shard)?)),
             ShardRequest::Recover { shard, replica, last_index } => {
                 Ok(ShardResponse::Recovered(self.replicas.recover(shard, replica, last_index, deadline).await?))
             }

@@ -373,6 +373,20 @@ impl LocalReplicas {
         self.trigger_heartbeat();
     }
 
+    /// Describes the log of the shard's local replica.
+    ///
+    /// # Errors
+    /// `Corrupt` if the replica is lost, by which a recovery tells it from one that is not open yet.
+    pub fn log_status(&self, shard: ShardId) -> Result<ReplicaLog> {
+        match self.get(shard) {
+            Ok(replica) => Ok(replica.log_status()),
+            Err(_) if self.lost_replica(shard).is_some() => {
+                Err(Error::new(ErrorKind::Corrupt, format!("the node is up, but has lost its replica of {shard}")))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Asks the replica manager to make a replica the only voter of its shard. Returns the log index of that change.
     pub async fn recover(
         &self,

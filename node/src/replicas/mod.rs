@@ -10,6 +10,7 @@
 //! | `split_state` | a replica's phase in a split, and the keys that change while it is copied |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
+//! | `recovery_check` | decides whether a replica may become the only one of its shard |
 //! | `long_reads` | runs long reads at the leader, off the serving thread |
 //! | `digest` | computes digests and compares replicas periodically |
 //! | `backup` | streams a shard's state for a backup, and reports the status of a restore |
@@ -20,6 +21,7 @@ pub mod digest;
 pub mod local_replica;
 pub(crate) mod long_reads;
 pub mod membership_reconciler;
+mod recovery_check;
 pub(crate) mod replica_manager;
 pub(crate) mod service_state;
 pub mod split_state;

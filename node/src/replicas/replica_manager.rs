@@ -11,6 +11,7 @@ use crate::replicas::local_replica::{
     ItemReplicaState, LocalReplica, LocalReplicas, RecoveryRequest, RemovedReplicaNodes, ReplicaState, UserReplicaState,
 };
 use crate::replicas::membership_reconciler::{MembershipReconciler, PreferredLeaders, replica_key, to_raft_member};
+use crate::replicas::recovery_check::ensure_recoverable;
 use crate::replicas::service_state::ServiceStates;
 use crate::replicas::split_state::ReplicaSplitState;
 use crate::replicas::state_machine::ShardStateMachine;
@@ -19,7 +20,6 @@ use docent_gateway::Gateway;
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_placement::SlotHasher;
-use docent_proto::internal::shard::ReplicaLog;
 use docent_raft::{GroupError, MultiRaft, StateMachineError};
 use docent_runtime::disk::DiskReserve;
 use docent_runtime::{BlockingExecutor, Clock, OnExit, Supervisor};
@@ -212,7 +212,7 @@ impl ReplicaManager {
             .shards
             .get(&request.shard)
             .ok_or_else(|| internal_error("the cluster metadata has no such shard"))?;
-        ensure_recoverable(cluster_metadata, &local_replica.log_status(), request)?;
+        ensure_recoverable(&self.gateway, cluster_metadata, shard, &local_replica, request).await?;
 
         let replica = ReplicaPlacement { id: request.replica, node: self.node };
         let member = to_raft_member(cluster_metadata, &replica);
@@ -535,39 +535,6 @@ impl ReplicaManager {
 /// Returns a shard's share of a cache's budget, which is divided evenly among the slots of the keyspace.
 fn cache_share(budget_bytes: u64, slots: SlotRange) -> u64 {
     budget_bytes / u64::from(SLOTS) * u64::from(slots.end - slots.first)
-}
-
-/// Rejects a recovery that is unnecessary because a majority is alive, or that is based on an outdated view of the
-/// replica.
-fn ensure_recoverable(cluster_metadata: &ClusterMetadata, log: &ReplicaLog, request: &RecoveryRequest) -> Result<()> {
-    let shard = request.shard;
-    if log.replica != request.replica {
-        let message =
-            format!("replica {} of shard {shard} is not on this node; run the recovery again", request.replica);
-        return Err(Error::new(ErrorKind::Conflict, message));
-    }
-
-    let alive_nodes: Vec<String> = log
-        .voters
-        .iter()
-        .filter(|voter| cluster_metadata.is_node_alive(voter.node))
-        .map(|voter| voter.node.to_string())
-        .collect();
-    if alive_nodes.len() * 2 > log.voters.len() {
-        let nodes = alive_nodes.join(", ");
-        let message =
-            format!("shard {shard} has a majority of its replicas on alive nodes ({nodes}): it recovers by itself");
-        return Err(Error::new(ErrorKind::Conflict, message));
-    }
-
-    if log.last_index != request.last_index {
-        let message = format!(
-            "the log of shard {shard} ends at index {} on this node, not at {}; run the recovery again",
-            log.last_index, request.last_index
-        );
-        return Err(Error::new(ErrorKind::Conflict, message));
-    }
-    Ok(())
 }
 
 /// Corruption makes only this replica unusable. Any other error stops the node.

@@ -5,8 +5,10 @@ use docent_api::operations::Operation;
 use docent_gateway::routing::concurrent::join_all;
 use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
+use docent_types::metadata::{ReplicaPlacement, ShardPlacement};
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Timeout for one replica to report the end of its log.
@@ -19,6 +21,8 @@ pub struct ReplicaLogStatus {
     pub node: NodeId,
     /// The log's term and indexes, or the reason why the replica did not report them.
     pub log: Result<ReplicaLog>,
+    /// True if too few of the shard's voters responded to elect a leader.
+    pub has_lost_quorum: bool,
 }
 
 impl<'a> ClusterHandlers<'a> {
@@ -30,18 +34,37 @@ impl<'a> ClusterHandlers<'a> {
         Box::pin(async move {
             self.gateway.principal().authorize(Operation::InspectReplicas)?;
             let view = self.gateway.metadata_view()?;
-            let replicas = view
-                .cluster_metadata
-                .collection
-                .shards
-                .values()
-                .flat_map(|shard| shard.replicas.iter().map(|replica| (shard.id, replica.node)));
-            let inspections = replicas.map(|(shard, node)| async move {
-                let log = self.fetch_replica_log(shard, node, Deadline::after(INSPECT_TIMEOUT)).await;
-                ReplicaLogStatus { shard, node, log }
-            });
-            Ok(join_all(inspections).await)
+            let mut inspections = Vec::new();
+            for placement in view.cluster_metadata.collection.shards.values() {
+                inspections.push(self.inspect_shard(placement.clone()));
+            }
+            let shards = join_all(inspections).await;
+            Ok(shards.into_iter().flatten().collect())
         })
+    }
+
+    async fn inspect_shard(self, placement: ShardPlacement) -> Vec<ReplicaLogStatus> {
+        let shard = placement.id;
+        let nodes: BTreeSet<NodeId> = placement.all_replicas().map(|replica| replica.node).collect();
+        let mut fetches = Vec::new();
+        for node in &nodes {
+            fetches.push(self.fetch_replica_log(shard, *node, Deadline::after(INSPECT_TIMEOUT)));
+        }
+        let logs = join_all(fetches).await;
+
+        // During a move, the newest log may have other voters than the metadata, and an election may need both sets.
+        let newest_log = logs.iter().flatten().max_by_key(|log| (log.last_term, log.last_index));
+        let has_lost_quorum = lacks_majority(&placement.replicas, &logs)
+            || newest_log.is_some_and(|log| lacks_majority(&log.voters, &logs));
+
+        let mut statuses = Vec::new();
+        for (node, log) in nodes.into_iter().zip(logs) {
+            // The target of a move matters only as a survivor.
+            if has_lost_quorum || placement.replicas.iter().any(|replica| replica.node == node) {
+                statuses.push(ReplicaLogStatus { shard, node, log, has_lost_quorum });
+            }
+        }
+        statuses
     }
 
     /// Makes the replica on `node` the only replica of `shard`, and returns the log index from which that applies.
@@ -70,6 +93,12 @@ impl<'a> ClusterHandlers<'a> {
             _ => Err(unexpected_node_response()),
         }
     }
+}
+
+/// Returns true if there are voters, and `logs` holds those of at most half of them.
+fn lacks_majority(voters: &[ReplicaPlacement], logs: &[Result<ReplicaLog>]) -> bool {
+    let responding = logs.iter().flatten().filter(|log| voters.iter().any(|voter| voter.id == log.replica));
+    !voters.is_empty() && responding.count() * 2 <= voters.len()
 }
 
 fn unexpected_node_response() -> Error {

@@ -72,7 +72,12 @@ pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEven
 }
 
 pub(super) fn encode_replica_log_status(replica: ReplicaLogStatus) -> v1::ReplicaLogStatus {
-    let base = v1::ReplicaLogStatus { shard: replica.shard.to_string(), node: replica.node.0, ..Default::default() };
+    let base = v1::ReplicaLogStatus {
+        shard: replica.shard.to_string(),
+        node: replica.node.0,
+        has_lost_quorum: replica.has_lost_quorum,
+        ..Default::default()
+    };
     match replica.log {
         Ok(log) => v1::ReplicaLogStatus {
             replica: log.replica.0,

@@ -1,0 +1,190 @@
+//! Decides whether an operator may make a local replica the only one of its shard (decision 0110).
+//!
+//! That discards the other replicas, so each of them is asked first. One that does not respond counts as lost only if
+//! the coordinators have marked its node as down too, because this node may be the one that is cut off.
+
+use crate::internal_error;
+use crate::replicas::local_replica::{LocalReplica, RecoveryRequest};
+use docent_gateway::Gateway;
+use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
+use docent_runtime::Deadline;
+use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
+use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId};
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time within which another replica must describe its log.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is known about one replica of the shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReplicaEvidence {
+    Responding {
+        node: NodeId,
+        last_term: u64,
+        last_index: u64,
+    },
+    /// It does not respond, although the cluster metadata lists its node as alive.
+    Unconfirmed,
+    Lost,
+}
+
+/// Checks that the shard cannot elect a leader, and that `local` has the newest log that is left.
+///
+/// # Errors
+/// `Conflict`, with the reason and the next step.
+pub(crate) async fn ensure_recoverable(
+    gateway: &Gateway,
+    metadata: &ClusterMetadata,
+    placement: &ShardPlacement,
+    local: &LocalReplica,
+    request: &RecoveryRequest,
+) -> Result<()> {
+    let shard = request.shard;
+    let log = local.log_status();
+    if log.replica != request.replica {
+        let replica = request.replica;
+        return Err(conflict(format!("replica {replica} of shard {shard} is not on this node; run `docent recover`")));
+    }
+
+    let replicas: BTreeMap<ReplicaId, ReplicaPlacement> =
+        placement.all_replicas().chain(log.voters.iter().copied()).map(|replica| (replica.id, replica)).collect();
+    let mut inspections = Vec::new();
+    for replica in replicas.values() {
+        let is_placed = placement.all_replicas().any(|placed| placed.id == replica.id);
+        inspections.push(inspect(gateway, shard, *replica, is_placed && metadata.is_node_alive(replica.node)));
+    }
+    let results = join_all(inspections).await;
+    let evidence: BTreeMap<ReplicaId, ReplicaEvidence> = replicas.into_keys().zip(results).collect();
+
+    let mut majority_loss = ensure_majority_is_lost(shard, &log.voters, &evidence);
+    // In the middle of a move, an election also needs a majority of the previous voters.
+    if majority_loss.is_err() && local.group.status().is_joint {
+        majority_loss = ensure_majority_is_lost(shard, &placement.replicas, &evidence);
+    }
+    majority_loss?;
+
+    if log.last_index != request.last_index {
+        return Err(conflict(format!(
+            "the log of shard {shard} ends at index {} on this node, not at {}; run `docent recover` again",
+            log.last_index, request.last_index
+        )));
+    }
+    ensure_log_is_newest(shard, &log, &evidence)
+}
+
+async fn inspect(
+    gateway: &Gateway,
+    shard: ShardId,
+    replica: ReplicaPlacement,
+    is_listed_as_alive: bool,
+) -> ReplicaEvidence {
+    match fetch_log(gateway, shard, replica.node).await {
+        Ok(log) if log.replica == replica.id => {
+            ReplicaEvidence::Responding { node: replica.node, last_term: log.last_term, last_index: log.last_index }
+        }
+        // A node that has lost its replica says so, or has opened a successor with another id.
+        Err(error) if error.kind != ErrorKind::Corrupt && is_listed_as_alive => ReplicaEvidence::Unconfirmed,
+        _ => ReplicaEvidence::Lost,
+    }
+}
+
+async fn fetch_log(gateway: &Gateway, shard: ShardId, node: NodeId) -> Result<ReplicaLog> {
+    match gateway.call_node(node, &ShardRequest::ReplicaLog { shard }, Deadline::after(INSPECT_TIMEOUT)).await? {
+        ShardResponse::ReplicaLog(log) => Ok(log),
+        _ => Err(internal_error("the node sent an unexpected response")),
+    }
+}
+
+fn ensure_majority_is_lost(
+    shard: ShardId,
+    voters: &[ReplicaPlacement],
+    evidence: &BTreeMap<ReplicaId, ReplicaEvidence>,
+) -> Result<()> {
+    let mut responding = Vec::new();
+    let mut unconfirmed = Vec::new();
+    for voter in voters {
+        match evidence.get(&voter.id) {
+            Some(ReplicaEvidence::Responding { .. }) => responding.push(format!("node {}", voter.node)),
+            Some(ReplicaEvidence::Unconfirmed) => unconfirmed.push(format!("node {}", voter.node)),
+            Some(ReplicaEvidence::Lost) | None => {}
+        }
+    }
+    if responding.len() * 2 > voters.len() {
+        let nodes = responding.join(", ");
+        return Err(conflict(format!("a majority of shard {shard} responds ({nodes}): it recovers by itself")));
+    }
+    if (responding.len() + unconfirmed.len()) * 2 > voters.len() {
+        return Err(conflict(format!(
+            "shard {shard} does not respond on {}, but the coordinators have not confirmed that failure. If they \
+             are lost too, recover them first: `docent recover` prints the steps",
+            unconfirmed.join(" and ")
+        )));
+    }
+    Ok(())
+}
+
+fn ensure_log_is_newest(
+    shard: ShardId,
+    log: &ReplicaLog,
+    evidence: &BTreeMap<ReplicaId, ReplicaEvidence>,
+) -> Result<()> {
+    for replica in evidence.values() {
+        if let ReplicaEvidence::Responding { node, last_term, last_index } = *replica
+            && (last_term, last_index) > (log.last_term, log.last_index)
+        {
+            return Err(conflict(format!("node {node} has newer writes to shard {shard}; recover from that node")));
+        }
+    }
+    Ok(())
+}
+
+fn conflict(message: String) -> Error {
+    Error::new(ErrorKind::Conflict, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ReplicaEvidence::{Lost, Unconfirmed};
+    use super::*;
+    use docent_types::Keyspace;
+
+    const SHARD: ShardId = ShardId { keyspace: Keyspace::Users, index: 0 };
+
+    fn responding(last_term: u64, last_index: u64) -> ReplicaEvidence {
+        ReplicaEvidence::Responding { node: NodeId(102), last_term, last_index }
+    }
+
+    /// Checks a recovery from a log that ends at index 10 in term 2, and returns the reason for a refusal.
+    fn refusal(others: &[ReplicaEvidence]) -> Option<String> {
+        let all = std::iter::once(responding(2, 10)).chain(others.iter().copied());
+        let evidence: BTreeMap<ReplicaId, ReplicaEvidence> = (1..).map(ReplicaId).zip(all).collect();
+        let voters = evidence.keys().map(|id| ReplicaPlacement { id: *id, node: NodeId(100 + id.0) }).collect();
+        let log = ReplicaLog {
+            replica: ReplicaId(1),
+            term: 2,
+            last_index: 10,
+            last_term: 2,
+            commit_index: 9,
+            leader: None,
+            voters,
+        };
+        let result = ensure_majority_is_lost(SHARD, &log.voters, &evidence)
+            .and_then(|()| ensure_log_is_newest(SHARD, &log, &evidence));
+        result.err().map(|error| error.message)
+    }
+
+    #[test]
+    fn only_a_responding_majority_is_said_to_recover_by_itself() {
+        assert!(refusal(&[responding(2, 10), Lost]).unwrap().contains("recovers by itself"));
+        assert!(refusal(&[Unconfirmed, Lost]).unwrap().contains("recover them first"));
+        assert_eq!(refusal(&[Lost, Lost]), None);
+    }
+
+    #[test]
+    fn a_survivor_with_newer_writes_is_never_discarded() {
+        assert!(refusal(&[responding(2, 11), Lost, Lost, Lost]).unwrap().contains("node 102 has newer writes"));
+        assert_eq!(refusal(&[responding(1, 50), Lost, Lost, Lost]), None);
+    }
+}

@@ -38,6 +38,9 @@ pub struct LivenessTracker {
     split_reports: BTreeMap<NodeId, Vec<(ShardId, SplitReport)>>,
     /// The approximate number of events or items in each shard.
     shard_sizes: BTreeMap<ShardId, u64>,
+    /// Whether any shard has reported events or items to this leader.
+    has_seen_data: bool,
+    catalog_empty_since: Option<Duration>,
 }
 
 /// The job fields watched for progress; a job is stuck if none of them changes.
@@ -177,6 +180,7 @@ impl LivenessTracker {
         self.observe_replicas(metadata, now);
         self.observe_jobs(metadata, now);
         self.observe_models(metadata, now);
+        self.observe_catalog(metadata, now);
     }
 
     fn observe_members(&mut self, metadata: &ClusterMetadata, now: Duration) {
@@ -229,6 +233,23 @@ impl LivenessTracker {
         for version in metadata.collection.models.keys().filter(|version| is_validated(version)) {
             self.validated_since.entry(*version).or_insert(now);
         }
+    }
+
+    fn observe_catalog(&mut self, metadata: &ClusterMetadata, now: Duration) {
+        self.has_seen_data |= self.shard_sizes.values().any(|size| *size > 0);
+        let collection = &metadata.collection;
+        let is_in_use = self.has_seen_data || collection.live.is_some() || !collection.imports.is_empty();
+        let is_empty = metadata.shards_in_keyspace(Keyspace::Items).all(|shard| self.shard_size(shard.id) == Some(0));
+        if is_in_use && is_empty {
+            self.catalog_empty_since.get_or_insert(now);
+        } else {
+            self.catalog_empty_since = None;
+        }
+    }
+
+    /// Returns how long every item shard has reported no visible item. It is zero for a cluster that was never used.
+    pub(crate) fn time_with_empty_catalog(&self, now: Duration) -> Duration {
+        self.catalog_empty_since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 
     /// Records which voters of a shard are missing committed entries. A voter's timer restarts whenever it reaches the

@@ -5,6 +5,7 @@ use crate::liveness::LivenessTracker;
 use crate::metadata::CoordinatorState;
 use crate::planner_policy::PlannerPolicy;
 use crate::splits::split_advice;
+use docent_types::codec::NUMBERED_FIELDS_FORMAT;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMember, ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::NodeState;
@@ -39,6 +40,7 @@ pub(crate) fn detect(
             .map(|node| node_down_problem(policy, node, liveness, now)),
     );
     problems.extend(metadata.nodes.keys().filter_map(|node| liveness.certificate(*node)?.problem(*node)));
+    problems.extend(empty_catalog_problem(policy, metadata, liveness, now));
     problems.extend(model_problems(state));
     problems.extend(
         liveness
@@ -144,9 +146,10 @@ fn write_availability_problem(
     }
 
     let active_nodes = metadata.nodes.values().filter(|node| node.is_alive && node.state == NodeState::Active).count();
-    let desired = metadata.cluster.as_ref().map_or(1, |cluster| usize::from(cluster.replication)).min(active_nodes);
-    if total < desired {
-        let message = format!("shard {id} is under-replicated: {total} of {desired} replicas; more are being added");
+    let configured = metadata.cluster.as_ref().map_or(1, |cluster| usize::from(cluster.replication));
+    if total < configured {
+        let next_step = if active_nodes > total { "more are being added" } else { "add a node to hold another" };
+        let message = format!("shard {id} is under-replicated: {total} of {configured} replicas; {next_step}");
         return problem(HealthProblemKind::UnderReplicated, message);
     }
     None
@@ -278,6 +281,26 @@ fn node_down_problem(
     };
     let message = format!("node {} {}; {next_step}", node.id, describe_down(node.id, liveness, now));
     HealthProblem { kind: HealthProblemKind::MemberDown, shard: None, member: Some(node.id), message }
+}
+
+/// Reports a catalog that stays empty. The delay lets the item shards report what the first events or import created.
+fn empty_catalog_problem(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
+    now: Duration,
+) -> Option<HealthProblem> {
+    // A node of the previous release could not decode a report with this kind.
+    if metadata.format() < NUMBERED_FIELDS_FORMAT || liveness.time_with_empty_catalog(now) <= policy.node_timeout {
+        return None;
+    }
+    let message = "the catalog is empty, and so is every list: all items are missing, deleted, hidden or expired";
+    Some(HealthProblem {
+        kind: HealthProblemKind::EmptyCatalog,
+        shard: None,
+        member: None,
+        message: message.to_owned(),
+    })
 }
 
 fn limit_reached_problem(node: NodeId, limits: &[String]) -> HealthProblem {

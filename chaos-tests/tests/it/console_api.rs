@@ -24,7 +24,9 @@ fn wait_for_counts(client: &NodeClient, users: u32, items: u32, events: u32) {
 
 fn problem_kinds(overview: &Value) -> Vec<&str> {
     let problems = overview["cluster"]["problems"].as_array().unwrap();
-    problems.iter().map(|problem| problem["kind"].as_str().unwrap()).collect()
+    let mut kinds: Vec<&str> = problems.iter().map(|problem| problem["kind"].as_str().unwrap()).collect();
+    kinds.dedup();
+    kinds
 }
 
 #[test]
@@ -61,7 +63,7 @@ fn the_overview_adds_up_all_nodes_and_names_a_dead_one_without_coordinators() {
     cluster.nodes[2].kill().unwrap();
     eventually("the overview reports both failures and old metadata", || {
         let state = overview(&client);
-        problem_kinds(&state) == ["coordinators_unreachable", "member_down"]
+        problem_kinds(&state) == ["coordinators_unreachable", "under_replicated", "member_down"]
             && state["unreachable_nodes"] == json!([dead_node])
             && state["metadata_age_ms"].as_u64().unwrap() > 3_000
     });

@@ -173,7 +173,7 @@ fn danger_is_reported_with_and_without_a_leader_and_an_isolated_leader_reports_n
             && !page.contains("docent_cluster_nodes_alive")
     });
     eventually("the status no longer repeats the former leader's view", || {
-        survivor.get("/v1/cluster").unwrap().1["problems"][0]["kind"] == "coordinators_unreachable"
+        survivor.get("/v1/cluster").unwrap().1["problems"].to_string().contains("coordinators_unreachable")
     });
 
     cluster.coordinators[leader].kill().unwrap();

@@ -73,6 +73,16 @@ groups:
           summary: A shard has lost its quorum and accepts no writes.
           runbook_url: docs/runbooks.md#docentnowrites
 
+      - alert: DocentCoordinatorsForeign
+        expr: last_over_time(cluster:docent_health_problems:max{kind="coordinators_foreign"}[2m]) > 0
+        for: 1m
+        labels:
+          severity: critical
+          problem: coordinators_foreign
+        annotations:
+          summary: The coordinators are empty, an old copy, or another cluster's.
+          runbook_url: docs/runbooks.md#docentcoordinatorsforeign
+
       - alert: DocentCoordinatorsHaveNoLeader
         expr: |
           max by (cluster_id, cluster, namespace) (docent_member_info)
@@ -93,7 +103,7 @@ groups:
           severity: critical
           problem: under_replicated
         annotations:
-          summary: One more failure will stop writes to a shard, or changes to the cluster.
+          summary: A shard lacks replicas, or one more failure will stop changes to the cluster.
           runbook_url: docs/runbooks.md#docentunderreplicated
 
       - alert: DocentMemberDown
@@ -184,6 +194,16 @@ groups:
         annotations:
           summary: More than 5 % of the lists lack a shard or the user's own data.
           runbook_url: docs/runbooks.md#docentresponsesdegraded
+
+      - alert: DocentCatalogEmpty
+        expr: last_over_time(cluster:docent_health_problems:max{kind="empty_catalog"}[2m]) > 0
+        for: 5m
+        labels:
+          severity: critical
+          problem: empty_catalog
+        annotations:
+          summary: The catalog has no item that may be recommended.
+          runbook_url: docs/runbooks.md#docentcatalogempty
 
       - alert: DocentListsEmpty
         expr: |

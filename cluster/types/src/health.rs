@@ -5,17 +5,19 @@ use crate::shard::ShardId;
 use crate::split::SplitProgress;
 use serde::de::value::{Error as DecodeError, U32Deserializer};
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Kinds of problem, most severe first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// Kinds of problem, which sort with the most severe first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthProblemKind {
     /// A shard cannot accept writes.
     NoWrites,
     /// The responding node cannot reach a leader of the coordinators, which detects most other problems.
     CoordinatorsUnreachable,
-    /// A shard or the coordinator group would lose quorum if one more member failed.
+    /// A shard or the coordinator group would lose quorum if one more member failed, or a shard has fewer replicas than
+    /// were configured.
     UnderReplicated,
     /// A replica is behind its leader.
     ReplicaLagging,
@@ -49,9 +51,36 @@ pub enum HealthProblemKind {
     SplitAdvised,
     /// Some members support a newer format than the cluster writes.
     UpgradeNotFinalized,
+    /// The coordinators respond, but lack the nodes' metadata: they are empty, an old copy, or another cluster's.
+    CoordinatorsForeign,
+    /// A cluster that is in use has no item that it may recommend.
+    EmptyCatalog,
+}
+
+impl Ord for HealthProblemKind {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.severity_rank().cmp(&other.severity_rank())
+    }
+}
+
+impl PartialOrd for HealthProblemKind {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl HealthProblemKind {
+    /// The positions in the enum are part of the wire format, so a kind that was appended names the one that it follows.
+    fn severity_rank(self) -> (u8, u8) {
+        let follows = match self {
+            HealthProblemKind::CoordinatorsForeign | HealthProblemKind::EmptyCatalog => {
+                HealthProblemKind::CoordinatorsUnreachable
+            }
+            kind => kind,
+        };
+        (follows as u8, self as u8)
+    }
+
     /// Returns every kind. They are decoded from their positions in the enum, so that no list can miss a new one.
     pub fn all() -> impl Iterator<Item = HealthProblemKind> {
         (0..).map_while(|position| HealthProblemKind::deserialize(U32Deserializer::<DecodeError>::new(position)).ok())
@@ -79,6 +108,8 @@ impl HealthProblemKind {
             HealthProblemKind::UndeclaredTypes => "undeclared_types",
             HealthProblemKind::SplitAdvised => "split_advised",
             HealthProblemKind::UpgradeNotFinalized => "upgrade_not_finalized",
+            HealthProblemKind::CoordinatorsForeign => "coordinators_foreign",
+            HealthProblemKind::EmptyCatalog => "empty_catalog",
         }
     }
 
@@ -86,10 +117,11 @@ impl HealthProblemKind {
     pub fn fix(self) -> &'static str {
         match self {
             HealthProblemKind::NoWrites => {
-                "Restart the nodes that are down. If their data is lost for good, see `docent recover --help`."
+                "Restart the nodes that are down. If their data is lost for good, run `docent recover` for a plan."
             }
             HealthProblemKind::CoordinatorsUnreachable => {
-                "Restart a majority of the coordinators, or repair the network. Queries and events work meanwhile."
+                "Restart a majority of the coordinators, or repair the network. Queries and events work meanwhile. \
+                 If their data is lost for good, run `docent recover` for a plan."
             }
             HealthProblemKind::UnderReplicated => {
                 "Restart the members that are down, or add a node so that the replicas can be rebuilt."
@@ -133,6 +165,12 @@ impl HealthProblemKind {
             HealthProblemKind::SplitAdvised => "Split the shard with `docent shards split SHARD`.",
             HealthProblemKind::UpgradeNotFinalized => {
                 "Upgrade all members and run `docent upgrade finalize`, or return them to the previous version."
+            }
+            HealthProblemKind::CoordinatorsForeign => {
+                "Start the coordinators with their own data directories and secret, or run `docent recover` for a plan."
+            }
+            HealthProblemKind::EmptyCatalog => {
+                "Import the items, or undo the import that removed them with `docent imports undo NUMBER`."
             }
         }
     }

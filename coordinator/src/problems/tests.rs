@@ -181,3 +181,25 @@ fn a_reached_limit_is_reported_by_setting_until_the_node_clears_it() {
     fixture.liveness.record_limits_reached(NodeId(102), vec![]);
     assert_eq!(fixture.problems(2_000), []);
 }
+
+#[test]
+fn fewer_replicas_than_configured_are_reported_although_no_node_could_hold_more() {
+    let mut fixture = ProblemsFixture { log: MetadataFixture::with_nodes(1), liveness: LivenessTracker::default() };
+    fixture.report(0, |_| 100);
+    let problems = fixture.problems(1_000);
+    assert!(problems.iter().any(|(_, why)| why.contains("1 of 3 replicas; add a node")), "{problems:?}");
+}
+
+#[test]
+fn a_catalog_counts_as_empty_only_in_a_cluster_that_is_in_use() {
+    let mut fixture = ProblemsFixture::placed();
+    let metadata = fixture.log.state.metadata().clone();
+    for (events, items, expected_ms) in [(0, 0, 0), (5, 0, 9_000), (5, 1, 0)] {
+        let shards = metadata.collection.shards.keys();
+        let sizes: Vec<_> =
+            shards.map(|id| (*id, if id.keyspace == Keyspace::Users { events } else { items })).collect();
+        fixture.liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
+        fixture.report(0, |_| 100);
+        assert_eq!(fixture.liveness.time_with_empty_catalog(MS(9_000)), MS(expected_ms));
+    }
+}

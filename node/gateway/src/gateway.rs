@@ -76,6 +76,11 @@ pub trait CoordinatorClient: Send + Sync + 'static {
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<coordinator::CoordinatorResponse>>;
 
+    /// Returns a problem if the coordinators that last responded to this node's heartbeat lack its cluster metadata.
+    fn foreign_coordinators_problem(&self) -> Option<docent_types::health::HealthProblem> {
+        None
+    }
+
     /// Returns a problem if this node's certificate is overdue for renewal. It is shown while no leader can report it.
     fn certificate_problem(&self) -> Option<docent_types::health::HealthProblem> {
         None

@@ -53,8 +53,10 @@ impl NodeGauges {
         page.set("docent_member_info", &[("member", &self.node.to_string()), ("role", "node")], 1.0);
         page.set("docent_node_leaderless_replicas", &[], self.leaderless_replica_count() as f64);
 
+        let are_foreign = self.coordinators.foreign_coordinators_problem().is_some();
         let local_problems = [
-            (HealthProblemKind::CoordinatorsUnreachable, self.coordinators.has_last_heartbeat_failed()),
+            (HealthProblemKind::CoordinatorsUnreachable, self.coordinators.has_last_heartbeat_failed() && !are_foreign),
+            (HealthProblemKind::CoordinatorsForeign, are_foreign),
             (HealthProblemKind::CertificateOverdue, self.coordinators.certificate_problem().is_some()),
         ];
         for (kind, is_present) in local_problems {

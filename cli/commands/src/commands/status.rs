@@ -8,11 +8,14 @@ use crate::output::{self, ProgressReporter};
 use docent_backup::shard_splits;
 use docent_client::ClusterClient;
 use docent_proto::v1;
+use docent_types::health::HealthProblemKind;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The polling interval of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The position of a member's state in [`member_row`].
+const STATE_COLUMN: usize = 5;
 
 /// Flags of `docent status`.
 #[derive(Debug, clap::Args)]
@@ -71,7 +74,8 @@ fn print_status(state: &v1::Cluster) {
     let readiness =
         if state.is_ready { "ready".to_owned() } else { format!("not ready: {}", readiness::not_ready_reason(state)) };
     let health = match state.problems.len() {
-        0 => "healthy".to_owned(),
+        0 if state.is_ready => "healthy".to_owned(),
+        0 => "not ready".to_owned(),
         count => format!("{}, listed below", output::pluralize(count as u64, "problem")),
     };
     output::print_line(format!("cluster  {}  ({readiness})", state.cluster_id));
@@ -103,8 +107,38 @@ pub fn print_members(state: &v1::Cluster) {
         row.extend([replica_count.to_string(), leader_count.to_string()]);
         rows.push(row);
     }
+    // Only the coordinators keep `is_alive` current.
+    if coordinator_problem(state).is_some() {
+        for (row, member) in rows.iter_mut().zip(state.coordinators.iter().chain(&state.nodes)) {
+            row[STATE_COLUMN] = observed_state(state, member).to_owned();
+        }
+    }
     let header = ["member", "query", "internal", "zone", "version", "state", "replicas", "leaders"];
     output::print_table(&header, &["replicas", "leaders"], rows);
+}
+
+/// Returns the problem that says that the responding node has no coordinators to rely on.
+pub(crate) fn coordinator_problem(state: &v1::Cluster) -> Option<&v1::HealthProblem> {
+    let kinds = [HealthProblemKind::CoordinatorsUnreachable.name(), HealthProblemKind::CoordinatorsForeign.name()];
+    state.problems.iter().find(|problem| kinds.contains(&problem.kind.as_str()))
+}
+
+/// Returns true if the coordinators or, without them, the responding node report this node as down.
+pub(crate) fn is_reported_down(state: &v1::Cluster, node: u64) -> bool {
+    state.problems.iter().any(|problem| problem.kind == HealthProblemKind::MemberDown.name() && problem.member == node)
+}
+
+/// Describes a member as the responding node sees it without coordinators.
+fn observed_state(state: &v1::Cluster, member: &v1::Member) -> &'static str {
+    if state.coordinators.contains(member) {
+        "unknown"
+    } else if member.state == "removed" {
+        "removed"
+    } else if is_reported_down(state, member.id) {
+        "unreachable"
+    } else {
+        "up"
+    }
 }
 
 pub fn member_row(role: &str, member: &v1::Member) -> Vec<String> {

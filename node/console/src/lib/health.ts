@@ -23,7 +23,7 @@ export interface ClusterTotals {
 }
 
 export function areCoordinatorsUnreachable({ cluster }: Overview): boolean {
-  return cluster.problems.some((problem) => problem.kind === "coordinators_unreachable");
+  return cluster.problems.some(({ kind }) => kind === "coordinators_unreachable" || kind === "coordinators_foreign");
 }
 
 /** Returns a node's condition. Whether it answered just now counts for more than heartbeats, which are seen later. */

@@ -1,5 +1,6 @@
 //! The status of the cluster, changes of the placement, and the activation of model versions.
 
+mod health;
 mod join_tokens;
 mod json;
 mod overview;
@@ -10,7 +11,6 @@ use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
-use docent_runtime::Deadline;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
 use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel};
 use docent_types::placement::{PlacementChange, PlacementPlan};
@@ -19,7 +19,6 @@ use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug)]
@@ -59,9 +58,6 @@ impl ModelListing {
         }
     }
 }
-
-/// Timeout for fetching the list of problems from the coordinators.
-const PROBLEMS_FETCH_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The operations on the cluster's members, shards and model versions.
 #[derive(Clone, Copy)]
@@ -124,31 +120,6 @@ impl<'a> ClusterHandlers<'a> {
             Ok(format)
         };
         self.gateway.admit(Operation::FinalizeUpgrade, work)
-    }
-
-    /// Fetches the current problems from the coordinators.
-    async fn fetch_health_report(self) -> HealthReport {
-        match self
-            .gateway
-            .coordinators()
-            .call(CoordinatorRequest::ListProblems, Deadline::after(PROBLEMS_FETCH_TIMEOUT))
-            .await
-        {
-            Ok(CoordinatorResponse::Problems(report)) => report,
-            _ => {
-                let message =
-                    "the coordinators have no reachable leader: repairs, training and model activation are paused";
-                let problem = HealthProblem {
-                    kind: HealthProblemKind::CoordinatorsUnreachable,
-                    shard: None,
-                    member: None,
-                    message: message.to_owned(),
-                };
-                let problems =
-                    std::iter::once(problem).chain(self.gateway.coordinators().certificate_problem()).collect();
-                HealthReport { problems, ..HealthReport::default() }
-            }
-        }
     }
 
     /// Lists all models in order of version.

@@ -3,6 +3,7 @@
 //! The gateway asks every node directly, so the overview is available while the coordinators are down. Each node
 //! responds from memory, at a cost that does not depend on the amount of data.
 
+use super::health::unreachable_node_problem;
 use super::{ClusterHandlers, ClusterStatus, ModelListing};
 use bytes::Bytes;
 use docent_api::operations::Operation;
@@ -11,7 +12,7 @@ use docent_gateway::routing::concurrent::join_all;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::statistics::{NodeStatistics, ShardStatistics};
 use docent_runtime::Deadline;
-use docent_types::health::{HealthProblem, HealthProblemKind};
+use docent_types::health::HealthProblemKind;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::NodeState;
 use docent_types::traffic::TrafficHistory;
@@ -113,13 +114,12 @@ impl<'a> ClusterHandlers<'a> {
     }
 }
 
-/// Adds a problem for each unreachable node that the coordinators have not reported, as happens while they are down.
+/// Adds a problem for each unreachable node that the coordinators have not reported yet.
 fn report_unreachable_nodes(status: &mut ClusterStatus, unreachable_nodes: &[NodeId]) {
     let kind = HealthProblemKind::MemberDown;
     for &node in unreachable_nodes {
         if !status.problems.iter().any(|problem| problem.kind == kind && problem.member == Some(node)) {
-            let message = format!("node {node} is unreachable from node {}", status.node_id);
-            status.problems.push(HealthProblem { kind, shard: None, member: Some(node), message });
+            status.problems.push(unreachable_node_problem(node, status.node_id));
         }
     }
     status.problems.sort();

@@ -698,6 +698,9 @@ impl PeerClient for FakeCluster {
             let error = Error::new(ErrorKind::Unavailable, "the fake nodes have no collectors");
             return futures::future::ready(Err(error)).boxed();
         }
+        if service == ServiceId::Statistics {
+            return futures::future::ready(Ok(Bytes::new())).boxed();
+        }
         assert_eq!(service, ServiceId::Shard);
         let request: ShardRequest = codec::decode("request", &body).unwrap();
         let mut cluster_state = self.state();

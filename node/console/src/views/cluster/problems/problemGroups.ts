@@ -25,12 +25,15 @@ export interface ProblemGroup extends Required<KindDescription> {
 }
 
 const MODELS_LINK = { label: "Review models", href: hrefTo(["models"]) };
+const DATA_LINK = { label: "Review the data", href: hrefTo(["data"]) };
 const SCHEMA_LINK = { label: "Edit the schema", href: hrefTo(["data", "schema"]) };
 const CLUSTER_LINK = { label: "Show on the map", href: hrefTo(["cluster"]) };
 
 const KINDS: Record<ProblemKind, KindDescription> = {
   no_writes: { title: "Some writes are failing", severity: "danger" },
   coordinators_unreachable: { title: "The coordinators have no leader", severity: "danger" },
+  coordinators_foreign: { title: "The coordinators lack this cluster's metadata", severity: "danger" },
+  empty_catalog: { title: "There is no item to recommend", severity: "danger", link: DATA_LINK },
   under_replicated: { title: "One more failure would stop writes", severity: "warning" },
   replica_lagging: { title: "A replica is behind", severity: "warning" },
   member_down: { title: "A node or coordinator is down", severity: "danger" },

@@ -15,7 +15,7 @@ use crate::secret_rotation::SecretRotation;
 use bytes::Bytes;
 use docent_proto::internal::coordinator::{
     CoordinatorRequest, CoordinatorResponse, HandshakeRequest, HandshakeResponse, Heartbeat, JobReport, JobUpdate,
-    JoinRequest, RenewalRequest,
+    JoinRequest, RenewalRequest, UNKNOWN_MEMBER_FIELD,
 };
 use docent_raft::RaftMember;
 use docent_rpc::Caller;
@@ -385,7 +385,8 @@ impl CoordinatorHandler {
         let commands = self.leader_view.with_state(|state| {
             if state.metadata().member(heartbeat.node).is_none() {
                 let message = format!("node {} is not a member of this cluster; it has to join first", heartbeat.node);
-                return Err(Error::new(ErrorKind::NotFound, message));
+                let field = Some(UNKNOWN_MEMBER_FIELD.to_owned());
+                return Err(Error { field, ..Error::new(ErrorKind::NotFound, message) });
             }
             let mut commands = heartbeat_changes(state, &heartbeat)?;
             commands.extend(key_use_command(state.metadata(), &heartbeat.key_uses, self.clock.now_ms()));

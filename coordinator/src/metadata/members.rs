@@ -4,6 +4,7 @@ use super::placement::{REPLICA_ID_SHIFT, clear_cancelled_moves_to_dead_nodes};
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, JoinCommand, conflict, not_bootstrapped};
 use crate::replacement;
 use docent_placement::initial::{CandidateNode, place_shards};
+use docent_proto::internal::coordinator::UNKNOWN_MEMBER_FIELD;
 use docent_types::admission::{JoinTokenClaims, MAX_COORDINATOR_ID};
 use docent_types::metadata::{ClusterConfig, ClusterMember, ClusterMetadata, JobState};
 use docent_types::placement::NodeState;
@@ -79,11 +80,13 @@ impl CoordinatorState {
         }
         // The nonce distinguishes a restart or a retried join from another node that claims the id.
         match self.bookkeeping.node_nonces.get(&id) {
-            None => Err(conflict(format!(
-                "node {id} is not a member of cluster {cluster_id}. If it was removed, start it with an empty data \
-                 directory; if the coordinators have lost the cluster metadata, keep its data (docs/operations.md, \
-                 Replace a coordinator)"
-            ))),
+            None => {
+                let error = conflict(format!(
+                    "node {id} is not a member of cluster {cluster_id}. If it was removed, start it with an empty data \
+                     directory; if the coordinators have lost the cluster metadata, keep its data (docs/disasters.md)"
+                ));
+                Err(Error { field: Some(UNKNOWN_MEMBER_FIELD.to_owned()), ..error })
+            }
             Some(&nonce) if nonce == join.nonce => self.rejoin_node(id, join, cluster_id),
             Some(_) => Err(conflict(format!(
                 "the data directory says node {id}, but it is not the one that joined as node {id}; \

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::coordinator::{
-    CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, WatchRequest,
+    CoordinatorRequest, CoordinatorResponse, Heartbeat, METADATA_WANTED_FIELD, UNKNOWN_MEMBER_FIELD, WatchRequest,
 };
 use docent_proto::internal::encoding::{decode_metadata, encode_metadata};
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
-use docent_types::health::HealthProblem;
+use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
 use docent_types::upgrade::BuildInfo;
@@ -23,7 +23,6 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -49,7 +48,7 @@ pub struct RemoteCoordinators {
     last_good_address: Arc<Mutex<Option<String>>>,
     /// The highest metadata index that a coordinator leader has reported in response to a heartbeat.
     newest_metadata_index: Arc<watch::Sender<u64>>,
-    has_last_heartbeat_failed: Arc<AtomicBool>,
+    last_heartbeat_error: Arc<Mutex<Option<Error>>>,
     authentication: Authentication,
     /// This node's copy of the cluster metadata.
     local_metadata: watch::Receiver<Arc<ClusterMetadata>>,
@@ -78,7 +77,7 @@ impl RemoteCoordinators {
             addresses: Arc::new(addresses),
             last_good_address: Arc::default(),
             newest_metadata_index: Arc::new(watch::channel(0).0),
-            has_last_heartbeat_failed: Arc::default(),
+            last_heartbeat_error: Arc::default(),
             authentication: Authentication::Mutual,
             local_metadata,
             recovery_address: Arc::default(),
@@ -87,7 +86,7 @@ impl RemoteCoordinators {
 
     /// Returns true if no leader of the coordinators accepted this node's latest heartbeat.
     pub(crate) fn has_last_heartbeat_failed(&self) -> bool {
-        self.has_last_heartbeat_failed.load(Ordering::Relaxed)
+        self.last_heartbeat_error.lock().is_some()
     }
 
     /// Returns a client that shows no certificate, and so can only join and renew certificates.
@@ -272,6 +271,13 @@ pub(super) fn is_untrusted_coordinator(error: &Error) -> bool {
     error.kind == ErrorKind::Unauthenticated && error.field.as_deref() == Some("coordinators")
 }
 
+/// Returns true if the error shows a member that the coordinators are empty, an old copy, or another cluster's.
+pub(super) fn is_from_foreign_coordinators(error: &Error) -> bool {
+    // Below format 34, requests carry no position, and such coordinators can only say that they do not know the node.
+    let is_unknown_member = error.field.as_deref() == Some(UNKNOWN_MEMBER_FIELD);
+    is_outdated_metadata_error(error) || is_untrusted_coordinator(error) || is_unknown_member
+}
+
 /// Returns true if a retry would fail in the same way.
 pub(crate) fn is_permanent_error(kind: ErrorKind) -> bool {
     !kind.is_retryable() && !is_outcome_unknown(kind)
@@ -311,6 +317,12 @@ impl docent_gateway::CoordinatorClient for RemoteCoordinators {
             coordinators.wait_until_stored(&response).await?;
             Ok(response)
         })
+    }
+
+    fn foreign_coordinators_problem(&self) -> Option<HealthProblem> {
+        let error = self.last_heartbeat_error.lock().clone().filter(is_from_foreign_coordinators)?;
+        let message = format!("this node cannot follow the coordinators, so repairs and changes are paused: {error}");
+        Some(HealthProblem { kind: HealthProblemKind::CoordinatorsForeign, shard: None, member: None, message })
     }
 
     fn certificate_problem(&self) -> Option<HealthProblem> {
@@ -403,7 +415,7 @@ pub(super) fn apply_metadata_update(
     }
     if is_from_another_cluster(&received, &current) {
         let message = "the coordinators have another cluster's metadata; were they all started on empty directories? \
-                       This node keeps its data. See docs/operations.md, Replace a coordinator";
+                       This node keeps its data. See docs/disasters.md";
         return Err(Error::new(ErrorKind::Conflict, message));
     }
     if received.has_diverged_from(current.position()) {
@@ -513,7 +525,7 @@ impl HeartbeatSender {
     async fn send_heartbeat(&self, heartbeat: Heartbeat) {
         let request = CoordinatorRequest::Heartbeat(heartbeat);
         let response = self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await;
-        self.coordinators.has_last_heartbeat_failed.store(response.is_err(), Ordering::Relaxed);
+        *self.coordinators.last_heartbeat_error.lock() = response.as_ref().err().cloned();
         match response {
             Ok(CoordinatorResponse::MetadataIndex(index)) => {
                 self.gateway.record_leader_metadata_index(index);

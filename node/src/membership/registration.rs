@@ -4,7 +4,7 @@
 //! nothing without them and waits indefinitely: if it exited, its supervisor would restart it with ever longer pauses.
 
 use crate::membership::certificates::NodeCertificates;
-use crate::membership::coordinators::{RemoteCoordinators, is_permanent_error};
+use crate::membership::coordinators::{RemoteCoordinators, is_from_foreign_coordinators, is_permanent_error};
 use crate::membership::identity::NodeIdentity;
 use crate::membership::join::join;
 use crate::settings::NodeSettings;
@@ -54,7 +54,7 @@ impl NodeRegistration {
         };
         match self.try_join(REJOIN_TIMEOUT).await {
             Ok(_) => Ok(JoinOutcome { node_id, has_reached_coordinators: true }),
-            Err(error) if is_permanent_error(error.kind) => Err(error),
+            Err(error) if is_permanent_error(error.kind) && !is_from_foreign_coordinators(&error) => Err(error),
             Err(error) => {
                 tracing::warn!(%error, "the coordinators are unreachable; serving with the stored cluster metadata");
                 Ok(JoinOutcome { node_id, has_reached_coordinators: false })

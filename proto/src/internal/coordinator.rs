@@ -27,6 +27,8 @@ use std::collections::BTreeMap;
 
 /// The field of the error with which a recovery asks a node for [`CoordinatorRequest::OfferMetadata`].
 pub const METADATA_WANTED_FIELD: &str = "metadata_wanted";
+/// The field of the error with which the coordinators reject a member that they have no record of.
+pub const UNKNOWN_MEMBER_FIELD: &str = "member";
 
 /// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

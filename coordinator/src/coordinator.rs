@@ -14,6 +14,7 @@ use crate::reconciler::{ClusterReconciler, send_heartbeats};
 use crate::recovery::{OfferCollector, RecoveryReport};
 use crate::secret_rotation::SecretRotation;
 use crate::settings::CoordinatorSettings;
+use crate::state_file;
 use crate::state_machine::MetadataStateMachine;
 use docent_journal::Journal;
 use docent_proto::internal::ServiceId;
@@ -133,11 +134,22 @@ impl Coordinator {
 
             let recovery = async {
                 peers.check_majority_is_lost(storage.replica_id).await?;
-                let local = storage.replay_whole_log()?;
+                let mut local = storage.replay_whole_log()?;
+                let recovery_file = storage.dir.recovery_file();
+                let interrupted: Option<CoordinatorState> =
+                    state_file::read(platform.disk.as_ref(), &recovery_file, "the state of an interrupted recovery")?;
+                if let Some(interrupted) = interrupted
+                    && interrupted.metadata().index > local.metadata().index
+                {
+                    local = interrupted;
+                }
                 let now_ms = platform.clock.now_ms();
                 let (state, report) = collector.recover_state(peers.local_id, &local, &given_up, now_ms).await?;
+                // The reset deletes what may be the only copy of the newest changes.
+                state_file::write(platform.disk.as_ref(), &recovery_file, &state)?;
                 storage.reset_replica(&multi_raft, &platform, settings.id).await?;
                 storage.seed(&peers, &state).await?;
+                platform.disk.remove(&recovery_file).map_err(|error| internal_error("finish the recovery", error))?;
                 Ok::<_, Error>(report)
             };
             let result = recovery.await;

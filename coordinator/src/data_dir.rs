@@ -102,6 +102,11 @@ impl CoordinatorDataDir {
         Ok(replica)
     }
 
+    /// Holds the state that a recovery has chosen, while that recovery replaces the replica.
+    pub(crate) fn recovery_file(&self) -> PathBuf {
+        self.path.join("recovery.bin")
+    }
+
     fn replica_file(&self) -> PathBuf {
         self.journal_dir().join("replica.bin")
     }

@@ -65,7 +65,7 @@ enum CliCommand {
     /// List shards and move their replicas
     #[command(subcommand)]
     Shards(placement::ShardsCommand),
-    /// Inspect shards that permanently lost quorum, and recover them from a surviving replica
+    /// Plan and carry out the recovery of coordinators and shards that lost their majority
     Recover(recover::RecoverArgs),
     /// Show the members' versions, or finalize an upgrade
     #[command(subcommand)]

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+/// The field of the error that refuses a shard's recovery until the coordinators have marked its lost nodes as down.
+pub const UNCONFIRMED_LOSS_FIELD: &str = "unconfirmed_loss";
+
 /// Kinds of problem, which sort with the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

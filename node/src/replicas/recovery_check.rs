@@ -8,6 +8,7 @@ use crate::replicas::local_replica::{LocalReplica, RecoveryRequest};
 use docent_gateway::Gateway;
 use docent_proto::internal::shard::{ReplicaLog, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
+use docent_types::health::UNCONFIRMED_LOSS_FIELD;
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::{Error, ErrorKind, NodeId, ReplicaId, Result, ShardId};
 use futures::future::join_all;
@@ -116,11 +117,12 @@ fn ensure_majority_is_lost(
         return Err(conflict(format!("a majority of shard {shard} responds ({nodes}): it recovers by itself")));
     }
     if (responding.len() + unconfirmed.len()) * 2 > voters.len() {
-        return Err(conflict(format!(
+        let error = conflict(format!(
             "shard {shard} does not respond on {}, but the coordinators have not confirmed that failure. If they \
              are lost too, recover them first: `docent recover` prints the steps",
             unconfirmed.join(" and ")
-        )));
+        ));
+        return Err(Error { field: Some(UNCONFIRMED_LOSS_FIELD.to_owned()), ..error });
     }
     Ok(())
 }

@@ -28,6 +28,7 @@ mod containers;
 mod content;
 mod default_model;
 mod deletions;
+mod disaster_guide;
 mod drills;
 mod durability;
 mod experiment_faults;

@@ -27,20 +27,13 @@ const GUIDE_STEPS: &[(&str, &[&str])] = &[
     ("carry", &["events.jsonl", "users.jsonl", "duplicate"]),
     ("recover", &["nothing to recover"]),
 ];
-/// Commands that are not run here, and why.
-const SKIPPED: &[(&str, &str)] = &[(
-    "docent recover --coordinator coordinator.toml --accept-loss",
-    "needs two lost coordinators; coordinator/tests/it/replaced.rs tests that recovery",
-)];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
-fn every_command_of_the_operations_guide_is_run_or_skipped_for_a_reason() {
+fn every_command_of_the_operations_guide_is_run() {
     let blocks = code_blocks(DOCUMENT).unwrap();
-    let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).filter(|name| *name != "skip").collect();
+    let run: Vec<&str> = blocks.iter().map(|block| block.name.as_str()).collect();
     assert_eq!(run, INSTALLATION.iter().copied().chain(GUIDE_STEPS.iter().map(|(name, _)| *name)).collect::<Vec<_>>());
-    let skipped: Vec<&str> = blocks.iter().filter(|block| block.name == "skip").flat_map(|b| b.text.lines()).collect();
-    assert_eq!(skipped, SKIPPED.iter().map(|(command, _)| *command).collect::<Vec<_>>());
 }
 
 #[test]

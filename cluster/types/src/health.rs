@@ -73,7 +73,7 @@ impl PartialOrd for HealthProblemKind {
 }
 
 impl HealthProblemKind {
-    /// The positions in the enum are part of the wire format, so a kind that was appended names the one that it follows.
+    /// The positions in the enum are part of the wire format, so an appended kind names the one that it follows.
     fn severity_rank(self) -> (u8, u8) {
         let follows = match self {
             HealthProblemKind::CoordinatorsForeign | HealthProblemKind::EmptyCatalog => {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the recovery of one shard waits for the coordinators, so that the commands of a plan can run without pauses.
+/// How long the recovery of one shard waits for the coordinators, so that a plan's commands need no pauses.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags of `docent recover`. Without flags, it only prints a plan.
@@ -48,7 +48,7 @@ pub struct RecoverArgs {
     /// come from the environment
     #[arg(long, value_name = "FILE", requires = "accept_loss", conflicts_with = "shard")]
     coordinator: Option<Option<PathBuf>>,
-    /// Nodes that are lost for good. With --coordinator, changes of the cluster metadata that only they know are undone.
+    /// Nodes that are lost for good. With --coordinator, changes of the metadata that only they know are undone.
     /// With --apply, so are the writes that only they have
     #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "accept_loss", conflicts_with = "shard")]
     give_up: Vec<u64>,
@@ -116,8 +116,9 @@ async fn wait_until_recorded(cluster: &ClusterClient, shard: &str) {
 }
 
 async fn fetch_plan(cluster: &ClusterClient, given_up: &BTreeSet<u64>) -> Result<(v1::Cluster, RecoveryPlan)> {
-    let replicas = cluster.call_idempotent(GrpcClient::inspect_replicas, v1::InspectReplicasRequest {}).await?.replicas;
     let state = readiness::fetch_cluster_status(cluster).await?;
+    // The logs are read last, because a recovery is refused if its log has grown since.
+    let replicas = cluster.call_idempotent(GrpcClient::inspect_replicas, v1::InspectReplicasRequest {}).await?.replicas;
     let plan = RecoveryPlan::new(&state, &replicas, given_up);
     Ok((state, plan))
 }

@@ -11,6 +11,7 @@ mod identity;
 mod linearizability;
 mod liveness;
 mod logs;
+mod metadata;
 mod raft;
 mod recoveries;
 mod register_writes;
@@ -138,6 +139,7 @@ pub fn run_checker(checker: CheckerKind, history: &History, expect: &Expectation
         CheckerKind::Consent => consent::check(history),
         CheckerKind::Merges => identity::check_merges(history),
         CheckerKind::Backups => identity::check_backups(history),
+        CheckerKind::Metadata => metadata::check(history),
         CheckerKind::Raft => raft::check(history),
         CheckerKind::Liveness => liveness::check(history, expect),
         CheckerKind::Coverage => coverage::check(history, expect),

@@ -93,6 +93,9 @@ named! {
         /// from the survivor with the longest log, and the nodes are removed. Acknowledged writes beyond that log are
         /// lost, which the `recovered` observation records.
         LosePermanently = "lose-permanently",
+        /// Recovers the coordinators as an operator would: stops them all, runs `docent recover --coordinator` on the
+        /// target, starts it, and starts the others on empty directories.
+        RecoverCoordinators = "recover-coordinators",
         /// Moves a replica from one node to another.
         MoveShard = "move-shard",
         /// Splits a shard in two.
@@ -176,6 +179,7 @@ impl FaultKind {
             | FaultKind::SplitShard
             | FaultKind::CancelSplit
             | FaultKind::LosePermanently
+            | FaultKind::RecoverCoordinators
             | FaultKind::TransferLeader
             | FaultKind::Train
             | FaultKind::Activate
@@ -208,6 +212,7 @@ impl FaultKind {
                 | FaultKind::Restart
                 | FaultKind::Replace
                 | FaultKind::LosePermanently
+                | FaultKind::RecoverCoordinators
         )
     }
 }
@@ -313,6 +318,7 @@ pub enum Fault {
     Remove(FaultTarget),
     Replace(FaultTarget),
     LosePermanently(FaultTarget),
+    RecoverCoordinators(FaultTarget),
     MoveShard {
         shard: GroupName,
         from: FaultTarget,
@@ -381,6 +387,7 @@ impl Fault {
             Fault::Remove(_) => FaultKind::Remove,
             Fault::Replace(_) => FaultKind::Replace,
             Fault::LosePermanently(_) => FaultKind::LosePermanently,
+            Fault::RecoverCoordinators(_) => FaultKind::RecoverCoordinators,
             Fault::MoveShard { .. } => FaultKind::MoveShard,
             Fault::SplitShard(_) => FaultKind::SplitShard,
             Fault::CancelSplit(_) => FaultKind::CancelSplit,
@@ -414,6 +421,7 @@ impl Fault {
             | Fault::Remove(on)
             | Fault::Replace(on)
             | Fault::LosePermanently(on)
+            | Fault::RecoverCoordinators(on)
             | Fault::KillPermanently(on)
             | Fault::CopyDisk(on)
             | Fault::RestoreDisk(on)
@@ -467,6 +475,7 @@ impl Fault {
             | Fault::Remove(on)
             | Fault::Replace(on)
             | Fault::LosePermanently(on)
+            | Fault::RecoverCoordinators(on)
             | Fault::KillPermanently(on)
             | Fault::CopyDisk(on)
             | Fault::RestoreDisk(on)

@@ -3,6 +3,7 @@
 use crate::determinism;
 use crate::fault_space;
 use crate::report::SimReport;
+use crate::theme::{FaultTheme, theme_for_seed};
 use crate::topology::SimTopology;
 use anyhow::{Context, Result, bail};
 use docent_checker::history::ObservationKind;
@@ -68,6 +69,24 @@ const MIN_FAULT_COUNTS: &[(FaultKind, u64)] = &[
     (FaultKind::SlowSync, 2),
     (FaultKind::MoveShard, 1),
 ];
+/// The corresponding minimums for a batch with disasters.
+const MIN_DISASTER_OBSERVATION_COUNTS: &[(ObservationKind, u64)] = &[
+    (ObservationKind::Splits, 20),
+    (ObservationKind::Moves, 3),
+    (ObservationKind::EventsAcked, 1_000),
+    (ObservationKind::Erasures, 5),
+    (ObservationKind::SchemaChanges, 20),
+    (ObservationKind::Imports, 50),
+    (ObservationKind::MetadataRemovals, 50),
+    (ObservationKind::ShardRecoveries, 1),
+];
+const MIN_DISASTER_FAULT_COUNTS: &[(FaultKind, u64)] = &[
+    (FaultKind::RecoverCoordinators, 20),
+    (FaultKind::Wipe, 10),
+    (FaultKind::RestoreDisk, 5),
+    (FaultKind::PowerLoss, 2),
+    (FaultKind::LosePermanently, 3),
+];
 /// The wall-clock time after which a run is considered hung and is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -93,6 +112,22 @@ impl BatchSummary {
     /// Returns true if at least one seed ran, no seed failed, and all coverage minimums were met.
     pub fn is_pass(&self) -> bool {
         self.seeds > 0 && self.failed.is_empty() && self.vacuous.is_empty()
+    }
+
+    /// Adds the minimums that the batch has missed to `vacuous`.
+    fn require_coverage(&mut self, observations: &[(ObservationKind, u64)], faults: &[(FaultKind, u64)]) {
+        for (kind, required) in observations {
+            let observed = self.observations.get(kind).copied().unwrap_or(0);
+            if observed < *required {
+                self.vacuous.push(format!("{kind}: {observed} of {required}"));
+            }
+        }
+        for (kind, required) in faults {
+            let injected = self.faults.get(kind).copied().unwrap_or(0);
+            if injected < *required {
+                self.vacuous.push(format!("fault {kind}: {injected} of {required}"));
+            }
+        }
     }
 }
 
@@ -146,6 +181,7 @@ fn print_run_result(seed: u64, report: &Result<SimReport>, print_line: &(dyn Fn(
 
 fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
     let mut summary = BatchSummary { seeds: results.len(), ..BatchSummary::default() };
+    let disaster_count = results.iter().filter(|(seed, _)| theme_for_seed(*seed) == FaultTheme::Disasters).count();
     for (seed, report) in results {
         let Ok(report) = report else {
             summary.failed.push(seed);
@@ -163,16 +199,11 @@ fn summarize(results: Vec<(u64, Result<SimReport>)>) -> BatchSummary {
         summary.operations += report.operations;
         summary.simulated_s += report.simulated_s;
     }
-    if summary.seeds >= MIN_SEEDS_FOR_COVERAGE {
-        let missing_observations = MIN_OBSERVATION_COUNTS.iter().filter_map(|(kind, required)| {
-            let observed = summary.observations.get(kind).copied().unwrap_or(0);
-            (observed < *required).then(|| format!("{kind}: {observed} of {required}"))
-        });
-        let missing_faults = MIN_FAULT_COUNTS.iter().filter_map(|(kind, required)| {
-            let injected = summary.faults.get(kind).copied().unwrap_or(0);
-            (injected < *required).then(|| format!("fault {kind}: {injected} of {required}"))
-        });
-        summary.vacuous = missing_observations.chain(missing_faults).collect();
+    if summary.seeds - disaster_count >= MIN_SEEDS_FOR_COVERAGE {
+        summary.require_coverage(MIN_OBSERVATION_COUNTS, MIN_FAULT_COUNTS);
+    }
+    if disaster_count >= MIN_SEEDS_FOR_COVERAGE {
+        summary.require_coverage(MIN_DISASTER_OBSERVATION_COUNTS, MIN_DISASTER_FAULT_COUNTS);
     }
     summary
 }

@@ -7,6 +7,7 @@ use crate::member::{HostTask, MemberHandle, ProcessExit, run_coordinator, run_no
 use crate::move_tracker::MoveTracker;
 use crate::net::SimNet;
 use crate::operator::OperatorRequest;
+use crate::recovery_tracker::RecoveryTracker;
 use crate::topology::{self, ClusterCredentials, SimTopology};
 use crate::trace::RunTrace;
 use anyhow::{Result, anyhow};
@@ -28,6 +29,10 @@ pub const TICK: Duration = Duration::from_millis(2);
 const LATENCY: (Duration, Duration) = (Duration::from_millis(0), Duration::from_millis(4));
 /// The delay before a process is restarted after a fatal error, as a service manager would do.
 const RESTART_DELAY: Duration = Duration::from_millis(1_000);
+/// The bits of an encoded term that hold the replica id. They suffice for the ids of 15 recoveries.
+const REPLICA_ID_BITS: u32 = 52;
+/// More terms than the coordinators go through between two recoveries.
+const TERMS_PER_GENERATION: u64 = 256;
 
 /// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +87,7 @@ pub struct SimCluster {
     pub operator_requests: Vec<OperatorRequest>,
     /// The replica moves in progress.
     pub moves: MoveTracker,
+    pub recoveries: RecoveryTracker,
     /// The log index of the last entry that each member was observed to apply in each group.
     applied: BTreeMap<(MemberName, GroupName), u64>,
     /// The latest term observed on each replica, as encoded by `encode_leader_term`.
@@ -108,7 +114,7 @@ pub fn group_name(number: u64) -> GroupName {
 /// openraft allows a second leader in the same term if its replica id is higher, so only the pair is unique to a leader
 /// and increases monotonically. Log entries do not name their leader, so they are encoded with the highest possible id.
 fn encode_leader_term(term: u64, replica: u64) -> u64 {
-    term << 32 | replica
+    term << REPLICA_ID_BITS | replica
 }
 
 fn simulation_error(error: Box<dyn std::error::Error>) -> anyhow::Error {
@@ -170,6 +176,7 @@ impl SimCluster {
             observation_counts: BTreeMap::new(),
             operator_requests: Vec::new(),
             moves: MoveTracker::default(),
+            recoveries: RecoveryTracker::default(),
             applied: BTreeMap::new(),
             highest_leader_terms: BTreeMap::new(),
             sim,
@@ -218,19 +225,22 @@ impl SimCluster {
         self.sim.step().map_err(simulation_error)?;
         let now = self.now();
         self.supervise_processes(now);
-        self.track_moves();
+        if !self.recoveries.is_metadata_log_lost {
+            self.track_moves();
+        }
         let captured = self.log.take();
         self.count(ObservationKind::Truncations, captured.truncations);
         for entry in captured.applied {
             let Ok(member) = entry.host.parse() else { continue };
             let group = group_name(entry.group);
+            let Some(term) = self.observed_term(group, entry.term) else { continue };
             let hash = format!("{:016x}", entry.hash);
             // Entries are applied consecutively, so a gap means that a Raft snapshot was installed.
             let previous_index = self.applied.insert((member, group), entry.index);
             if previous_index.is_some_and(|previous_index| entry.index > previous_index + 1) {
                 self.count(ObservationKind::SnapshotInstalls, 1);
             }
-            let term = encode_leader_term(entry.term, u64::from(u32::MAX));
+            let term = encode_leader_term(term, (1 << REPLICA_ID_BITS) - 1);
             let applied = Observation::Applied { group, member, replica: 0, index: entry.index, term, hash };
             self.observations.push((entry.at, applied));
         }
@@ -239,6 +249,16 @@ impl SimCluster {
             self.observations.push((line.at, Observation::Log { member, level: line.level, line: line.text }));
         }
         Ok(())
+    }
+
+    /// Returns a group's term as the checkers see it, or `None` while the group is not observed. Each recovery restarts
+    /// the coordinators' terms, so those of later generations are shifted upwards.
+    fn observed_term(&self, group: GroupName, term: u64) -> Option<u64> {
+        match group {
+            GroupName::Metadata if self.recoveries.is_metadata_log_lost => None,
+            GroupName::Metadata => Some(self.recoveries.generation * TERMS_PER_GENERATION + term),
+            _ => Some(term),
+        }
     }
 
     fn supervise_processes(&mut self, now: Duration) {
@@ -289,14 +309,15 @@ impl SimCluster {
         self.replica_hosts.extend(self.replicas());
         for (changed_at, status) in changes {
             let group = group_name(status.group);
+            let Some(term) = self.observed_term(group, status.term) else { continue };
             let last = status.last_index.unwrap_or(0);
             let leader = status.leader.as_ref().map_or(0, |leader| leader.replica);
             let leader_replica = if status.is_leader() { status.replica } else { leader };
             let highest_term = self.highest_leader_terms.entry((member, group, status.replica)).or_default();
             // Between two leaders of one term a replica knows no leader. Reuse the previous value, because the encoded
             // term would otherwise appear to decrease.
-            let is_between_leaders = leader_replica == 0 && *highest_term >> 32 == status.term;
-            let term = if is_between_leaders { *highest_term } else { encode_leader_term(status.term, leader_replica) };
+            let is_between_leaders = leader_replica == 0 && *highest_term >> REPLICA_ID_BITS == term;
+            let term = if is_between_leaders { *highest_term } else { encode_leader_term(term, leader_replica) };
             *highest_term = term;
             if status.is_leader() {
                 self.observations.push((changed_at, Observation::Leader { group, term, member }));

@@ -1,6 +1,7 @@
 //! Hand-written fault schedules for bugs that need several faults in a specific order, which random schedules rarely
 //! produce. The seed varies only their timing and targets.
 
+use crate::disaster_schedules::DisasterPlan;
 use crate::rng::SimRng;
 use crate::theme::{CHAOS_MS, FaultTheme};
 use crate::topology::SimTopology;
@@ -19,6 +20,7 @@ pub fn steps_for_theme(theme: FaultTheme, seed: u64, topology: &SimTopology) -> 
         FaultTheme::StaleDataDirs => stale_data_dirs(&mut rng, topology),
         FaultTheme::DeadTargets => dead_targets(&mut rng, topology),
         FaultTheme::SlowLink => slow_link(&mut rng, topology),
+        FaultTheme::Disasters => DisasterPlan::for_seed(seed).steps(),
         _ => return None,
     })
 }

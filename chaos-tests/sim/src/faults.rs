@@ -43,6 +43,8 @@ const SUPPORTED_FAULTS: &[FaultKind] = &[
     FaultKind::ClockJump,
     FaultKind::Drain,
     FaultKind::Resume,
+    FaultKind::LosePermanently,
+    FaultKind::RecoverCoordinators,
     FaultKind::MoveShard,
     FaultKind::SplitShard,
     FaultKind::CancelSplit,
@@ -119,6 +121,8 @@ impl SimCluster {
                     json!({ "action": action, "shard": shard.to_string() }),
                 )
             }
+            Fault::RecoverCoordinators(_) => self.start_coordinator_recovery(fault, &targets),
+            Fault::LosePermanently(_) => self.lose_nodes(fault, &targets),
             Fault::Train => self.queue_operator_request(fault, "/v1/jobs", json!({})),
             Fault::RollBack => self.queue_operator_request(fault, "/v1/models:rollback", json!({})),
             Fault::Activate { version } => match version.or_else(|| self.activatable_version()) {
@@ -132,6 +136,11 @@ impl SimCluster {
                     targets.into_iter().filter(|member| self.inject_into_member(*member, other, seed)).collect();
                 if affected.is_empty() {
                     return InjectionResult::skipped("the targets are already in that state");
+                }
+                let coordinator_count = affected.iter().filter(|member| member.role == MemberKind::Coordinator).count();
+                let is_majority = 2 * coordinator_count > self.topology.coordinators as usize;
+                if is_majority && matches!(other, Fault::Wipe(_) | Fault::RestoreDisk(_)) {
+                    self.recoveries.is_metadata_log_lost = true;
                 }
                 InjectionResult::injected(format!("{} {}", other.kind(), join_names(&affected)), affected)
             }
@@ -212,10 +221,8 @@ impl SimCluster {
 
     /// Kills a member's process if it is running, replaces its disk contents with `files`, and restarts it. Returns
     /// false if the member is permanently down or no join token could be issued.
-    fn restart_with_files(&mut self, member: MemberName, files: &DiskSnapshot) -> bool {
-        if self.hosts.get(&member).is_some_and(|host| host.process_state != ProcessState::Down) {
-            self.crash(member, CrashKind::KillProcess, MachineState::NotListening);
-        }
+    pub(crate) fn restart_with_files(&mut self, member: MemberName, files: &DiskSnapshot) -> bool {
+        self.kill_if_running(member);
         let Some(host) = self.hosts.get(&member).filter(|host| !host.is_permanently_down) else { return false };
         host.handle.disk.restore_snapshot(files);
         if files.is_empty() && member.role == MemberKind::Node && self.renew_token(member).is_err() {

@@ -17,9 +17,11 @@
 //! | [`member`] | runs a node or coordinator on a simulated disk and clock |
 //! | [`cluster`], [`faults`], [`moves`], [`move_tracker`] | run all hosts, inject faults and track replica moves |
 //! | [`theme`], [`fault_space`], [`directed_schedules`] | derive a fault schedule from a seed |
+//! | [`disaster_schedules`], [`recovery`], [`recovery_tracker`] | lose coordinators and nodes, and recover them |
 //! | [`quiescence`] | detects work still in progress after the faults end |
 //! | [`http`], [`response_decoder`], [`workload`], [`operator`] | implement the clients |
 //! | [`identity`] | implements the client that merges ids and takes backups |
+//! | [`metadata_client`] | implements the client that changes keys, scenarios and imports around a disaster |
 //! | [`recorder`], [`audit`], [`result_slot`], [`run`] | execute one run and record its history |
 //! | [`report`] | checks the history and reports the verdicts |
 //! | [`batch`] | runs many seeds in separate processes, and shrinks schedules |
@@ -29,6 +31,7 @@ pub mod batch;
 pub mod cluster;
 pub mod determinism;
 pub mod directed_schedules;
+pub mod disaster_schedules;
 pub mod fault_space;
 pub mod faults;
 pub mod http;
@@ -36,12 +39,15 @@ pub mod identity;
 pub mod links;
 pub mod log_capture;
 pub mod member;
+pub mod metadata_client;
 pub mod move_tracker;
 pub mod moves;
 pub mod net;
 pub mod operator;
 pub mod quiescence;
 pub mod recorder;
+pub mod recovery;
+pub mod recovery_tracker;
 pub mod report;
 pub mod response_decoder;
 pub mod result_slot;

@@ -31,6 +31,9 @@ enum SimCommand {
         /// Treat --seeds as indexes into the seeds that split shards
         #[arg(long)]
         splits: bool,
+        /// Also run this many clusters that lose their coordinators and are recovered
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        disasters: u64,
         /// File of seeds that failed in the past, one per line
         #[arg(long, value_name = "FILE")]
         regressions: Option<PathBuf>,
@@ -95,8 +98,8 @@ struct SimRunArgs {
 fn main() -> Result<ExitCode> {
     match SimArgs::parse().command {
         SimCommand::Run(args) => run_one(&args),
-        SimCommand::Batch { seeds, splits, regressions, jobs, json } => {
-            run_batch(&seeds, splits, regressions.as_deref(), jobs, json)
+        SimCommand::Batch { seeds, splits, disasters, regressions, jobs, json } => {
+            run_batch(&seeds, splits, disasters, regressions.as_deref(), jobs, json)
         }
         SimCommand::Twice { seed } => {
             let report = batch::check_determinism(&program()?, seed)?;
@@ -173,7 +176,14 @@ fn print_report(report: &SimReport) {
     );
 }
 
-fn run_batch(seeds: &str, has_splits: bool, regressions: Option<&Path>, jobs: usize, json: bool) -> Result<ExitCode> {
+fn run_batch(
+    seeds: &str,
+    has_splits: bool,
+    disasters: u64,
+    regressions: Option<&Path>,
+    jobs: usize,
+    json: bool,
+) -> Result<ExitCode> {
     let mut all_seeds = Vec::new();
     if let Some(path) = regressions {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
@@ -190,8 +200,9 @@ fn run_batch(seeds: &str, has_splits: bool, regressions: Option<&Path>, jobs: us
         let Some((from, to)) = range else { bail!("--seeds {seeds:?}: expected a range such as 1..200") };
         all_seeds.extend((from..=to).map(|seed| if has_splits { theme::nth_seed_with_splits(seed) } else { seed }));
     }
+    all_seeds.extend((1..=disasters).map(|nth| theme::nth_seed(theme::FaultTheme::Disasters, nth)));
     if all_seeds.is_empty() {
-        bail!("no seeds: give --seeds A..B, --regressions FILE, or both");
+        bail!("no seeds: give --seeds A..B, --disasters N or --regressions FILE");
     }
     let print_line = |line: &str| {
         if !json {

@@ -2,6 +2,8 @@
 
 use crate::links::NetworkLinks;
 use crate::net::SimNet;
+use crate::recovery_tracker::RecoveryOutcome;
+use crate::result_slot::ResultSlot;
 use crate::rng::SimRng;
 use docent_checker::MemberName;
 use docent_coordinator::Coordinator;
@@ -13,12 +15,13 @@ use docent_runtime::platform::{Platform, StorageEngineKind};
 use docent_runtime::threads::BlockingExecutor;
 use docent_runtime::{Clock, Supervisor};
 use docent_transport::ApiServer;
+use docent_types::NodeId;
 use docent_types::metadata::ClusterMetadata;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -58,6 +61,13 @@ struct MemberHandleState {
     status_changes: Vec<(Duration, GroupStatus)>,
     last_statuses: BTreeMap<u64, GroupStatus>,
     cluster_metadata: Option<Arc<ClusterMetadata>>,
+    recovery_command: Option<RecoveryCommand>,
+}
+
+/// A run of `docent recover --coordinator`.
+struct RecoveryCommand {
+    given_up: BTreeSet<NodeId>,
+    outcome: ResultSlot<RecoveryOutcome>,
 }
 
 /// The outcome of a process that exited by itself.
@@ -112,6 +122,11 @@ impl MemberHandle {
     /// Requests a graceful shutdown, as SIGTERM does.
     pub fn request_shutdown(&self) {
         self.shared().is_shutdown_requested = true;
+    }
+
+    /// Makes the next start of a stopped coordinator's host run the recovery command instead of the coordinator.
+    pub(crate) fn request_recovery(&self, given_up: BTreeSet<NodeId>, outcome: ResultSlot<RecoveryOutcome>) {
+        self.shared().recovery_command = Some(RecoveryCommand { given_up, outcome });
     }
 
     /// Takes the process's outcome, if it exited by itself since the last call.
@@ -200,13 +215,18 @@ fn has_status_changed(previous: &GroupStatus, current: &GroupStatus) -> bool {
         || previous.membership_index != current.membership_index
 }
 
-/// Runs a coordinator until its host crashes.
+/// Runs a coordinator until its host crashes, or the recovery command if that was requested.
 pub async fn run_coordinator(
     handle: MemberHandle,
     settings: docent_coordinator::CoordinatorSettings,
     platform: Platform,
 ) {
     let supervisor = Supervisor::new();
+    let recovery_command = handle.shared().recovery_command.take();
+    if let Some(RecoveryCommand { given_up, outcome }) = recovery_command {
+        let report = Coordinator::recover(settings, platform, supervisor, given_up).await;
+        return outcome.fill(report.map(|_| 1).map_err(|error| error.to_string()));
+    }
     let coordinator = match Coordinator::start(settings, platform, supervisor.clone(), None).await {
         Ok(coordinator) => coordinator,
         Err(error) => return handle.record_exit(ProcessExit::Fatal(format!("failed to start: {error}"))),

@@ -13,6 +13,9 @@ type ReplicaStatuses = BTreeMap<(u64, u64), (MemberName, GroupStatus)>;
 impl SimCluster {
     /// Describes the first unfinished job, split, move or catch-up. Returns `None` if the cluster is quiescent.
     pub fn pending_work(&self) -> Option<String> {
+        if let Some(coordinator) = self.coordinator_yet_to_rejoin() {
+            return Some(format!("{coordinator} has not rejoined"));
+        }
         let metadata = self.moves.cluster_metadata();
         if let Some(job) = metadata.jobs.values().find(|job| !job.state.is_finished()) {
             return Some(format!("job {} has not finished", job.id));

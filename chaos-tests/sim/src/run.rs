@@ -4,6 +4,7 @@ use crate::audit;
 use crate::cluster::{SimCluster, TICK};
 use crate::identity::IdentityClient;
 use crate::log_capture::LogCapture;
+use crate::metadata_client::{self, MetadataClient};
 use crate::operator::{OperatorQueue, OperatorRequest, OperatorResult};
 use crate::recorder::{HistoryRecorder, to_micros};
 use crate::result_slot::ResultSlot;
@@ -33,6 +34,10 @@ const BASELINE_DURATION: Duration = Duration::from_secs(2);
 /// The length of the converge phase. The liveness checker allows four maximum election timeouts plus one second, and
 /// the load continues a little longer than that.
 const CONVERGE_DURATION: Duration = Duration::from_millis(4 * MAX_ELECTION_TIMEOUT_MS + 3_000);
+/// The length of the converge phase after a disaster, whose recovery has already ended by then.
+const DISASTER_CONVERGE_DURATION: Duration = Duration::from_secs(4);
+/// The time allowed for recoveries to end after the last step of the schedule.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for an audit step. A cluster that needs longer is unhealthy.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The time allowed for repairs, moves and Raft snapshots to finish after the clients have stopped.
@@ -108,6 +113,9 @@ pub fn run(plan: &SimPlan) -> Result<SimResult> {
     };
     run.add_clients(plan.seed);
     run.add_identity_client(plan.seed);
+    if topology.has_disaster {
+        run.add_metadata_client(plan.seed);
+    }
     let stuck_reason = run.run_phases(&plan.schedule)?;
     run.forward_pending();
     for (kind, count) in std::mem::take(&mut run.cluster.observation_counts) {
@@ -184,6 +192,20 @@ impl SimRun {
         });
     }
 
+    fn add_metadata_client(&mut self, seed: u64) {
+        let name = "metadata-client";
+        let nodes = self.cluster.nodes().iter().map(|node| self.cluster.hosts[node].handle.clone()).collect();
+        let client = MetadataClient::new(self.new_client(name, self.cluster.topology.clients + 1, seed), nodes);
+        let should_start = self.should_start.clone();
+        let running_clients = self.running_clients.clone();
+        running_clients.set(running_clients.get() + 1);
+        self.cluster.add_client(name, async move {
+            wait_for(&should_start).await;
+            client.run().await;
+            running_clients.set(running_clients.get() - 1);
+        });
+    }
+
     fn new_client(&self, name: &str, number: u32, seed: u64) -> SimClient {
         SimClient {
             number,
@@ -213,16 +235,23 @@ impl SimRun {
         self.tick_until(BASELINE_DURATION, |_| false)?;
         // Train a first model as the faults start, because no response is personalized without one. There is no
         // holdout: the clients' likes are random, and a version that failed to beat popularity would need manual
-        // activation.
-        let settings = json!({ "dim": 8, "epochs": 3, "holdout": 0.0, "seed": schedule.seed });
-        self.operator.submit(OperatorRequest { fault: None, path: "/v1/jobs".to_owned(), body: settings });
+        // activation. A disaster's schedule starts its own job, because this one would delay the splits before it.
+        if !self.cluster.topology.has_disaster {
+            let settings = json!({ "dim": 8, "epochs": 3, "holdout": 0.0, "seed": schedule.seed });
+            self.operator.submit(OperatorRequest { fault: None, path: "/v1/jobs".to_owned(), body: settings });
+        }
         self.start_phase(RunPhase::Chaos);
         self.run_chaos_phase(schedule)?;
+        if let Some(reason) = self.wait_for_recoveries()? {
+            return Ok(Some(reason));
+        }
         self.start_phase(RunPhase::Heal);
         self.heal();
         self.tick_until(Duration::from_millis(100), |_| false)?;
         self.start_phase(RunPhase::Converge);
-        self.tick_until(CONVERGE_DURATION, |_| false)?;
+        let has_disaster = self.cluster.topology.has_disaster;
+        let converge_duration = if has_disaster { DISASTER_CONVERGE_DURATION } else { CONVERGE_DURATION };
+        self.tick_until(converge_duration, |_| false)?;
         self.should_stop.set(true);
         let running_clients = self.running_clients.clone();
         if !self.tick_until(AUDIT_TIMEOUT, |_| running_clients.get() == 0)? {
@@ -230,7 +259,37 @@ impl SimRun {
         }
         self.wait_until_quiescent()?;
         self.start_phase(RunPhase::Audit);
+        if has_disaster && let Some(reason) = self.audit_metadata()? {
+            return Ok(Some(reason));
+        }
         self.audit()
+    }
+
+    /// Waits for the recoveries that the schedule has started. Returns the reason if one fails or does not end.
+    fn wait_for_recoveries(&mut self) -> Result<Option<String>> {
+        if self.cluster.recoveries.running().is_some() {
+            self.tick_until(RECOVERY_TIMEOUT, |cluster| {
+                cluster.recoveries.running().is_none() || cluster.recoveries.failure.is_some()
+            })?;
+        }
+        let unfinished = self.cluster.recoveries.running().map(|fault| format!("`{fault}` did not end"));
+        Ok(self.cluster.recoveries.failure.take().or(unfinished))
+    }
+
+    /// Records each node's cluster metadata. Returns the reason if the recovered coordinators do not work.
+    fn audit_metadata(&mut self) -> Result<Option<String>> {
+        let name = "metadata-auditor";
+        let nodes = self.cluster.nodes();
+        let mut client = self.new_client(name, self.cluster.topology.clients + 1, 0);
+        client.gateways.retain(|(member, _)| nodes.contains(member));
+        let slot: ResultSlot<Result<(), String>> = ResultSlot::default();
+        let outcome = slot.clone();
+        self.cluster.add_client(name, async move { outcome.fill(metadata_client::audit(client).await) });
+        Ok(match self.wait(&slot)? {
+            Some(Ok(())) => self.cluster.coordinator_yet_to_rejoin().map(|member| format!("{member} has not rejoined")),
+            Some(Err(reason)) => Some(format!("the audit of the cluster metadata failed: {reason}")),
+            None => Some("the audit of the cluster metadata timed out".to_owned()),
+        })
     }
 
     /// Records each member's final log line count, which tells the checkers that the whole log was captured.
@@ -262,6 +321,9 @@ impl SimRun {
 
     fn tick(&mut self) -> Result<()> {
         self.cluster.tick()?;
+        for record in self.cluster.finish_recoveries() {
+            self.recorder.record_fault(record);
+        }
         self.forward_pending();
         let now = self.cluster.now();
         if now >= self.last_roles.0 + ROLES_POLL_INTERVAL {
@@ -305,7 +367,8 @@ impl SimRun {
     fn run_chaos_phase(&mut self, schedule: &FaultSchedule) -> Result<()> {
         let started = self.cluster.now();
         let mut nemesis = Nemesis::new(schedule.clone());
-        let length = Duration::from_millis(CHAOS_MS.max(schedule.length_ms()));
+        let min_length_ms = if self.cluster.topology.has_disaster { 0 } else { CHAOS_MS };
+        let length = Duration::from_millis(min_length_ms.max(schedule.length_ms()));
         // Every other seed starts a purge, at a point in the faults that varies with the seed.
         let purge_eighths = (schedule.seed / 2 % 6 + 1) as u32;
         let mut purge_at = schedule.seed.is_multiple_of(2).then_some(started + length * purge_eighths / 8);

@@ -37,7 +37,12 @@ pub enum FaultTheme {
     FewReplicas,
     /// A node has to catch up over a low-bandwidth link.
     SlowLink,
+    /// The coordinators lose their data or go back to old copies, and an operator recovers them.
+    Disasters,
 }
+
+/// The seeds with disasters. They stay out of the rotation, which would otherwise change the theme of every other seed.
+const DISASTER_SEEDS: std::ops::Range<u64> = 1_000_001..2_000_000;
 
 /// The order in which seeds cycle through the themes. The smoke test runs only a dozen seeds, so the themes that are
 /// most likely to catch a regression come first.
@@ -61,11 +66,17 @@ const THEMES: &[FaultTheme] = &[
 
 /// Returns the theme of a seed. Themes rotate, so that a short range of consecutive seeds covers most of them.
 pub fn theme_for_seed(seed: u64) -> FaultTheme {
+    if DISASTER_SEEDS.contains(&seed) {
+        return FaultTheme::Disasters;
+    }
     THEMES[(seed % THEMES.len() as u64) as usize]
 }
 
 /// Returns the `nth` seed of a theme, counted from 1.
 pub fn nth_seed(theme: FaultTheme, nth: u64) -> u64 {
+    if theme == FaultTheme::Disasters {
+        return DISASTER_SEEDS.start + nth.saturating_sub(1);
+    }
     let index = THEMES.iter().position(|candidate| *candidate == theme).map_or(0, |index| index as u64);
     let first = if index == 0 { THEMES.len() as u64 } else { index };
     first + nth.saturating_sub(1) * THEMES.len() as u64
@@ -74,7 +85,8 @@ pub fn nth_seed(theme: FaultTheme, nth: u64) -> u64 {
 /// Returns true if the seed splits shards in addition to its theme's faults. Every second cycle through the themes
 /// does.
 pub fn has_splits(seed: u64) -> bool {
-    (seed / THEMES.len() as u64) % 2 == 1
+    // The schedules of disasters have their own splits.
+    !DISASTER_SEEDS.contains(&seed) && (seed / THEMES.len() as u64) % 2 == 1
 }
 
 /// Returns the `nth` seed that splits shards, counted from 1.

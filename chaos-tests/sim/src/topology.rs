@@ -1,10 +1,11 @@
 //! The topology of a simulated cluster and the settings of its members.
 
+use crate::disaster_schedules::DisasterPlan;
 use crate::rng::SimRng;
 use crate::theme::{FaultTheme, theme_for_seed};
 use anyhow::{Context, Result};
 use docent_checker::names::MemberKind;
-use docent_checker::{ChaosScenario, MemberName};
+use docent_checker::{ChaosScenario, FaultKind, MemberName};
 use docent_security::{ClusterSecret, JoinTokenOptions};
 use serde_json::json;
 use std::io::Write;
@@ -46,6 +47,8 @@ pub struct SimTopology {
     pub slow_link: Option<(MemberName, u32)>,
     /// The number of 2,000-byte attributes in each profile that a client writes.
     pub long_attribute_count: usize,
+    /// Whether the run recovers the coordinators. It then has a client that changes the cluster metadata.
+    pub has_disaster: bool,
 }
 
 impl Default for SimTopology {
@@ -64,6 +67,7 @@ impl Default for SimTopology {
             repair_after_ms: 300_000,
             slow_link: None,
             long_attribute_count: 0,
+            has_disaster: false,
         }
     }
 }
@@ -105,6 +109,17 @@ impl SimTopology {
                     ..base
                 }
             }
+            FaultTheme::Disasters => {
+                let plan = DisasterPlan::for_seed(seed);
+                SimTopology {
+                    nodes: plan.node_count(),
+                    coordinators: plan.coordinator_count(),
+                    user_shards: 1,
+                    clients: 2,
+                    has_disaster: true,
+                    ..base
+                }
+            }
             _ => base,
         }
     }
@@ -123,6 +138,7 @@ impl SimTopology {
             zones: required.zones.clone(),
             clients: (calls_per_s / 10.0).clamp(4.0, 40.0) as u32,
             repair_after_ms: required.repair_after_ms,
+            has_disaster: scenario.steps.iter().any(|step| step.fault.kind() == FaultKind::RecoverCoordinators),
             ..SimTopology::default()
         }
     }

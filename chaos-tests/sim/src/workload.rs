@@ -21,7 +21,7 @@ use std::time::Duration;
 const USER_COUNT: u64 = 10;
 pub const ITEM_COUNT: u64 = 16;
 /// The timeout of a call. It is longer than an election and shorter than a gateway's write deadline.
-const CALL_TIMEOUT: Duration = Duration::from_millis(4_000);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(4_000);
 /// The range of a client's pause between two calls, in milliseconds.
 const PAUSE_MS: (u64, u64) = (30, 150);
 /// The size of a long attribute, just below the limit of 2,048 bytes.

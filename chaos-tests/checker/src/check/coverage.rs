@@ -134,6 +134,9 @@ fn count_backend_observations(history: &History) -> Vec<(ObservationKind, u64)> 
             }
             Observation::Move { is_finished: true, .. } => counts.push((ObservationKind::Moves, 1)),
             Observation::Digest { .. } => counts.push((ObservationKind::Digests, 1)),
+            Observation::MetadataCreated { import_number: Some(_), .. } => counts.push((ObservationKind::Imports, 1)),
+            Observation::MetadataRemoved { is_acked: true, .. } => counts.push((ObservationKind::MetadataRemovals, 1)),
+            Observation::Recovered { .. } => counts.push((ObservationKind::ShardRecoveries, 1)),
             Observation::IdentityOperation { operation } => counts.extend(classify_identity_operation(operation)),
             Observation::UserSnapshot { snapshot } if history.phase_at(snapshot.started_us) != RunPhase::Audit => {
                 counts.push((ObservationKind::SnapshotsUnderLoad, 1));

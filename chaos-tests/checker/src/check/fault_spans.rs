@@ -90,7 +90,8 @@ fn is_momentary(kind: FaultKind) -> bool {
         kind,
         FaultKind::Restart | FaultKind::RestartWith | FaultKind::Wipe | FaultKind::Replace | FaultKind::Join
     );
-    is_one_off || is_start || matches!(kind, FaultKind::RollBack | FaultKind::LosePermanently | FaultKind::RestoreDisk)
+    let is_recovery = matches!(kind, FaultKind::LosePermanently | FaultKind::RecoverCoordinators);
+    is_one_off || is_start || is_recovery || matches!(kind, FaultKind::RollBack | FaultKind::RestoreDisk)
 }
 
 /// Returns true if `fault` ends an active fault of the given kind on the same members.
@@ -99,7 +100,9 @@ fn undoes(fault: &Fault, kind: FaultKind) -> bool {
         Fault::Heal { layer: FaultLayer::Everything, .. } => true,
         Fault::Heal { layer, .. } => *layer == kind.layer(),
         Fault::Continue(_) => kind == FaultKind::Pause,
-        Fault::Restart(_) | Fault::RestartWith { .. } => matches!(kind, FaultKind::Kill | FaultKind::PowerLoss),
+        Fault::Restart(_) | Fault::RestartWith { .. } | Fault::RecoverCoordinators(_) => {
+            matches!(kind, FaultKind::Kill | FaultKind::PowerLoss)
+        }
         Fault::Resume(_) => kind == FaultKind::Drain,
         _ => false,
     }

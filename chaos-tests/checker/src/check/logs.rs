@@ -35,8 +35,14 @@ const CORRUPTION_FAULTS: LogLineCause =
     LogLineCause::Kinds(&[FaultKind::BitRot, FaultKind::SyncError, FaultKind::DiskReadOnly, FaultKind::DiskFull]);
 
 /// Faults that leave a data directory empty, stale or corrupt.
-const STALE_DATA_FAULTS: LogLineCause =
-    LogLineCause::Kinds(&[FaultKind::CopyDisk, FaultKind::RestoreDisk, FaultKind::Wipe, FaultKind::BitRot]);
+const STALE_DATA_FAULTS: LogLineCause = LogLineCause::Kinds(&[
+    FaultKind::CopyDisk,
+    FaultKind::RestoreDisk,
+    FaultKind::Wipe,
+    FaultKind::BitRot,
+    FaultKind::RecoverCoordinators,
+]);
+const REPLACED_DATA_FAULTS: LogLineCause = LogLineCause::Kinds(&[FaultKind::RestoreDisk, FaultKind::Wipe]);
 const UNSYNCED_WRITE_FAULTS: LogLineCause =
     LogLineCause::Kinds(&[FaultKind::PowerLoss, FaultKind::LostWrites, FaultKind::TornWrite]);
 
@@ -84,8 +90,11 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("this node's directory is an old copy", STALE_DATA_FAULTS),
     ("copying the cluster metadata from the other coordinators", STALE_DATA_FAULTS),
     ("this coordinator's directory is empty", STALE_DATA_FAULTS),
+    ("the coordinators lack cluster metadata that a node has", REPLACED_DATA_FAULTS),
+    ("the coordinators have another cluster's metadata", REPLACED_DATA_FAULTS),
     ("the coordinators have no leader; unreachable", ANY_FAULT),
     ("lost its data directory and has replaced itself", LogLineCause::Kinds(&[FaultKind::Wipe])),
+    ("an operator made this replica the only one", LogLineCause::Kinds(&[FaultKind::LosePermanently])),
     ("this node cannot join the cluster yet", ANY_FAULT),
     ("no coordinator has sent the cluster metadata yet", ANY_FAULT),
 ];

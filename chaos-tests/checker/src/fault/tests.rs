@@ -90,6 +90,7 @@ fn fault_of_kind(
         FaultKind::Remove => Fault::Remove(on),
         FaultKind::Replace => Fault::Replace(on),
         FaultKind::LosePermanently => Fault::LosePermanently(on),
+        FaultKind::RecoverCoordinators => Fault::RecoverCoordinators(on),
         FaultKind::MoveShard => Fault::MoveShard { shard: group, from: on, to: other },
         FaultKind::TransferLeader => Fault::TransferLeader { group, to: on },
         FaultKind::SplitShard => Fault::SplitShard(group),

@@ -72,6 +72,7 @@ impl FromStr for Fault {
             FaultKind::Remove => Fault::Remove(words.target()?),
             FaultKind::Replace => Fault::Replace(words.target()?),
             FaultKind::LosePermanently => Fault::LosePermanently(words.target()?),
+            FaultKind::RecoverCoordinators => Fault::RecoverCoordinators(words.target()?),
             FaultKind::SplitShard => Fault::SplitShard(words.group()?),
             FaultKind::CancelSplit => Fault::CancelSplit(words.group()?),
             FaultKind::Train => Fault::Train,

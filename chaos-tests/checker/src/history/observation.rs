@@ -123,6 +123,12 @@ named! {
         StoredRecommendations = "stored-recommendations",
         /// Backups and exports that succeeded while clients were writing.
         SnapshotsUnderLoad = "snapshots-under-load",
+        /// Keys that were revoked and scenarios that were deleted.
+        MetadataRemovals = "metadata-removals",
+        /// Imports that got a number.
+        Imports = "imports",
+        /// Shards that were recovered from one survivor.
+        ShardRecoveries = "shard-recoveries",
     }
 }
 
@@ -246,6 +252,12 @@ pub enum Observation {
     UserSnapshot { snapshot: RecordedUserSnapshot },
     /// A backup reported success and cannot be restored.
     UnreadableBackup { reason: String },
+    /// The creation of a key, a scenario or an import was acknowledged. `object` is its name, which is never reused.
+    MetadataCreated { object: String, import_number: Option<u32> },
+    /// A client has tried to revoke a key or to delete a scenario.
+    MetadataRemoved { object: String, is_acked: bool },
+    /// The active keys, the scenarios and the imports that a node has during the audit.
+    MetadataListed { member: MemberName, objects: BTreeSet<String> },
     /// Adds `count` occurrences of a kind that cannot be derived from the other records.
     Counter { counter: ObservationKind, count: u64 },
     /// The members' roles, recorded whenever they change.

@@ -218,6 +218,7 @@ impl FaultSpace {
             FaultKind::Remove => Fault::Remove(self.random_node(rng)),
             FaultKind::Replace => Fault::Replace(self.random_node(rng)),
             FaultKind::LosePermanently => Fault::LosePermanently(self.random_node(rng)),
+            FaultKind::RecoverCoordinators => Fault::RecoverCoordinators(FaultTarget::CoordinatorLeader),
             FaultKind::MoveShard => Fault::MoveShard {
                 shard: self.random_shard(rng),
                 from: self.random_node(rng),

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use docent_sim::batch::{check_determinism, run_batch, run_seed};
+use docent_sim::theme::{FaultTheme, nth_seed};
 use std::path::Path;
 
 fn program() -> &'static Path {
@@ -35,6 +36,11 @@ fn the_seed_determines_the_trace() {
 #[test]
 fn guarantees_hold_under_crashes_power_loss_and_partitions() {
     assert_seeds_pass(&[1, 7, 8]);
+}
+
+#[test]
+fn a_recovery_from_each_loss_of_the_coordinators_loses_nothing_and_revives_nothing() {
+    assert_seeds_pass(&[1, 2, 6].map(|nth| nth_seed(FaultTheme::Disasters, nth)));
 }
 
 #[test]

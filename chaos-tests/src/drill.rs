@@ -38,6 +38,8 @@ pub struct DrillBackend {
     cli_path: PathBuf,
     election_timeout_max_ms: u64,
     coordinator_leader: Option<MemberName>,
+    /// The ids of all coordinators, whether or not the cluster file lists them.
+    coordinator_ids: Vec<u64>,
     /// The nodes that this drill started to drain. Healing resumes only these.
     draining: BTreeSet<MemberName>,
     restarts: u64,
@@ -64,17 +66,19 @@ impl DrillBackend {
         for (_, addr) in &gateways {
             credentials::register(addr, &client_credentials);
         }
-        let drill = DrillBackend {
+        let mut drill = DrillBackend {
             processes: cluster.members.iter().map(|member| DrillProcess::new(cluster, member)).collect(),
             gateways,
             logs: logs.collect(),
             cli_path,
             election_timeout_max_ms: cluster.election_timeout_max_ms,
             coordinator_leader: None,
+            coordinator_ids: Vec::new(),
             draining: BTreeSet::new(),
             restarts: 0,
         };
         drill.verify_cluster_matches(cluster)?;
+        drill.coordinator_ids = drill.topology()?.coordinators.iter().map(|coordinator| coordinator.id).collect();
         Ok(drill)
     }
 
@@ -246,6 +250,42 @@ impl DrillBackend {
         }
     }
 
+    /// Stops all coordinators, recovers the first among `targets`, and starts the others on empty directories. Their
+    /// data is set aside only after the recovery has succeeded, so healing undoes a refused recovery.
+    fn recover_coordinators(&mut self, targets: &BTreeSet<MemberName>) -> Result<InjectionResult> {
+        let mut coordinators: Vec<&mut DrillProcess> =
+            self.processes.iter_mut().filter(|process| process.member.role == MemberKind::Coordinator).collect();
+        let Some(position) = coordinators.iter().position(|process| targets.contains(&process.member)) else {
+            return Ok(InjectionResult::skipped("the target is not a coordinator"));
+        };
+        let members: Vec<MemberName> = coordinators.iter().map(|process| process.member).collect();
+        for coordinator in &mut coordinators {
+            coordinator.ensure_killed()?;
+        }
+        let recovered = coordinators.remove(position);
+        recovered.run_command(|commands| &commands.recover)?;
+        for other in &coordinators {
+            other.run_command(|commands| &commands.set_data_aside)?;
+        }
+        recovered.restart()?;
+        for other in coordinators {
+            other.restart()?;
+        }
+        Ok(InjectionResult::injected(format!("recovered the coordinators on {}", recovered.member), members))
+    }
+
+    /// Fails unless the cluster file lists every coordinator with the commands for a recovery. One that was left
+    /// running would compete with the recovered one.
+    fn require_recovery_commands(&self) -> Result<(), String> {
+        for coordinator in &self.coordinator_ids {
+            let member = MemberName::coordinator(u32::try_from(*coordinator).unwrap_or(u32::MAX));
+            if !self.processes.iter().any(|process| process.member == member && process.can_recover()) {
+                return Err(format!("list {member} in the cluster file, with `recover` and `set_data_aside` commands"));
+            }
+        }
+        Ok(())
+    }
+
     /// Fails unless the cluster file provides a way to perform `action` on every member.
     fn require_for_all(&self, action: &str, is_supported: fn(&DrillProcess) -> bool) -> Result<(), String> {
         match self.processes.iter().find(|process| !is_supported(process)) {
@@ -270,6 +310,10 @@ impl FaultBackend for DrillBackend {
                 self.require_for_all("stop", DrillProcess::can_stop)?;
                 self.require_for_all("start", DrillProcess::can_start)
             }
+            FaultKind::RecoverCoordinators => {
+                self.check_support(FaultKind::Kill)?;
+                self.require_recovery_commands()
+            }
             FaultKind::Pause | FaultKind::Continue => self.require_for_all("pause and resume", DrillProcess::can_pause),
             FaultKind::Drain | FaultKind::Resume | FaultKind::MoveShard | FaultKind::Heal => Ok(()),
             FaultKind::SplitShard | FaultKind::CancelSplit => {
@@ -282,7 +326,7 @@ impl FaultBackend for DrillBackend {
                 Err("a drill does not change which model is live".to_owned())
             }
             _ => {
-                Err("a drill can only kill, pause, restart, drain and move; use `--backend local` for this".to_owned())
+                Err("a drill can only kill, pause, restart, drain, move and recover; use `--backend local`".to_owned())
             }
         }
     }
@@ -312,6 +356,9 @@ impl FaultBackend for DrillBackend {
             Fault::Pause(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::pause),
             Fault::Continue(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::resume),
             Fault::Restart(on) => self.restart(on, &roles, seed),
+            Fault::RecoverCoordinators(on) => self
+                .recover_coordinators(&on.resolve(&roles, seed))
+                .unwrap_or_else(|error| InjectionResult::indeterminate(format!("{error:#}"))),
             Fault::Drain(on) => self.apply_node_action("drain", on, &roles, seed),
             Fault::Resume(on) => self.apply_node_action("resume", on, &roles, seed),
             Fault::MoveShard { shard, from, to } => self.move_shard(*shard, from, to, &roles, seed),

@@ -69,6 +69,10 @@ pub struct ProcessCommands {
     pub start: Option<String>,
     /// Exits with status 0 if the process is running.
     pub is_running: Option<String>,
+    /// Runs `docent recover --coordinator` on a stopped coordinator's machine.
+    pub recover: Option<String>,
+    /// Moves a stopped coordinator's data directory aside, so that it starts on an empty one.
+    pub set_data_aside: Option<String>,
 }
 
 /// A member's entry in the cluster file.

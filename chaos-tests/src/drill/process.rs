@@ -68,6 +68,26 @@ impl DrillProcess {
         self.cluster.command(&self.entry, |commands| &commands.start).is_some()
     }
 
+    /// Returns true if the member has both `recover` and `set_data_aside` commands.
+    pub fn can_recover(&self) -> bool {
+        self.cluster.command(&self.entry, |commands| &commands.recover).is_some()
+            && self.cluster.command(&self.entry, |commands| &commands.set_data_aside).is_some()
+    }
+
+    /// Kills the process, unless the drill has already done so.
+    pub(super) fn ensure_killed(&mut self) -> Result<()> {
+        if self.state != DrillProcessState::Dead {
+            self.kill()?;
+        }
+        Ok(())
+    }
+
+    /// Runs one of the member's commands.
+    pub(super) fn run_command(&self, pick: fn(&ProcessCommands) -> &Option<String>) -> Result<()> {
+        let command = self.cluster.command(&self.entry, pick).context("the cluster file lacks a command")?;
+        self.run_shell(&command)
+    }
+
     fn has_command_or_pid(&self, pick: fn(&ProcessCommands) -> &Option<String>) -> bool {
         self.entry.pid_file.is_some() || self.cluster.command(&self.entry, pick).is_some()
     }

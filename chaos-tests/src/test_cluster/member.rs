@@ -88,9 +88,7 @@ impl MemberProcess {
     /// cluster.
     pub fn start(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let mut command_line =
-            self.sandbox.namespace.as_ref().map(NetworkNamespace::command_prefix).unwrap_or_default();
-        command_line.push(self.binary.to_str().context("the binary's path is not UTF-8")?.to_owned());
+        let command_line = self.command_line()?;
         let mut command = Command::new(&command_line[0]);
         command.args(&command_line[1..]).arg(self.kind).stdin(Stdio::null());
         if self.uses_settings_file {
@@ -106,6 +104,23 @@ impl MemberProcess {
             (Some(cgroup), Some(pid)) => cgroup.add_process(pid),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the words that run the member's binary in its network namespace.
+    fn command_line(&self) -> Result<Vec<String>> {
+        let mut words = self.sandbox.namespace.as_ref().map(NetworkNamespace::command_prefix).unwrap_or_default();
+        words.push(path_str(&self.binary)?.to_owned());
+        Ok(words)
+    }
+
+    /// Runs `docent recover --coordinator` in the place of this coordinator, which must be stopped.
+    pub(super) fn run_coordinator_recovery(&self) -> Result<()> {
+        let command_line = self.command_line()?;
+        let mut command = Command::new(&command_line[0]);
+        command.args(&command_line[1..]).args(["recover", "--accept-loss", "--coordinator"]).arg(&self.config);
+        let output = command.envs(self.environment.iter().cloned()).output()?;
+        ensure!(output.status.success(), "docent recover: {}", String::from_utf8_lossy(&output.stderr).trim());
+        Ok(())
     }
 
     /// Deletes all of the member's data. Fails if the process is running.

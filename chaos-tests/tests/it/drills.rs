@@ -40,9 +40,10 @@ fn killing_a_leader_loses_no_acknowledged_write_and_passes_every_checker() {
     let options =
         run::RunOptions { seed: 1, history: Some(&file), prefix: "", is_cancelled: &is_cancelled, is_verbose: false };
     let result = run::run(&mut backend, &scenario, &options).unwrap();
-    // Only the simulation's workload has merges and backups.
-    for checker in
-        CheckerKind::ALL.iter().filter(|checker| !matches!(checker, CheckerKind::Merges | CheckerKind::Backups))
+    // Only the simulation's workload has merges, backups, and changes of keys.
+    for checker in CheckerKind::ALL
+        .iter()
+        .filter(|checker| !matches!(checker, CheckerKind::Merges | CheckerKind::Backups | CheckerKind::Metadata))
     {
         let verdict = result.check_results.verdict(*checker).unwrap();
         assert!(verdict.is_pass(), "{checker}: {verdict}\n{}", backend.cluster().log_tails(10));
@@ -170,6 +171,11 @@ fn cluster_file_text(cluster: &TestCluster, dir: &Path) -> Result<String> {
     let key_file = dir.join("admin.key");
     std::fs::write(&key_file, cluster.admin_key().context("the cluster has no key")?)?;
     writeln!(text, "ca_file = {:?}\nkey_file = {key_file:?}", cluster.dir().join("ca.pem"))?;
+    let member_path = format!("{}/{{name}}", cluster.dir().display());
+    let binary = test_cluster::docent_binary()?;
+    let recover = format!("{} recover --coordinator {member_path}.toml --accept-loss", binary.display());
+    let set_data_aside = format!("mv {member_path} {member_path}.old");
+    writeln!(text, "[commands]\nrecover = {recover:?}\nset_data_aside = {set_data_aside:?}")?;
     for member in cluster.coordinators.iter().chain(&cluster.nodes) {
         let name = &member.name;
         let pid_file = dir.join(format!("{name}.pid"));
@@ -268,6 +274,29 @@ fn a_drill_needs_confirmation_heals_the_cluster_and_leaves_no_data_behind() {
         0,
         "the drill should erase its users when it ends"
     );
+}
+
+#[test]
+fn a_drill_needs_recovery_commands_to_rehearse_the_loss_of_a_majority() {
+    let options = TestClusterOptions { is_secure: true, ..TestClusterOptions::default() };
+    let test_cluster = TestCluster::start(&options).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let _cleanup = ProcessCleanupGuard(dir.path());
+    let cluster = dir.path().join("cluster.toml");
+    let text = cluster_file_text(&test_cluster, dir.path()).unwrap();
+    let file = cluster.to_str().unwrap();
+    let arguments = ["run", "--scenario", "coordinator-majority-lost", "--cluster", file, "--yes-break-this-cluster"];
+
+    std::fs::write(&cluster, text.replace("set_data_aside =", "# set_data_aside =")).unwrap();
+    let refused = run_chaos(&arguments);
+    assert!(combined_output(&refused).contains("`set_data_aside`"), "{}", combined_output(&refused));
+    assert!(test_cluster.coordinators.iter().all(|member| is_alive(member.pid().unwrap())));
+
+    std::fs::write(&cluster, &text).unwrap();
+    let done = run_chaos(&arguments);
+    assert!(done.status.success(), "{}\n{}", combined_output(&done), test_cluster.log_tails(10));
+    let (status, body) = test_cluster.client(0).post("/v1/purges", &serde_json::json!({})).unwrap();
+    assert_eq!(status, 200, "the recovered coordinators must take changes: {body}");
 }
 
 fn is_alive(pid: i32) -> bool {

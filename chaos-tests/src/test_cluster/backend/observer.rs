@@ -66,6 +66,11 @@ impl ClusterObserver {
         self.removed.contains(&name)
     }
 
+    /// Forgets the leader and its term, because a recovery starts the coordinators' terms again.
+    pub(super) fn forget_coordinator_leader(&mut self) {
+        self.coordinator_leader = None;
+    }
+
     pub(super) fn coordinator_leader(&self) -> Option<MemberName> {
         self.coordinator_leader.map(|(_, member)| member)
     }

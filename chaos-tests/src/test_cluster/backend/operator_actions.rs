@@ -46,6 +46,7 @@ impl LocalBackend {
             Fault::Remove(target) => self.remove(members_or_skip!(resolve(target))),
             Fault::Replace(target) => self.replace(members_or_skip!(resolve(target))),
             Fault::LosePermanently(target) => self.lose_permanently(members_or_skip!(resolve(target))),
+            Fault::RecoverCoordinators(target) => self.recover_coordinators(&members_or_skip!(resolve(target))),
             Fault::MoveShard { shard, from, to } => {
                 let sources = members_or_skip!(resolve(from));
                 let destinations = members_or_skip!(resolve(to));
@@ -194,6 +195,27 @@ impl LocalBackend {
         } else {
             Ok(result)
         }
+    }
+
+    /// Stops all coordinators, recovers the first among `targets`, and starts the others on empty directories.
+    fn recover_coordinators(&mut self, targets: &BTreeSet<MemberName>) -> Result<InjectionResult> {
+        let coordinators: BTreeSet<MemberName> =
+            self.members().into_iter().filter(|name| name.role == MemberKind::Coordinator).collect();
+        let Some(recovered) = coordinators.intersection(targets).next().copied() else {
+            return Ok(InjectionResult::skipped("the target is not a coordinator"));
+        };
+        self.kill_members(&coordinators, false)?;
+        self.observer.read_logs(&self.cluster);
+        self.observer.forget_coordinator_leader();
+        self.member(recovered)?.run_coordinator_recovery()?;
+        self.restart(recovered)?;
+        for other in coordinators.iter().copied().filter(|name| *name != recovered) {
+            if self.member(other)?.data_dir.exists() {
+                self.member(other)?.wipe_data()?;
+            }
+            self.restart(other)?;
+        }
+        Ok(InjectionResult::injected(format!("recovered the coordinators on {recovered}"), coordinators))
     }
 
     /// Recovers every shard that has lost its quorum from the surviving replica with the longest log.

@@ -68,7 +68,8 @@ const fn theme(name: &'static str, max_seeds: u64) -> DetectionAttempt {
 /// One plan per planted bug.
 pub const PLANS: &[DetectionPlan] = {
     use CheckerKind::{
-        Backups, Consent, Events, Linearizability, Liveness, Logs, Merges, Raft, Replicas, Responses, Sessions,
+        Backups, Consent, Events, Linearizability, Liveness, Logs, Merges, Metadata, Raft, Replicas, Responses,
+        Sessions,
     };
     &[
         plan("ack-before-quorum", &[sim(16), probe("leader-killed", 3)], &[Events, Linearizability, Sessions]),
@@ -110,6 +111,9 @@ pub const PLANS: &[DetectionPlan] = {
         plan("merge-without-freeze", &[sim(16)], &[Merges]),
         plan("split-skips-changes", &[sim(24)], &[Events, Linearizability, Merges]),
         plan("snapshot-ignores-merges", &[sim(16)], &[Backups]),
+        plan("recovery-trusts-copy", &[theme("disasters", 12)], &[Metadata, Events]),
+        plan("recovery-reuses-numbers", &[theme("disasters", 6)], &[Metadata]),
+        plan("node-forgets-metadata", &[theme("disasters", 22)], &[Metadata]),
     ]
 };
 

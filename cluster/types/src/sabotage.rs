@@ -70,6 +70,9 @@ bugs! {
     SnapshotIgnoresMerges "snapshot-ignores-merges" "backups and exports read each shard at a different time while merges continue"
     ShardReturnsTooFew "shard-returns-too-few" "each item shard is queried for only a quarter of the requested items"
     SplitSkipsChanges "split-skips-changes" "a split does not copy the records that change after their first copy"
+    RecoveryTrustsCopy "recovery-trusts-copy" "a recovery continues from the coordinator's own copy, and nodes delete the replicas that it does not list"
+    RecoveryReusesNumbers "recovery-reuses-numbers" "a recovery takes the next import number from the coordinator's own copy"
+    NodeForgetsMetadata "node-forgets-metadata" "a node does not store changes of keys, scenarios, imports and the schema"
 }
 
 impl fmt::Display for Bug {

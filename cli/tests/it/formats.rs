@@ -239,6 +239,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),
         layout::<UndoRecord>(),
+        layout::<docent_shard::late_writes::SlotWriteTimes>(),
         layout::<SplitRecord>(),
         layout::<(docent_shard::purge::PurgeRecord, docent_types::purge::ReceiptRecord)>(),
         layout::<(MergeActivity, MergeState)>(),

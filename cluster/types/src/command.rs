@@ -17,6 +17,7 @@ use crate::retention::ExpiryProgress;
 use crate::shard::SlotRange;
 use crate::split::{SplitCommand, SplitCommandOutcome};
 use crate::user::{Consent, User, UserChange, UserProfile};
+use crate::write_timing::WriteTiming;
 use serde::{Deserialize, Serialize};
 
 /// A command of a user shard's log.
@@ -110,6 +111,9 @@ pub enum UserCommand {
         /// A random number that the gateway draws once and sends with every retry.
         idempotency_key: u64,
         command: Box<UserCommand>,
+        /// If set, the shard records the time of the write, and rejects a late one that a newer one has overtaken.
+        #[serde(with = "FieldSince34::<3>")]
+        timing: Option<WriteTiming>,
     },
     /// Stores recommendations for existing users whose consent allows it. Readers ignore duplicates.
     StoreRecommendations {
@@ -201,6 +205,8 @@ pub enum UserOutcome {
     Split(SplitCommandOutcome),
     /// Nothing was done, because a split has sealed or retired the shard, or has not activated it yet.
     NotServing,
+    /// Nothing was done, because the write is late and a newer one has changed one of its ids.
+    Superseded,
 }
 
 /// A command of an item shard's log.
@@ -286,6 +292,9 @@ pub enum ItemCommand {
         /// A random number that the gateway draws once and sends with every retry.
         idempotency_key: u64,
         command: Box<ItemCommand>,
+        /// If set, the shard records the time of the write, and rejects a late one that a newer one has overtaken.
+        #[serde(with = "FieldSince34::<3>")]
+        timing: Option<WriteTiming>,
     },
     /// A command of a shard split.
     Split(SplitCommand),
@@ -324,6 +333,8 @@ pub enum ItemOutcome {
     Split(SplitCommandOutcome),
     /// See [`UserOutcome::NotServing`].
     NotServing,
+    /// See [`UserOutcome::Superseded`].
+    Superseded,
 }
 
 /// The [`Error::field`] of a conditional write that failed because the object had changed.

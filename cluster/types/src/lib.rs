@@ -44,6 +44,7 @@
 //! | [`health`] | problems that need an operator's attention |
 //! | [`traffic`] | recent request counts and latencies |
 //! | [`visit`] | the division of a user's events into visits |
+//! | [`write_timing`] | the age of a write that has waited |
 //! | [`training`] | the settings of a training job |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
 //! | [`quality`] | the quality gate that compares a new model with the live one |
@@ -102,6 +103,7 @@ pub mod upgrade;
 pub mod user;
 pub mod user_export;
 pub mod visit;
+pub mod write_timing;
 
 pub use error::{Error, ErrorKind, Result};
 pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, TenantId, UserId};

@@ -6,6 +6,7 @@ mod identity;
 pub mod metadata;
 pub mod pool;
 mod shard_calls;
+mod timing;
 
 use crate::admission::memory_budget::MemoryBudget;
 use crate::audit::AuditLog;
@@ -22,6 +23,7 @@ use crate::state::held_lists::HeldLists;
 use crate::state::known_items::KnownItems;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::outbox::RecommendationOutbox;
+use crate::state::pauses::PauseDetector;
 use crate::state::public_items::PublicItems;
 use crate::state::traffic::TrafficRecorder;
 use crate::state::unused_input::RecentUnusedInput;
@@ -94,6 +96,8 @@ pub struct Gateway {
     principal: Arc<Principal>,
     /// See [`Gateway::with_pseudonyms`].
     has_requested_pseudonyms: bool,
+    /// The monotonic time at which the handle's request was read, if it has one.
+    received_at: Option<Duration>,
 }
 
 struct GatewayInner {
@@ -104,6 +108,7 @@ struct GatewayInner {
 
     router: ShardRouter,
     metadata_confirmations: Mutex<MetadataConfirmations>,
+    pause_detector: Mutex<PauseDetector>,
     coordinators: Arc<dyn CoordinatorClient>,
     authenticator: Arc<KeyAuthenticator>,
     audit_log: Arc<AuditLog>,
@@ -168,6 +173,7 @@ impl Gateway {
             openapi_document: OnceLock::new(),
 
             metadata_confirmations: Mutex::default(),
+            pause_detector: Mutex::default(),
             id_generator: IdGenerator::new(&*clock),
             pseudonym_key: PseudonymKey::new(&data_key),
             data_key,
@@ -193,6 +199,7 @@ impl Gateway {
             inner: Arc::new(inner),
             principal: Arc::new(Principal::with_roles(&[Role::Admin])),
             has_requested_pseudonyms: false,
+            received_at: None,
         }
     }
 

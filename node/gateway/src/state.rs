@@ -5,6 +5,7 @@ pub mod held_lists;
 pub mod known_items;
 pub(crate) mod metadata_age;
 pub mod outbox;
+pub(crate) mod pauses;
 pub(crate) mod public_items;
 pub mod traffic;
 pub mod unused_input;

@@ -67,6 +67,8 @@ impl ContentHashChain {
             | RecordKind::EventExpiry
             | RecordKind::MergeActivity
             | RecordKind::PendingErasures
+            | RecordKind::UserWriteTimes
+            | RecordKind::ItemWriteTimes
             | RecordKind::WriteOutcome
             | RecordKind::WriteExpiry
             | RecordKind::ItemWriteOutcome

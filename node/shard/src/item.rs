@@ -28,7 +28,7 @@ struct ChangedItem {
 /// **Invariant:** an item has either a [`RecordKind::Item`] record or a [`RecordKind::Deleted`] tombstone, never both.
 #[derive(Clone, Copy, Debug)]
 pub struct ItemShard {
-    hasher: SlotHasher,
+    pub(crate) hasher: SlotHasher,
 }
 
 impl ItemShard {
@@ -61,13 +61,16 @@ impl ItemShard {
         if !is_restore && restore::read_lineage(tx, Keyspace::Items)?.is_some_and(|lineage| !lineage.is_complete) {
             return Ok((ItemOutcome::Restoring, ApplyEffects::default()));
         }
-        let ItemCommand::Idempotent { idempotency_key, command } = command else {
+        let ItemCommand::Idempotent { idempotency_key, command, timing } = command else {
             return self.execute(tx, command);
         };
         if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Items, idempotency_key)? {
             return Ok((outcome, ApplyEffects::default()));
         }
-        let (outcome, effects) = self.execute(tx, *command)?;
+        let (outcome, effects) = match timing {
+            Some(timing) => self.execute_unless_superseded(tx, *command, timing)?,
+            None => self.execute(tx, *command)?,
+        };
         idempotency::store_outcome(
             tx,
             Keyspace::Items,

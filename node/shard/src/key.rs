@@ -60,12 +60,16 @@ pub enum RecordKind {
     ImportUndo = 22,
     /// Like [`RecordKind::UserSplit`], for an item shard.
     ItemSplit = 23,
+    /// Like [`RecordKind::UserWriteTimes`], for an item shard.
+    ItemWriteTimes = 24,
     /// One recommendation that was served to a user.
     StoredRecommendation = 32,
     /// The range of numbers that a user's stored recommendations occupy.
     RecommendationWindow = 33,
     /// A user's arm in each experiment that has shown them a list.
     Enrollments = 34,
+    /// The times of the latest writes in one slot, by hashes of their ids.
+    UserWriteTimes = 35,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -83,7 +87,7 @@ impl RecordKind {
         match self {
             RecordKind::Item | RecordKind::ItemLineage | RecordKind::Deleted => Keyspace::Items,
             RecordKind::ItemWriteOutcome | RecordKind::ItemWriteExpiry | RecordKind::ImportUndo => Keyspace::Items,
-            RecordKind::ItemSplit => Keyspace::Items,
+            RecordKind::ItemSplit | RecordKind::ItemWriteTimes => Keyspace::Items,
             _ => Keyspace::Users,
         }
     }
@@ -109,9 +113,11 @@ impl RecordKind {
             ItemWriteExpiry,
             ImportUndo,
             ItemSplit,
+            ItemWriteTimes,
             StoredRecommendation,
             RecommendationWindow,
             Enrollments,
+            UserWriteTimes,
             IngestCount,
             UserSplit,
             Purge,

@@ -31,6 +31,7 @@
 //! | `user_import` | partial updates of users by imports |
 //! | `conditional_write` | writes that apply only at an expected revision |
 //! | `idempotency` | deduplication of retried writes |
+//! | [`late_writes`] | the rejection of writes that have waited while newer ones were applied |
 //! | [`merge`] | the state transitions of the protocol that merges a visitor into an account |
 //! | `forwarded_writes` | writes under an alias, applied to its account |
 //! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
@@ -70,6 +71,7 @@ pub mod ingest_count;
 pub mod item;
 pub mod item_import;
 pub mod key;
+pub mod late_writes;
 pub mod listing;
 pub mod merge;
 pub mod popularity_counts;

@@ -145,7 +145,7 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
             true
         }
-        UserSplit | ItemSplit => true,
+        UserSplit | ItemSplit | UserWriteTimes | ItemWriteTimes => true,
         User | Blocks | Event | Erased | ImportedErasure | ImportedErasureKeys | Item | Deleted | ImportUndo => false,
     }
 }
@@ -345,6 +345,8 @@ fn is_valid_value(kind: RecordKind, value: &[u8]) -> bool {
         | RecordKind::Purge
         | RecordKind::Receipt
         | RecordKind::EventExpiry
+        | RecordKind::UserWriteTimes
+        | RecordKind::ItemWriteTimes
         | RecordKind::WriteOutcome
         | RecordKind::WriteExpiry
         | RecordKind::ItemWriteOutcome

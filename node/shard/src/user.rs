@@ -103,13 +103,16 @@ impl UserShard {
             UserCommandView::Append(append) => return self.append(tx, log_index, append, AppendPolicy::KeepExisting),
             UserCommandView::Owned(command) => command,
         };
-        let UserCommand::Idempotent { idempotency_key, command } = command else {
+        let UserCommand::Idempotent { idempotency_key, command, timing } = command else {
             return self.execute(tx, log_index, command);
         };
         if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Users, idempotency_key)? {
             return Ok((outcome, ApplyEffects::default()));
         }
-        let (outcome, effects) = self.execute(tx, log_index, *command)?;
+        let (outcome, effects) = match timing {
+            Some(timing) => self.execute_unless_superseded(tx, log_index, *command, timing)?,
+            None => self.execute(tx, log_index, *command)?,
+        };
         if let Some(remembered) = purge::outcome_without_ids(&outcome) {
             idempotency::store_outcome(tx, Keyspace::Users, ring_position, idempotency_key, &remembered)?;
         }

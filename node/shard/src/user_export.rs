@@ -78,6 +78,8 @@ mod tests {
             PendingErasures | MergeActivity => false,
             // These name no person.
             UserLineage | WriteOutcome | WriteExpiry | IngestCount | UserSplit | Purge | Receipt | EventExpiry => false,
+            // These hold only short hashes and times, until the next writes displace them.
+            UserWriteTimes | ItemWriteTimes => false,
             // These belong to item shards.
             Item | ItemLineage | Deleted | ItemWriteOutcome | ItemWriteExpiry | ImportUndo | ItemSplit => false,
         }
@@ -111,7 +113,7 @@ mod tests {
         let tenant = TenantId::default();
         let lamp = ItemId::new("lamp").unwrap();
         let mut view = InMemoryView::default();
-        apply(&mut view, UserCommand::Idempotent { idempotency_key: 7, command: Box::new(erase()) });
+        apply(&mut view, UserCommand::Idempotent { idempotency_key: 7, command: Box::new(erase()), timing: None });
         let marks = shard().own_erasure_marks(&view, &tenant, shard().slot(&tenant, &person())).unwrap();
         apply(&mut view, UserCommand::ImportErasures { tenant: tenant.clone(), marks });
         apply(

@@ -144,7 +144,7 @@ fn damaged_metadata_never_causes_a_panic() {
 fn deeply_nested_commands_are_rejected() {
     let mut command = ItemCommand::Digest;
     for idempotency_key in 0..100 {
-        command = ItemCommand::Idempotent { idempotency_key, command: Box::new(command) };
+        command = ItemCommand::Idempotent { idempotency_key, command: Box::new(command), timing: None };
     }
     for bytes in [encode(&command), encode_numbered(&command)] {
         assert_eq!(decode::<ItemCommand>("a command", &bytes).unwrap_err().kind, ErrorKind::Corrupt);

@@ -733,6 +733,10 @@ impl<'a> EventIngester<'a> {
     ) -> UserCommand {
         let tenant = self.gateway.tenant();
         let is_correction = params.mode == IngestMode::Replace && !is_first_round;
+        // An event without a time has got that of its receipt, which after a pause may be later than an erasure that
+        // the client asked for afterwards. Only such appends pay for the shard's check.
+        let may_be_postdated = self.gateway.request_timing().is_late()
+            && events.iter().any(|event| event.timestamp_ms == params.received_ms);
         let mut command = if is_correction {
             UserCommand::ReplaceEvents { tenant, events }
         } else if params.mode == IngestMode::FromExport {
@@ -743,10 +747,11 @@ impl<'a> EventIngester<'a> {
         if !links.is_empty() {
             command = UserCommand::Forwarded { tenant: self.gateway.tenant(), links, command: Box::new(command) };
         }
-        if is_correction {
+        if is_correction || may_be_postdated {
             command = UserCommand::Idempotent {
                 idempotency_key: self.gateway.id_generator().next_u64(),
                 command: Box::new(command),
+                timing: self.gateway.write_timing(),
             };
         }
         command

@@ -255,7 +255,11 @@ impl<'a> ItemAccess<'a> {
     ) -> BoxFuture<'a, Result<WrittenItems>> {
         Box::pin(async move {
             let idempotency_key = self.gateway.id_generator().next_u64();
-            let command = ItemCommand::Idempotent { idempotency_key, command: Box::new(command) };
+            let command = ItemCommand::Idempotent {
+                idempotency_key,
+                command: Box::new(command),
+                timing: self.gateway.write_timing(),
+            };
             let request = ShardRequest::WriteItems { shard, command };
             match self.gateway.router().call_leader(shard, &request, RetryPolicy::Deduplicated, deadline).await? {
                 ShardResponse::WroteItems { position, outcome, holders } => {

@@ -70,7 +70,11 @@ impl UserShards for ClusterUserShards<'_> {
 
     async fn write(&self, user_id: &UserId, idempotency_key: u64, command: UserCommand) -> Result<UserOutcome> {
         let shard = self.shard_for_user(user_id)?;
-        let command = UserCommand::Idempotent { idempotency_key, command: Box::new(command) };
+        let command = UserCommand::Idempotent {
+            idempotency_key,
+            command: Box::new(command),
+            timing: self.gateway.write_timing(),
+        };
         match self.call_leader(shard, ShardRequest::WriteUsers { shard, command }, RetryPolicy::Deduplicated).await? {
             ShardResponse::WroteUsers { outcome, .. } => Ok(outcome),
             _ => Err(unexpected_shard_response(shard)),

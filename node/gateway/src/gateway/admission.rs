@@ -77,6 +77,7 @@ impl Gateway {
     /// Checks the caller's permission, and takes one of the permits for this kind of operation.
     fn start_operation(&self, operation: Operation) -> Result<AdmittedOperation<'_>> {
         self.principal.authorize(operation)?;
+        self.reject_late_administration(operation)?;
         let (permits, limit_setting) = match operation.permission().kind {
             AccessKind::Write => (&self.caller_pool().write_permits, "gateway.writes_in_flight_max"),
             _ => (&self.caller_pool().query_permits, "gateway.in_flight_max"),

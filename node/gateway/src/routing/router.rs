@@ -3,11 +3,13 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `late_writes` | the delay of a write that has waited for a leader |
 //! | [`leader_cache`] | the presumed leader of each shard |
 //! | [`peer_health`] | the load of other nodes, suspect nodes, and the hedging budget |
 //! | `plan` | the choice of a node for each shard of a scatter |
 //! | [`scatter`] | reads of many shards, with retries and hedging |
 
+mod late_writes;
 pub mod leader_cache;
 pub(crate) mod peer_health;
 mod plan;
@@ -109,13 +111,15 @@ impl ShardRouter {
             let mut search = LeaderSearch::new(shard, retry_policy);
             let mut body = request.encode();
             self.cluster_metadata.borrow().require_format_of(&body)?;
+            let started_at = self.clock.monotonic();
             loop {
                 let call = |node: NodeId, attempt_deadline: Deadline| {
-                    self.peer_client.call(node, ServiceId::Shard, body.clone(), attempt_deadline)
+                    let body = late_writes::add_delay(&body, self.clock.monotonic().saturating_sub(started_at));
+                    self.peer_client.call(node, ServiceId::Shard, body, attempt_deadline)
                 };
                 let error = match self.call_with_leader_search(&mut search, deadline, call).await {
                     Err(error) if error.is_shard_retired() => error,
-                    result => return ShardResponse::decode(&result?),
+                    result => return ShardResponse::decode(&result?).and_then(late_writes::fail_if_superseded),
                 };
 
                 // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a

@@ -207,7 +207,7 @@ pub(crate) async fn control_access(
         }
     };
 
-    let caller = policy.gateway.with_principal(principal);
+    let caller = policy.gateway.for_request(principal);
     request.extensions_mut().insert(CallerGateway(caller.clone()));
     if matches!(operation, Some(Operation::GetCaller | Operation::GetOpenApi)) {
         request.extensions_mut().insert(AreKeysRequired(policy.are_keys_required));

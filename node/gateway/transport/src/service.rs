@@ -78,6 +78,10 @@ impl QueryServer for ApiServer {
             let gateway = gateway.clone();
             async move { gateway.experiments().monitor_experiments().await }
         });
+        supervisor.spawn_cancellable("pause detector", OnExit::Fatal, {
+            let gateway = gateway.clone();
+            async move { gateway.detect_pauses().await }
+        });
         supervisor.spawn_cancellable("freshness", OnExit::Fatal, {
             let gateway = gateway.clone();
             async move { gateway.recommendations().probe_freshness().await }

@@ -281,7 +281,7 @@ fn a_retried_take_down_does_not_undo_a_later_restore() {
     let idempotent = |key, is_taken_down| {
         let command =
             ItemCommand::SetTakenDown { tenant: tenant(), item_id: item_id(1), is_taken_down, taken_down_ms: None };
-        ItemCommand::Idempotent { idempotency_key: key, command: Box::new(command) }
+        ItemCommand::Idempotent { idempotency_key: key, command: Box::new(command), timing: None }
     };
     let put = ItemCommand::Put { tenant: tenant(), items: vec![titled(item_id(1), None)] };
     let results = apply_items(&mut state, &[put, idempotent(1, true), idempotent(2, false), idempotent(1, true)], 4);

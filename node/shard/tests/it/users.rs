@@ -299,7 +299,8 @@ fn after_an_opt_out_nothing_is_collected_and_earlier_events_stay() {
 #[test]
 fn a_retried_opt_in_does_not_undo_a_later_opt_out() {
     let mut state = InMemoryView::default();
-    let idempotent = |key, command| UserCommand::Idempotent { idempotency_key: key, command: Box::new(command) };
+    let idempotent =
+        |key, command| UserCommand::Idempotent { idempotency_key: key, command: Box::new(command), timing: None };
     let opt_in = idempotent(1, consent(0, true, true));
     let opt_out = idempotent(2, consent(0, false, true));
     let results = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);

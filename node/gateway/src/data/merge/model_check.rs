@@ -276,7 +276,7 @@ impl UserShards for ScriptedShards<'_> {
 
     async fn write(&self, user_id: &UserId, number: u64, command: UserCommand) -> Result<UserOutcome> {
         // The write's number serves as its log index, so that the order of independent writes leaves no trace.
-        let command = UserCommand::Idempotent { idempotency_key: number, command: Box::new(command) };
+        let command = UserCommand::Idempotent { idempotency_key: number, command: Box::new(command), timing: None };
         self.call(|shards| shards.apply(id_of(user_id), number, command)).await
     }
 

@@ -413,7 +413,7 @@ impl FakeClusterState {
             {
                 self.user_write_outcomes[&idempotency_key].clone()
             }
-            UserCommand::Idempotent { idempotency_key, command } => {
+            UserCommand::Idempotent { idempotency_key, command, .. } => {
                 let outcome = self.write_users(*command);
                 self.user_write_outcomes.insert(idempotency_key, outcome.clone());
                 outcome
@@ -446,7 +446,7 @@ impl FakeClusterState {
             {
                 return self.item_write_outcomes[&idempotency_key].clone();
             }
-            ItemCommand::Idempotent { idempotency_key, command } => {
+            ItemCommand::Idempotent { idempotency_key, command, .. } => {
                 let outcome = self.write_items(*command);
                 self.item_write_outcomes.insert(idempotency_key, outcome.clone());
                 return outcome;

@@ -1,0 +1,57 @@
+//! Tells how long a request may have waited for this node (decision 0111).
+
+use super::Gateway;
+use crate::identity::principal::Principal;
+use docent_api::operations::{AccessKind, AuditCategory, Operation};
+use docent_types::Result;
+use docent_types::write_timing::{LATE_WRITES_FORMAT, WriteTiming, late_write_error};
+use std::time::Duration;
+
+/// The interval at which the node notes that it is running.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// A change of the cluster's configuration is rejected if it may have waited longer than this.
+const MAX_ADMINISTRATION_DELAY_MS: i64 = 3_000;
+
+impl Gateway {
+    /// Returns a handle for a request of `principal` that has just been read.
+    #[must_use]
+    pub fn for_request(&self, principal: Principal) -> Gateway {
+        Gateway { received_at: Some(self.clock().monotonic()), ..self.with_principal(principal) }
+    }
+
+    /// Watches for pauses of this process. It never returns.
+    pub async fn detect_pauses(&self) -> Result<()> {
+        loop {
+            self.inner.pause_detector.lock().tick(self.clock());
+            tokio::time::sleep(TICK_INTERVAL).await; // A pause causes no event, so it shows only as a late tick.
+        }
+    }
+
+    /// Returns true if all members know what shards store about late and repeated writes.
+    pub fn can_track_late_writes(&self) -> bool {
+        self.router().cluster_metadata.borrow().format() >= LATE_WRITES_FORMAT
+    }
+
+    /// Returns how long this handle's request may have waited. The node's own work has not.
+    pub(crate) fn request_timing(&self) -> WriteTiming {
+        self.inner.pause_detector.lock().timing(self.clock(), self.received_at.unwrap_or(Duration::MAX))
+    }
+
+    /// Returns the timing for a shard's command, or `None` until the upgrade is finalized.
+    pub(crate) fn write_timing(&self) -> Option<WriteTiming> {
+        self.can_track_late_writes().then(|| self.request_timing())
+    }
+
+    /// Rejects an administrative write after a long pause. The coordinators cannot tell whether it would replace a
+    /// newer one.
+    pub(super) fn reject_late_administration(&self, operation: Operation) -> Result<()> {
+        let permission = operation.permission();
+        if permission.kind == AccessKind::Write
+            && permission.audit == Some(AuditCategory::Administration)
+            && self.request_timing().delay_ms > MAX_ADMINISTRATION_DELAY_MS
+        {
+            return Err(late_write_error());
+        }
+        Ok(())
+    }
+}

@@ -234,14 +234,14 @@ fn items_similar_to_a_disliked_one_rank_lower() {
                 .sum::<usize>()
         };
         let before = rank_weight("metal");
-        let dislike = json!({ "event_id": "no", "user_id": "both", "item_id": "metal7", "type": "dislike" });
+        let dislike = json!({ "user_id": "both", "item_id": "metal7", "type": "dislike" });
         client.ingest(&[dislike]).unwrap();
         let after = rank_weight("metal");
         assert!(
             after < before,
             "{algorithm}: a dislike should lower the rank weight, but it went from {before} to {after}"
         );
-        assert_eq!(client.delete("/v1/users/both/events/no").unwrap().0, 200);
+        assert_eq!(client.delete("/v1/users/both/events?item_id=metal7").unwrap().0, 200);
         assert_eq!(rank_weight("metal"), before, "{algorithm}: deleting the dislike must undo its effect");
     }
 }

@@ -114,7 +114,7 @@ fn uploaded_files_are_imported_as_by_the_command_and_can_be_inspected() {
     assert!(printed.contains("1 of 9,901 checked events have the type \"wish\""), "{printed}");
 
     docent("docent imports undo 2");
-    assert_eq!(must(client.get("/v1/users/person-0"))["events"], 0);
+    assert_eq!(must(client.get("/v1/users/person-0/events"))["events"], json!([]));
 }
 
 /// Checks that the pages of a listing by prefix are sorted, complete, and bound to their prefix.

@@ -86,6 +86,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
         SplitCommandOutcome,
         SplitPhase
     );
+    inner!(docent_types::command::DeletionReason);
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);
     inner!(docent_types::query::WindowScore);

@@ -48,8 +48,15 @@ pub enum UserCommand {
     },
     /// Changes some of a user's fields, creating the user if necessary.
     Change { tenant: TenantId, user_id: UserId, change: UserChange },
-    /// Deletes some of a user's events and removes them from all counts. If one is sent again, it is a new event.
-    DeleteEvents { tenant: TenantId, user_id: UserId, events: EventSelector },
+    /// Deletes some of a user's events and removes them from all counts.
+    DeleteEvents {
+        tenant: TenantId,
+        user_id: UserId,
+        events: EventSelector,
+        /// Without a reason, only the events are removed, and one that is sent again is a new event.
+        #[serde(with = "FieldSince34::<4>")]
+        reason: Option<DeletionReason>,
+    },
     /// Erases all data of a user, including the event ids kept for deduplication. Only an erasure mark (a tombstone)
     /// without the user's id remains. It rejects events from before the erasure, and preserves the user's opt-outs in
     /// case the user returns.
@@ -156,6 +163,15 @@ impl UserCommand {
             other => other,
         }
     }
+}
+
+/// Why events are deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeletionReason {
+    /// The events are unwanted, so repetitions of them are rejected. The time is in milliseconds since 1970.
+    Unwanted { deleted_ms: i64 },
+    /// Their import is undone. They may be imported again, and a user who has nothing else is removed.
+    UndoneImport,
 }
 
 /// Selects some of one user's events.
@@ -270,6 +286,9 @@ pub enum ItemCommand {
         options: UpdateOptions,
         /// The import's number, under which the overwritten values are kept for `UndoImport`.
         import: Option<u32>,
+        /// If true, the shard also records the values that a line confirms, and the expiry of an item that it hides.
+        #[serde(with = "FieldSince34::<5>")]
+        tracks_listing: bool,
     },
     /// Reverts an import's changes to the items of `slots`. It may stop early, and its outcome says where.
     UndoImport { tenant: TenantId, import: u32, slots: SlotRange, is_dry_run: bool },
@@ -298,6 +317,11 @@ pub enum ItemCommand {
     },
     /// A command of a shard split.
     Split(SplitCommand),
+    /// Tells the replicas that imported events of these items are being deleted. It stores nothing; the leader follows
+    /// it with `RemoveStubs` for those that it then counts no events for.
+    ReleaseStubs { tenant: TenantId, item_ids: Vec<ItemId> },
+    /// Removes those of the items that only events have created. It leaves no tombstone, so events create them again.
+    RemoveStubs { tenant: TenantId, item_ids: Vec<ItemId> },
 }
 
 /// Asks a deletion to keep an item's *labels*, by which it goes on describing the taste of the users who liked it: its

@@ -199,6 +199,9 @@ impl ItemTable {
             for id in &effect.items_deleted {
                 popularity.set_status(id, ItemStatus::Deleted);
             }
+            for id in &effect.items_forgotten {
+                popularity.set_status(id, ItemStatus::Unknown);
+            }
         }
         drop(popularity);
 
@@ -219,7 +222,7 @@ impl ItemTable {
 
         // A later effect of the same batch may have added a deleted item again, in which case it keeps its facets.
         for id in effects.iter().flat_map(|effect| &effect.items_deleted) {
-            if self.popularity().status(id) == ItemStatus::Deleted {
+            if matches!(self.popularity().status(id), ItemStatus::Deleted | ItemStatus::Unknown) {
                 self.filter_evaluator.facets_mut().remove(id);
                 self.remove_from_products(id);
             }
@@ -625,6 +628,12 @@ impl ItemTable {
     pub fn unknown_items(&self, ids: &mut dyn Iterator<Item = &ItemId>) -> Vec<ItemId> {
         let popularity = self.popularity();
         ids.filter(|id| popularity.status(id) == ItemStatus::Unknown).cloned().collect()
+    }
+
+    /// Returns true if an item exists or has a tombstone, and the user shards have reported no events for it.
+    pub fn is_known_without_events(&self, id: &ItemId) -> bool {
+        let popularity = self.popularity();
+        popularity.event_count(id) == 0 && popularity.status(id) != ItemStatus::Unknown
     }
 
     /// Returns up to `n` items that have events but no record.

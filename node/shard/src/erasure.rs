@@ -179,6 +179,7 @@ impl UserShard {
         let user = user.unwrap_or_else(|| earlier.initial_record());
         let mark_key = self.own_mark_key(tenant, user_id);
         event_id_hashes.extend(user.moved_event_hashes.into_iter().rev());
+        event_id_hashes.extend(user.deleted_events.iter().rev().map(|deleted| deleted.id_hash));
         if let Some(earlier_mark) = read_mark(tx, &mark_key)? {
             event_id_hashes.extend(earlier_mark.event_id_hashes);
         }

@@ -222,7 +222,11 @@ mod tests {
         let found = find(&tx, ExpiryCursor::at_slot(0));
         let events = EventSelector::Ids(found.events[0].1.clone());
         shard()
-            .apply(&mut tx, 2, UserCommand::DeleteEvents { tenant: TenantId::default(), user_id: ann(), events })
+            .apply(
+                &mut tx,
+                2,
+                UserCommand::DeleteEvents { tenant: TenantId::default(), reason: None, user_id: ann(), events },
+            )
             .unwrap();
         append(&mut tx, "1", "view", NOW_MS);
         assert_eq!(shard().apply(&mut tx, 3, expire(found.events)).unwrap().0, UserOutcome::Deleted(0));

@@ -96,11 +96,17 @@ impl EventView<'_> {
 pub struct AppendView<'a> {
     pub(crate) tenant: TenantId,
     pub(crate) events: Vec<EventView<'a>>,
+    /// The time that the gateway gave to the events that had none, if the command states it.
+    pub(crate) received_ms: Option<i64>,
 }
 
 impl<'a> AppendView<'a> {
     pub(crate) fn new(tenant: TenantId, events: &'a [Event]) -> AppendView<'a> {
-        AppendView { tenant, events: events.iter().map(EventView::from).collect() }
+        AppendView { tenant, events: events.iter().map(EventView::from).collect(), received_ms: None }
+    }
+
+    pub(crate) fn received_at(self, received_ms: i64) -> AppendView<'a> {
+        AppendView { received_ms: Some(received_ms), ..self }
     }
 
     /// Returns the number of events in the append.
@@ -116,7 +122,7 @@ enum EncodedAppendCommand<'a> {
         tenant: TenantId,
         #[serde(borrow)]
         events: Vec<EventView<'a>>,
-        _received_ms: i64,
+        received_ms: i64,
     },
 }
 
@@ -124,11 +130,11 @@ impl<'a> TryFrom<EncodedAppendCommand<'a>> for AppendView<'a> {
     type Error = &'static str;
 
     fn try_from(command: EncodedAppendCommand<'a>) -> Result<AppendView<'a>, &'static str> {
-        let EncodedAppendCommand::Append { tenant, events, .. } = command;
+        let EncodedAppendCommand::Append { tenant, events, received_ms } = command;
         if !events.iter().all(EventView::is_well_formed) {
             return Err("an event has an invalid id or context");
         }
-        Ok(AppendView { tenant, events })
+        Ok(AppendView { tenant, events, received_ms: Some(received_ms) })
     }
 }
 
@@ -174,7 +180,7 @@ mod tests {
         #[test]
         fn every_append_is_read_in_place(events in proptest::collection::vec(any_event(), 0..4)) {
             let bytes = encode_append(events.clone());
-            let expected = UserCommandView::Append(AppendView::new(TenantId::default(), &events));
+            let expected = UserCommandView::Append(AppendView::new(TenantId::default(), &events).received_at(1));
             prop_assert_eq!(UserCommandView::decode(&bytes).unwrap(), expected);
         }
 
@@ -185,11 +191,11 @@ mod tests {
             let mut bytes = encode_append(vec![Event { value: None, ..event }]);
             *position.get_mut(&mut bytes) = byte;
             if let Some(view) = try_decode::<AppendView<'_>>(&bytes) {
-                let Ok(UserCommand::Append { tenant, events, .. }) = codec::decode("a command", &bytes) else {
+                let Ok(UserCommand::Append { tenant, events, received_ms }) = codec::decode("a command", &bytes) else {
                     panic!("{view:?} is not an append");
                 };
                 // The comparison is of the text, because a changed byte may turn a value into NaN.
-                prop_assert_eq!(format!("{view:?}"), format!("{:?}", AppendView::new(tenant, &events)));
+                prop_assert_eq!(format!("{view:?}"), format!("{:?}", AppendView::new(tenant, &events).received_at(received_ms)));
             }
         }
 

@@ -91,6 +91,8 @@ impl ItemShard {
         match command {
             ItemCommand::CreateStubs { tenant, item_ids } => self.create_stubs(tx, tenant, item_ids),
             ItemCommand::CreateTombstones { tenant, item_ids } => self.create_tombstones(tx, tenant, item_ids),
+            ItemCommand::ReleaseStubs { tenant, item_ids } => self.release_stubs(tx, tenant, item_ids),
+            ItemCommand::RemoveStubs { tenant, item_ids } => self.remove_stubs(tx, tenant, item_ids),
             ItemCommand::Put { tenant, items } => {
                 self.put_items(tx, tenant, items.into_iter().map(|item| (item, false)), true)
             }
@@ -98,8 +100,8 @@ impl ItemShard {
                 let items = items.into_iter().map(|state| (state.item, state.is_taken_down));
                 self.put_items(tx, tenant, items, restore_deleted)
             }
-            ItemCommand::ImportUpdates { tenant, updates, options, import } => {
-                self.import_updates(tx, tenant, updates, options, import)
+            ItemCommand::ImportUpdates { tenant, updates, options, import, tracks_listing } => {
+                self.import_updates(tx, tenant, updates, options, import, tracks_listing)
             }
             ItemCommand::UndoImport { tenant, import, slots, is_dry_run } => {
                 self.undo_import(tx, tenant, import, slots, is_dry_run)
@@ -144,6 +146,9 @@ impl ItemShard {
                 Some(state) => effects.items_upserted.push(state),
                 None => {
                     let tombstone = self.tombstone(view, &effects.tenant, &item_id)?;
+                    if tombstone.is_none() {
+                        effects.items_forgotten.push(item_id.clone());
+                    }
                     effects.deleted_labels.extend(tombstone.and_then(|tombstone| tombstone.labels));
                     effects.items_deleted.push(item_id);
                 }
@@ -233,7 +238,7 @@ impl ItemShard {
             let was_taken_down = stored_take_down.or(tombstone.map(|tombstone| tombstone.is_taken_down));
             let is_taken_down = take_down || was_taken_down.unwrap_or(false);
             let taken_down_ms = stored.and_then(|record| record.taken_down_ms);
-            let record = ItemRecord { is_taken_down, item, taken_down_ms };
+            let record = ItemRecord { taken_down_ms, ..ItemRecord::new(item, is_taken_down) };
             tx.put(self.key(tenant, RecordKind::Item, &record.item.item_id), encode(&record));
             effects.items_upserted.push(to_item_state(record));
         }
@@ -372,7 +377,7 @@ impl ItemShard {
 /// Converts a record to an item's state. The `events` count is left at zero, because only the user shards know it; see
 /// [`crate::popularity_counts`].
 pub(crate) fn to_item_state(record: ItemRecord) -> ItemState {
-    let ItemRecord { is_taken_down, item, taken_down_ms } = record;
+    let ItemRecord { is_taken_down, item, taken_down_ms, .. } = record;
     ItemState { item, is_taken_down, events: 0, taken_down_ms }
 }
 

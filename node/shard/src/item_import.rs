@@ -2,20 +2,24 @@
 //!
 //! An [`UndoRecord`] is stored with each item. For each recent import it holds the earlier value of every field that
 //! the import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that
-//! hash, so it does not destroy later writes, and `PUT` and `PATCH` need not know about the log.
+//! hash, so it does not destroy later writes. A write of the same value is recorded as a confirmation.
+
+mod confirmations;
+mod stubs;
 
 use crate::ApplyEffects;
 use crate::item::{ItemShard, to_item_state};
 use crate::key::{self, RecordKind};
 use crate::record::{DeletedRecord, ItemRecord, check_stored_id, decode, encode};
 use crate::view::{StateView, Transaction};
-use docent_types::codec::encoded_len;
+use confirmations::{PERMANENT, StatedFields};
+use docent_types::codec::{FieldSince34, encoded_len};
 use docent_types::command::ItemOutcome;
 use docent_types::error::{Error, Result};
 use docent_types::import::{
     ItemUpdate, MAX_IMPORTS, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
 };
-use docent_types::item::Item;
+use docent_types::item::{Item, ItemChange};
 use docent_types::{ItemId, Slot, SlotRange, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +43,30 @@ pub fn left_catalog_expiry_ms(available_from_ms: Option<i64>) -> i64 {
     available_from_ms.map_or(0, |from_ms| from_ms.saturating_add(1))
 }
 
+fn has_left_catalog(item: &Item) -> bool {
+    item.expires_ms == Some(left_catalog_expiry_ms(item.available_from_ms))
+}
+
+/// Returns true if an item is a stub, which a whole catalog may have hidden.
+fn has_no_metadata(item: &Item) -> bool {
+    let has_expiry = item.expires_ms.is_some() && !has_left_catalog(item);
+    !item.has_content() && item.published_ms.is_none() && item.available_from_ms.is_none() && !has_expiry
+}
+
+/// Returns an item as an imported line leaves it. One that returns to the catalog gets its earlier expiry back.
+fn apply_line(before: &ItemRecord, mut change: ItemChange, should_replace: bool) -> Item {
+    let mut item = if should_replace { Item::stub(before.item.item_id.clone()) } else { before.item.clone() };
+    // A file of stock levels or prices may still list an item that the shop no longer has. A line without a title
+    // therefore has to ask for the return, by removing the expiry.
+    let is_described = matches!(change.title, Some(Some(_)));
+    let is_return = if is_described { change.expires_ms.is_none() } else { change.expires_ms == Some(None) };
+    if is_return && has_left_catalog(&item) {
+        change.expires_ms = Some(before.suspended_expires_ms);
+    }
+    change.apply_to(&mut item);
+    item
+}
+
 /// The undo log of one item.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UndoRecord {
@@ -57,6 +85,25 @@ struct UndoEntry {
     /// True if this import took the item down and no other take-down has been requested since.
     took_down: bool,
     fields: BTreeMap<FieldName, FieldUndo>,
+    /// The later imports that have listed the item, if it exists because of this one.
+    #[serde(with = "FieldSince34::<5>")]
+    confirmed_by: Vec<u32>,
+    /// True if the import did not list the item, but hid it.
+    #[serde(with = "FieldSince34::<6>")]
+    is_hiding: bool,
+}
+
+impl UndoEntry {
+    fn new(import_id: u32, prior_state: PriorState) -> UndoEntry {
+        UndoEntry {
+            import_id,
+            prior_state,
+            took_down: false,
+            fields: BTreeMap::new(),
+            confirmed_by: Vec::new(),
+            is_hiding: false,
+        }
+    }
 }
 
 /// Whether an item existed before an import.
@@ -72,6 +119,9 @@ pub enum PriorState {
 struct FieldUndo {
     previous: FieldValue,
     written_hash: [u8; 8],
+    /// The later imports that have stated the same value, oldest first.
+    #[serde(with = "FieldSince34::<3>")]
+    confirmed_by: Vec<u32>,
 }
 
 /// A field of an item's metadata.
@@ -166,12 +216,20 @@ enum UndoResult {
 
 impl UndoRecord {
     /// Records a change. An import that changes an item several times has one entry, with the values from before it.
-    fn record(&mut self, import_id: u32, prior_state: PriorState, before: &ItemRecord, after: &ItemRecord) {
+    fn record(
+        &mut self,
+        import_id: u32,
+        prior_state: PriorState,
+        before: &ItemRecord,
+        after: &ItemRecord,
+        is_hiding: bool,
+    ) {
         let position = self.entries.iter().position(|entry| entry.import_id == import_id);
         let mut entry = match position {
             Some(position) => self.entries.remove(position),
-            None => UndoEntry { import_id, prior_state, took_down: false, fields: BTreeMap::new() },
+            None => UndoEntry::new(import_id, prior_state),
         };
+        entry.is_hiding = is_hiding && position.is_none();
         entry.took_down |= after.is_taken_down && !before.is_taken_down;
         for field in FieldName::fields_in_either(&before.item, &after.item) {
             let current = field.get(&before.item);
@@ -184,7 +242,9 @@ impl UndoRecord {
                 _ => current,
             };
             if previous != written {
-                entry.fields.insert(field, FieldUndo { previous, written_hash: written.hash() });
+                entry
+                    .fields
+                    .insert(field, FieldUndo { previous, written_hash: written.hash(), confirmed_by: Vec::new() });
             }
         }
         self.entries.push(entry);
@@ -201,10 +261,11 @@ impl UndoRecord {
     /// Removes the entry at `position` and reverts that import's changes to `record`. Values that were written after
     /// the import are kept.
     fn undo(&mut self, position: usize, record: &mut ItemRecord) -> UndoResult {
-        let entry = self.entries.remove(position);
+        let mut entry = self.entries.remove(position);
+        let has_confirmed = self.hand_over_confirmed(position, &mut entry);
         let later_entries = &mut self.entries[position..];
         let mut item = record.item.clone();
-        let mut all_fields_reverted = true;
+        let mut all_fields_reverted = !has_confirmed;
         for (field, undo) in entry.fields {
             all_fields_reverted &= revert_field(&mut item, &field, undo, later_entries);
         }
@@ -223,12 +284,17 @@ impl UndoRecord {
             return if all_fields_reverted { UndoResult::Reverted } else { UndoResult::ChangedSince };
         }
 
-        // The import created the item. If a later import also wrote to it, that import now counts as its creator.
-        if let Some(next_entry) = later_entries.first_mut() {
+        // The import created the item. If a later import also listed it, that import now counts as its creator.
+        if let Some(next_entry) = later_entries.iter_mut().find(|later| !later.is_hiding) {
             next_entry.prior_state = entry.prior_state;
             return UndoResult::ChangedSince;
         }
-        let has_no_metadata_left = record.item == Item::stub(record.item.item_id.clone());
+        let mut stub = Item::stub(record.item.item_id.clone());
+        if !later_entries.is_empty() {
+            // All later imports have only hidden the item.
+            stub.expires_ms = record.item.expires_ms;
+        }
+        let has_no_metadata_left = record.item == stub;
         if has_no_metadata_left {
             UndoResult::Delete { was_deleted: entry.prior_state == PriorState::Deleted }
         } else {
@@ -264,6 +330,7 @@ impl ItemShard {
         updates: Vec<ItemUpdate>,
         options: UpdateOptions,
         import_id: Option<u32>,
+        tracks_listing: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
         // An item is listed once however many lines change it, because a copy for each line could be very large.
@@ -289,32 +356,40 @@ impl ItemShard {
             let was_taken_down = tombstone.as_ref().is_some_and(|tombstone| tombstone.is_taken_down);
             let before = existing.unwrap_or_else(|| ItemRecord::new(Item::stub(item_id.clone()), was_taken_down));
 
-            let mut item = if options.replace { Item::stub(item_id.clone()) } else { before.item.clone() };
-            // A file of stock levels or prices may still list an item that the shop no longer has.
-            let is_described = matches!(change.title, Some(Some(_)));
-            if is_described && item.expires_ms == Some(left_catalog_expiry_ms(item.available_from_ms)) {
-                item.expires_ms = None;
-            }
-            change.apply_to(&mut item);
+            let stated = tracks_listing.then(|| StatedFields::for_line(&change, &before.item, options.replace));
+            let item = apply_line(&before, change, options.replace);
             if let Err(error) = item.validate() {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
             }
-            let after = ItemRecord { is_taken_down: before.is_taken_down || take_down, item, ..before };
+            let mut after = ItemRecord { is_taken_down: before.is_taken_down || take_down, item, ..before };
+            if tracks_listing && has_left_catalog(&after.item) && !has_left_catalog(&before.item) {
+                after.suspended_expires_ms = before.item.expires_ms;
+            }
             if take_down && before.is_taken_down {
                 self.keep_taken_down(tx, &tenant, &item_id, import_id)?;
             }
-            if prior_state == PriorState::Present && after == before {
+
+            let is_changed = prior_state != PriorState::Present || after != before;
+            let changing_import = import_id.filter(|_| is_changed);
+            if changing_import.is_some() || tracks_listing {
+                let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
+                bytes_read += encoded_len(&undo_log);
+                if let Some(import_id) = changing_import {
+                    let is_hiding = matches!(stated, Some(StatedFields::Hiding));
+                    undo_log.record(import_id, prior_state, &before, &after, is_hiding);
+                }
+                let confirming_id = import_id.unwrap_or(PERMANENT);
+                let has_confirmed = stated.is_some_and(|stated| undo_log.confirm(confirming_id, &stated, &after.item));
+                if changing_import.is_some() || has_confirmed {
+                    self.put_undo_record(tx, &tenant, &item_id, &undo_log);
+                }
+            }
+            if !is_changed {
                 continue;
             }
 
             outcome.removals += u32::from(loses_value(&before.item, &after.item));
-            if let Some(import_id) = import_id {
-                let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
-                bytes_read += encoded_len(&undo_log);
-                undo_log.record(import_id, prior_state, &before, &after);
-                self.put_undo_record(tx, &tenant, &item_id, &undo_log);
-            }
             if tombstone.is_some() {
                 tx.delete(self.key(&tenant, RecordKind::Deleted, &item_id));
             }
@@ -341,13 +416,15 @@ impl ItemShard {
             let prefix = key::prefix(Slot(progress.next_slot), &tenant, RecordKind::ImportUndo);
             tx.scan_prefix(&prefix, &mut |key, value| {
                 bytes_read += key.len() + value.len();
-                let undo_log: UndoRecord = decode("undo log", value)?;
-                if undo_log.entries.iter().any(|entry| entry.import_id == import_id) {
+                let mut undo_log: UndoRecord = decode("undo log", value)?;
+                let has_entry = undo_log.entries.iter().any(|entry| entry.import_id == import_id);
+                if has_entry || undo_log.withdraw_confirmations(import_id) {
                     let (item_id, _) = key::split_id(&key[prefix.len()..])?;
                     let item_id = check_stored_id(ItemId::new(item_id))?;
                     bytes_read += tx.get(&self.key(&tenant, RecordKind::Item, &item_id))?.map_or(0, |item| item.len());
                     item_ids.push(item_id);
-                } else if undo_log.expired_imports.contains(&import_id) {
+                }
+                if !has_entry && undo_log.expired_imports.contains(&import_id) {
                     progress.expired += 1;
                 }
                 Ok(ControlFlow::Continue(()))
@@ -358,7 +435,11 @@ impl ItemShard {
         let mut effects = ApplyEffects::for_tenant(tenant.clone());
         for item_id in item_ids {
             let mut undo_log = self.undo_record(tx, &tenant, &item_id)?;
+            undo_log.withdraw_confirmations(import_id);
             let Some(position) = undo_log.entries.iter().position(|entry| entry.import_id == import_id) else {
+                if !is_dry_run {
+                    self.put_undo_record(tx, &tenant, &item_id, &undo_log);
+                }
                 continue;
             };
             let Some(mut record) = self.item_record(tx, &tenant, &item_id)? else { continue };

@@ -230,7 +230,8 @@ impl ItemShard {
         let Some(writes) = check_writes(tx, self.hasher, RecordKind::ItemWriteTimes, items, timing)? else {
             return Ok((ItemOutcome::Superseded, ApplyEffects::default()));
         };
-        let (outcome, effects) = self.execute(tx, command)?;
+        // Only a command with a timing records confirmations, because all replicas are known to do so by then.
+        let (outcome, effects) = self.execute_and_confirm(tx, command)?;
         if !matches!(outcome, ItemOutcome::Rejected(..)) {
             record_writes(tx, writes, timing)?;
         }

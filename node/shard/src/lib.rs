@@ -12,6 +12,7 @@
 //! | [`record`] | the layout of values, which is versioned |
 //! | [`user`] | [`UserShard`]: writes of profiles, consent, blocks and deduplicated events |
 //! | [`event_view`] | events that are read in place from an encoded command |
+//! | [`event_deletion`] | the deletion of chosen events, and the marks that reject their repetitions |
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
 //! | [`browser_quota`] | the bound on the events that browsers can store for one user |
 //! | `user_export` | reads of everything that is stored under one id |
@@ -57,6 +58,7 @@ pub mod digest;
 pub mod enrollments;
 pub mod erasure;
 pub mod erasure_list;
+pub mod event_deletion;
 mod event_details;
 pub mod event_expiry;
 pub mod event_view;
@@ -118,6 +120,10 @@ pub struct ApplyEffects {
     /// Items whose take-down was lifted.
     pub items_restored: Vec<ItemId>,
     pub items_deleted: Vec<ItemId>,
+    /// Those deleted items that have no tombstone, so that events create them again.
+    pub items_forgotten: Vec<ItemId>,
+    /// Stubs that are to be removed once they have no events.
+    pub stubs_released: Vec<ItemId>,
     /// The [labels](deleted_labels) of those deleted items that keep any.
     pub deleted_labels: Vec<Item>,
     /// True if a restore has just completed. Everything derived from the state must then be rebuilt.

@@ -2,6 +2,7 @@
 //! remove, the receipts of erasures, and the events that a leader keeps out of the log.
 
 use crate::erasure::UserErasures;
+use crate::event_deletion::DeletedEvent;
 use crate::event_view::{AppendView, UserCommandView};
 use crate::key::{self, RecordKind};
 use crate::record::{UserRecord, decode, encode};
@@ -125,13 +126,14 @@ pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> 
 /// What decides whether the events of one user are rejected.
 struct UserRestrictions {
     erasures: UserErasures,
+    deleted_events: Vec<DeletedEvent>,
     /// The prefix of the user's events, if the user has opted out of collection.
     opted_out_prefix: Option<Vec<u8>>,
 }
 
 impl UserShard {
-    /// Returns the events that an append would reject because of an erasure or an opt-out, by their index in the
-    /// append. The leader drops them, so that they reach no replica's log.
+    /// Returns the events that an append would reject because of an erasure, a deletion or an opt-out, by their index
+    /// in the append. The leader drops them, so that they reach no replica's log.
     ///
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
@@ -153,7 +155,9 @@ impl UserShard {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.restrictions(view, tenant, &UserId::new(event.user_id)?)?),
             };
-            if user.erasures.covers(tenant, event.event_id, event.timestamp_ms) {
+            if user.erasures.covers(tenant, event.event_id, event.timestamp_ms)
+                || self.repeats_deleted_event(tenant, &user.deleted_events, event, append.received_ms)
+            {
                 rejected.insert(index, EventOutcome::Erased);
             } else if let Some(prefix) = &user.opted_out_prefix
                 // An event that was stored before the opt-out is a duplicate, which the state machine reports.
@@ -175,7 +179,7 @@ impl UserShard {
         // The consent of an alias is that of its account, which another shard knows.
         let has_opted_out = !user.consent.collect && user.merge_target.is_none();
         let opted_out_prefix = has_opted_out.then(|| self.key(tenant, RecordKind::Event, user_id));
-        Ok(UserRestrictions { erasures, opted_out_prefix })
+        Ok(UserRestrictions { erasures, deleted_events: user.deleted_events, opted_out_prefix })
     }
 }
 

@@ -4,6 +4,7 @@
 //! of each.
 
 use crate::browser_quota::BrowserUsage;
+use crate::event_deletion::DeletedEvent;
 use crate::event_view::EventView;
 use bytes::Bytes;
 use docent_types::codec::{self, BASE_FORMAT, FieldSince34, encoded_len};
@@ -49,6 +50,9 @@ pub struct UserRecord {
     /// An upper bound on the stored events that browsers have sent.
     #[serde(with = "FieldSince34::<11>")]
     pub browser_usage: BrowserUsage,
+    /// The marks of the events that were deleted last, newest last.
+    #[serde(with = "FieldSince34::<8>")]
+    pub deleted_events: Vec<DeletedEvent>,
 }
 
 /// The visitor's side of a merge.
@@ -168,12 +172,15 @@ pub struct ItemRecord {
     /// When the item was taken down, in milliseconds since 1970, if it is and the command had the time.
     #[serde(with = "FieldSince34::<3>")]
     pub taken_down_ms: Option<i64>,
+    /// The expiry that the item had when a whole catalog last hid it. It applies again when the item returns.
+    #[serde(with = "FieldSince34::<4>")]
+    pub suspended_expires_ms: Option<i64>,
 }
 
 impl ItemRecord {
     /// Creates a record without any optional status.
     pub fn new(item: Item, is_taken_down: bool) -> ItemRecord {
-        ItemRecord { is_taken_down, item, taken_down_ms: None }
+        ItemRecord { is_taken_down, item, taken_down_ms: None, suspended_expires_ms: None }
     }
 }
 

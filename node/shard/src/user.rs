@@ -8,7 +8,7 @@ use crate::record::{EventRecord, EventSequence, UserRecord, decode, encode};
 use crate::view::{StateView, Transaction};
 use crate::{ApplyEffects, idempotency, purge, restore, split};
 use docent_placement::SlotHasher;
-use docent_types::command::{EventSelector, UserCommand, UserOutcome};
+use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, Result};
 use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
@@ -16,7 +16,6 @@ use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validat
 use docent_types::{ItemId, Keyspace, Slot, TenantId, UserId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 /// Applies commands to a user shard and reads from it. The state itself is in a [`StateView`].
 ///
@@ -131,8 +130,9 @@ impl UserShard {
             return Ok((UserOutcome::Redirected, ApplyEffects::default()));
         }
         match command {
-            UserCommand::Append { tenant, events, received_ms: _ } => {
-                self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::KeepExisting)
+            UserCommand::Append { tenant, events, received_ms } => {
+                let append = AppendView::new(tenant, &events).received_at(received_ms);
+                self.append(tx, log_index, append, AppendPolicy::KeepExisting)
             }
             UserCommand::ReplaceEvents { tenant, events } => {
                 self.append(tx, log_index, AppendView::new(tenant, &events), AppendPolicy::ReplaceChanged)
@@ -154,7 +154,9 @@ impl UserShard {
             }
             UserCommand::SetBlocks { tenant, user_id, blocks } => self.set_blocks(tx, tenant, user_id, blocks),
             UserCommand::Change { tenant, user_id, change } => self.apply_change(tx, tenant, user_id, change),
-            UserCommand::DeleteEvents { tenant, user_id, events } => self.delete_events(tx, tenant, user_id, events),
+            UserCommand::DeleteEvents { tenant, user_id, events, reason } => {
+                self.delete_events(tx, tenant, user_id, events, reason)
+            }
             UserCommand::DeleteUser { tenant, user_id, erased_ms } => self.erase_person(tx, tenant, user_id, erased_ms),
             UserCommand::Merge { tenant, link, step } => self.apply_merge_step(tx, log_index, tenant, &link, step),
             UserCommand::Forwarded { tenant, links, command } => {
@@ -237,7 +239,7 @@ impl UserShard {
         &self,
         tx: &mut Transaction<'_>,
         log_index: u64,
-        AppendView { tenant, events }: AppendView<'_>,
+        AppendView { tenant, events, received_ms }: AppendView<'_>,
         policy: AppendPolicy,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut user_states: BTreeMap<&str, Box<UserAppendState>> = BTreeMap::new();
@@ -250,7 +252,9 @@ impl UserShard {
                     entry.insert(Box::new(state))
                 }
             };
-            if state.erasures.covers(&tenant, event.event_id, event.timestamp_ms) {
+            if state.erasures.covers(&tenant, event.event_id, event.timestamp_ms)
+                || self.repeats_deleted_event(&tenant, &state.user.deleted_events, &event, received_ms)
+            {
                 outcomes.push(EventOutcome::Erased);
                 continue;
             }
@@ -517,39 +521,6 @@ impl UserShard {
             let item_ids: Vec<&str> = blocks.iter().map(ItemId::as_str).collect();
             tx.put(key, encode(&item_ids));
         }
-    }
-
-    fn delete_events(
-        &self,
-        tx: &mut Transaction<'_>,
-        tenant: TenantId,
-        user_id: UserId,
-        selector: EventSelector,
-    ) -> Result<(UserOutcome, ApplyEffects)> {
-        let prefix = self.key(&tenant, RecordKind::Event, &user_id);
-        let mut keys: Vec<Vec<u8>> = Vec::new();
-        match selector {
-            EventSelector::Ids(ids) => {
-                for key in ids.iter().map(|id| key::event(&prefix, id)).collect::<BTreeSet<_>>() {
-                    if tx.contains(&key)? {
-                        keys.push(key);
-                    }
-                }
-            }
-            EventSelector::Item(item_id) => tx.scan_prefix(&prefix, &mut |key, value| {
-                if decode::<EventRecord<'_>>("event", value)?.item_id == item_id.as_str() {
-                    keys.push(key.to_vec());
-                }
-                Ok(ControlFlow::Continue(()))
-            })?,
-        }
-
-        let deleted_count = keys.len() as u64;
-        for key in keys {
-            tx.delete(key);
-        }
-        let users_changed = if deleted_count > 0 { vec![user_id] } else { Vec::new() };
-        Ok((UserOutcome::Deleted(deleted_count), ApplyEffects { users_changed, ..ApplyEffects::for_tenant(tenant) }))
     }
 
     /// Records the id of an event that is forwarded to the account, so that a later erasure of the alias covers it.

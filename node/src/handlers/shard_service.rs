@@ -476,6 +476,9 @@ impl ShardService {
         if !matches!(command, ItemCommand::Split(_)) {
             replica.wait_until_writable(deadline).await?;
         }
+        if let ItemCommand::CreateStubs { item_ids, .. } = &command {
+            items.released_stubs.forget(item_ids);
+        }
         let Some(command) = stubs::without_existing_items(&items.serving, command) else {
             let position = LogPosition { shard, index: replica.group.applied_index() };
             return Ok(ShardResponse::WroteItems {

@@ -26,7 +26,7 @@ const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The complete rounds after which the counts include a restore. A shard that has no CPU budget for counting does so
 /// only at the second request that finds it unchanged.
 const ROUNDS_AFTER_RESTORE: u32 = 2;
-/// The maximum number of stubs that one round creates for each shard.
+/// The maximum number of stubs that one round creates or removes for each shard.
 const MAX_STUBS_PER_ROUND: usize = 10_000;
 /// Larger chunks are merged off the async threads, because merging them would delay requests.
 const MAX_INLINE_MERGE_BYTES: usize = 64 << 10;
@@ -131,6 +131,9 @@ impl PopularityRefresher {
             serving.record_count_fetch_round(is_complete);
         }
         join_all(item_replicas.iter().map(create_orphan_stubs)).await;
+        if is_complete {
+            join_all(item_replicas.iter().map(remove_released_stubs)).await;
+        }
         is_complete
     }
 
@@ -253,4 +256,22 @@ async fn create_orphan_stubs(LocalItemReplica { replica, items }: &LocalItemRepl
     if let Err(error) = replica.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
         tracing::debug!(shard = %replica.shard_id, %error, "could not create stubs for orphan items; retrying");
     }
+}
+
+/// Removes the stubs that the undo of an import has left without events.
+async fn remove_released_stubs(LocalItemReplica { replica, items }: &LocalItemReplica) {
+    let released = &items.released_stubs;
+    let is_long = released.count() > MAX_STUBS_PER_ROUND;
+    let mut item_ids = block_in_place_if(is_long, || released.find_unused(&items.serving, MAX_STUBS_PER_ROUND));
+    if item_ids.is_empty() || !replica.split.record().phase.accepts_writes() || !replica.group.status().is_leader() {
+        return;
+    }
+    let command = ItemCommand::RemoveStubs { tenant: TenantId::default(), item_ids: item_ids.clone() };
+    if let Err(error) = replica.propose(codec::encode(&command), Deadline::after(REQUEST_TIMEOUT)).await {
+        tracing::debug!(shard = %replica.shard_id, %error, "could not remove the stubs of an undone import; retrying");
+        return;
+    }
+    // The items that remain have been written since they were released.
+    item_ids.retain(|item_id| items.serving.is_known_without_events(item_id));
+    released.forget(&item_ids);
 }

@@ -1,5 +1,6 @@
 //! The shard replicas on this node, and the registry through which requests find them.
 
+use crate::replicas::released_stubs::ReleasedStubs;
 use crate::replicas::service_state::ServiceStates;
 use crate::replicas::split_state::ReplicaSplitState;
 use docent_proto::internal::coordinator::{GroupMembership, ReplicaCondition, ReplicaReport};
@@ -106,6 +107,7 @@ pub struct ItemReplicaState {
     pub record_cache: ItemRecordCache,
     /// The items' popularity and their search indexes.
     pub serving: ItemTable,
+    pub released_stubs: ReleasedStubs,
 }
 
 impl LocalReplica {

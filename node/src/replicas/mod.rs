@@ -8,6 +8,7 @@
 //! | `state_machine` | the adapter between a shard and Raft |
 //! | `service_state` | lets services keep state for each replica and observe its log |
 //! | `split_state` | a replica's phase in a split, and the keys that change while it is copied |
+//! | `released_stubs` | the stubs whose events an undo is deleting |
 //! | `replica_manager` | opens and deletes replicas as the cluster metadata assigns them |
 //! | `membership_reconciler` | changes the Raft membership of a led shard to match the cluster metadata |
 //! | `recovery_check` | decides whether a replica may become the only one of its shard |
@@ -22,6 +23,7 @@ pub mod local_replica;
 pub(crate) mod long_reads;
 pub mod membership_reconciler;
 mod recovery_check;
+pub mod released_stubs;
 pub(crate) mod replica_manager;
 pub(crate) mod service_state;
 pub mod split_state;

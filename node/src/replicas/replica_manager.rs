@@ -528,7 +528,13 @@ impl ReplicaManager {
         let changes = Arc::new(ChangeTracker::new(0));
         let record_cache =
             ItemRecordCache::new(cache_share(self.settings.serving.item_cache_bytes, shard.slots), changes.clone());
-        Ok(ItemReplicaState { machine: ItemShard::new(self.hasher), changes, record_cache, serving })
+        Ok(ItemReplicaState {
+            machine: ItemShard::new(self.hasher),
+            changes,
+            record_cache,
+            serving,
+            released_stubs: Default::default(),
+        })
     }
 }
 

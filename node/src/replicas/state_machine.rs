@@ -70,6 +70,7 @@ impl ShardStateMachine {
                 items.changes.record(last_applied_index(applied), changed.iter().cloned());
                 items.record_cache.invalidate(&changed);
                 items.serving.apply_effects(effects);
+                items.released_stubs.watch(effects.iter().flat_map(|effect| &effect.stubs_released));
             }
         }
         Ok(())

@@ -153,6 +153,7 @@ pub async fn run(flags: &GlobalFlags, command: &UsersCommand) -> Result<()> {
                 user_id: user.clone(),
                 event_ids: events.clone(),
                 item_id: item.clone().unwrap_or_default(),
+                ..v1::DeleteUserEventsRequest::default()
             };
             let response = cluster.call_idempotent(GrpcClient::delete_user_events, request).await?;
             print_confirmation(

@@ -152,10 +152,17 @@ impl<'a> ImportTarget<'a> {
         batch: &[v1::Event],
         mut indexes: Vec<usize>,
     ) -> Result<Vec<usize>, Error> {
+        // One request names the items of the whole batch, so that each item shard gets a single write.
+        let mut item_ids = BTreeSet::new();
+        if indexes[0] == 0 {
+            item_ids.extend(batch.iter().filter_map(|event| docent_types::ItemId::new(event.item_id.as_str()).ok()));
+        }
         let request = v1::DeleteUserEventsRequest {
             user_id: batch[indexes[0]].user_id.clone(),
             event_ids: indexes.iter().map(|index| batch[*index].event_id.clone()).collect(),
             item_id: String::new(),
+            undo: true,
+            undone_item_ids: item_ids.into_iter().map(String::from).collect(),
         };
         let deleted_count = match self.cluster.call_idempotent_at(node, GrpcClient::delete_user_events, request).await {
             Ok(response) => response.events,

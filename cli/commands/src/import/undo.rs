@@ -37,6 +37,7 @@ pub async fn run(
         let target = ImportTarget { is_undo: true, is_dry_run, ..ImportTarget::new(cluster) };
         let events = ImportedEventSource::open(cluster, number, entry.map_or(0, |import| import.accepted)).await?;
         pipeline::run("events", events, &target, PipelineOptions::default(), &mut report).await?;
+        note_overlapping_imports(cluster, number).await?;
     }
 
     let started = Instant::now();
@@ -53,7 +54,7 @@ pub async fn run(
             warnings.insert(warning.to_owned(), items.deleted);
         }
         if items.changed_since > 0 {
-            let warning = "the item keeps values that were written after the import";
+            let warning = "the item keeps values that were written or confirmed after the import";
             warnings.insert(warning.to_owned(), items.changed_since);
         }
         let name = format!("import {number}");
@@ -70,6 +71,20 @@ pub async fn run(
         let import = v1::Import { undone_ms: Some(SystemClock::default().now_ms()), ..import.clone() };
         if let Err(error) = registry::record_import(cluster, import).await {
             output::print_note(format!("the undo could not be recorded; run the command again: {}", error.message));
+        }
+    }
+    Ok(())
+}
+
+/// Names the later imports whose duplicates may be events of import `number`. An event records only its first import.
+async fn note_overlapping_imports(cluster: &ClusterClient, number: u32) -> Result<()> {
+    for later in registry::list_imports(cluster).await? {
+        if later.number > number && later.duplicate > 0 && later.undone_ms.is_none() {
+            output::print_note(format!(
+                "import {} skipped {}, which may be events of import {number}: run it again to keep them",
+                later.number,
+                output::pluralize(later.duplicate, "duplicate")
+            ));
         }
     }
     Ok(())

@@ -140,6 +140,8 @@ struct MissingItem {
 #[derive(Default)]
 pub struct CatalogChanges {
     missing: Vec<MissingItem>,
+    /// The items that are hidden already. They are hidden again, so that undoing the earlier import does not show them.
+    still_missing: Vec<MissingItem>,
     /// The ids of the items that an earlier import has hidden, and that the files have again.
     returning: Arc<HashSet<String>>,
     counts: CatalogCounts,
@@ -202,6 +204,11 @@ impl CatalogChanges {
     }
 
     fn add_stored_item(&mut self, ItemState { item, .. }: ItemState, is_listed: bool, now_ms: i64) {
+        let expires_ms = left_catalog_expiry_ms(item.available_from_ms);
+        if item.expires_ms == Some(expires_ms) {
+            self.still_missing.push(MissingItem { item_id: item.item_id.to_string(), expires_ms });
+            return;
+        }
         // An item that has expired or is not available yet is not shown anyway, and keeps its dates.
         if !item.is_available(now_ms) {
             return;
@@ -212,7 +219,6 @@ impl CatalogChanges {
             return;
         }
         counts.missing += 1;
-        let expires_ms = left_catalog_expiry_ms(item.available_from_ms);
         self.missing.push(MissingItem { item_id: item.item_id.to_string(), expires_ms });
     }
 
@@ -252,7 +258,7 @@ impl CatalogChanges {
         let mut source = PreviewedSource::read(source, 0)?;
         source.set_transform(Box::new(move |mut update| {
             let mentions_expiry = update.record.expires_ms.is_some() || update.removed_fields.contains(&"expires_at");
-            if !mentions_expiry && returning.contains(&update.record.item_id) {
+            if !mentions_expiry && update.record.title.is_empty() && returning.contains(&update.record.item_id) {
                 update.removed_fields.push("expires_at");
             }
             Ok(update)
@@ -275,13 +281,15 @@ impl CatalogChanges {
             return Err(CliError::failed("a file has changed during the import, so no item was hidden")
                 .with_hint("run the import again when the file is complete"));
         }
-        if self.missing.is_empty() {
+        let mut items = self.missing;
+        items.extend(self.still_missing);
+        if items.is_empty() {
             return Ok(());
         }
         let warnings = ImportWarnings::default();
-        let total = self.missing.len() as u64;
+        let total = items.len() as u64;
         warnings.record_many("the item is hidden until a later file has it", total);
-        let source = MissingItemSource { items: self.missing.into_iter(), total, warnings };
+        let source = MissingItemSource { items: items.into_iter(), total, warnings };
         // These updates must neither remove other fields nor restore an item that was deleted meanwhile.
         let target = ImportTarget { replace: false, restore_deleted: false, ..*target };
         pipeline::run("items", source, &target, options, report).await

@@ -102,7 +102,9 @@ impl<'a> ImportHandlers<'a> {
 
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
-                let command = ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import };
+                let tracks_listing = self.gateway.can_track_late_writes();
+                let command =
+                    ItemCommand::ImportUpdates { tenant: tenant.clone(), updates, options, import, tracks_listing };
                 let WrittenItems { position, outcome, holders } =
                     ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
                 let ItemOutcome::Updated(outcome) = outcome else {
@@ -236,6 +238,10 @@ impl<'a> ImportHandlers<'a> {
     ) -> BoxFuture<'a, Result<UndoProgress>> {
         Box::pin(async move {
             let work = || async {
+                // No import has the number 0, under which the shards keep what cannot be undone.
+                if import == 0 {
+                    return Ok(UndoProgress { next_slot: SLOTS, ..UndoProgress::default() });
+                }
                 let view = self.gateway.metadata_view()?;
                 let no_such_slot = || Error::invalid("first_slot", format!("first_slot must be below {SLOTS}"));
                 let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;

@@ -397,6 +397,9 @@ impl<'a> EventIngester<'a> {
             self.gateway.recent_alerts().record_undeclared_type(event_type);
         }
 
+        if let Some(import) = valid_events.first().and_then(|(_, event)| event.import) {
+            self.gateway.known_items().clear_for_new_import(import);
+        }
         let unknown_items = self.find_new_items(&valid_events);
         if mode == IngestMode::FromExport && !unknown_items.is_empty() {
             // An item that has events but is missing from the export was deleted in the source cluster. Its tombstone

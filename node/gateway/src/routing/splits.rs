@@ -170,9 +170,10 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
 
 fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<ShardId> {
     let (tenant, ids): (_, Vec<&ItemId>) = match command {
-        ItemCommand::CreateStubs { tenant, item_ids } | ItemCommand::CreateTombstones { tenant, item_ids } => {
-            (tenant, item_ids.iter().collect())
-        }
+        ItemCommand::CreateStubs { tenant, item_ids }
+        | ItemCommand::CreateTombstones { tenant, item_ids }
+        | ItemCommand::ReleaseStubs { tenant, item_ids }
+        | ItemCommand::RemoveStubs { tenant, item_ids } => (tenant, item_ids.iter().collect()),
         ItemCommand::Put { tenant, items } => (tenant, items.iter().map(|item| &item.item_id).collect()),
         ItemCommand::Change { tenant, changes } => (tenant, changes.iter().map(|(item_id, _)| item_id).collect()),
         ItemCommand::Import { tenant, items, .. } => (tenant, items.iter().map(|state| &state.item.item_id).collect()),

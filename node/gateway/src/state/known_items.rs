@@ -1,6 +1,9 @@
 //! A bounded cache of the items that need no stub, because they exist or were deleted.
 //!
-//! An item never leaves those two states, so entries never become stale. An evicted entry only costs a redundant
+//! An entry becomes stale only if the undo of an import removes its stub. The item then gets a new one when its next
+//! event is counted.
+//!
+//! An evicted entry only costs a redundant
 //! command, but every replica performs a read for that, so the cache should be large enough for the whole catalog.
 
 use docent_types::ItemId;
@@ -24,6 +27,8 @@ pub struct KnownItems {
 struct KnownItemGenerations {
     young: IdHashSet,
     old: IdHashSet,
+    /// The highest number of an import that has sent events through this node.
+    latest_import: u32,
 }
 
 fn hash_item_id(id: &ItemId) -> u64 {
@@ -54,6 +59,14 @@ impl KnownItems {
                 state.old = std::mem::take(&mut state.young);
             }
             state.young.insert(hash_item_id(id));
+        }
+    }
+
+    /// Empties the cache if `import` is a new import. It often repeats one whose undo has removed stubs.
+    pub(crate) fn clear_for_new_import(&self, import: u32) {
+        let mut state = self.lock();
+        if import > state.latest_import {
+            *state = KnownItemGenerations { latest_import: import, ..KnownItemGenerations::default() };
         }
     }
 

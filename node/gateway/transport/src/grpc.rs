@@ -228,13 +228,21 @@ impl Docent for GrpcService {
         &self,
         request: v1::DeleteUserEventsRequest,
     ) -> GrpcResult<v1::DeleteUserEventsResponse> {
-        let v1::DeleteUserEventsRequest { user_id, event_ids, item_id } = request;
+        let v1::DeleteUserEventsRequest { user_id, event_ids, item_id, undo, undone_item_ids } = request;
         let selector = match (event_ids.is_empty(), item_id.is_empty()) {
             (false, true) => EventSelector::Ids(decode_list("event_ids", event_ids)?),
             (true, false) => EventSelector::Item(parse_item_id(item_id)?),
             _ => return Err(to_status(Error::invalid("event_ids", "give either event_ids or item_id"))),
         };
-        let result = self.gateway.users().delete_events(parse_user_id(user_id)?, selector).await;
+        let user_id = parse_user_id(user_id)?;
+        let result = if undo {
+            let item_ids = decode_list("undone_item_ids", undone_item_ids)?;
+            self.gateway.users().undo_events(user_id, selector, item_ids).await
+        } else if undone_item_ids.is_empty() {
+            self.gateway.users().delete_events(user_id, selector).await
+        } else {
+            Err(Error::invalid("undone_item_ids", "undone_item_ids needs undo"))
+        };
         to_grpc_response(result, |events| v1::DeleteUserEventsResponse { events })
     }
 

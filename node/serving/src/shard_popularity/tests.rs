@@ -178,6 +178,7 @@ fn updates_give_the_counts_of_a_full_scan() {
             0 => shard.apply(UserCommand::DeleteUser { tenant: tenant(), user_id, erased_ms: shard.now_ms }),
             1 => shard.apply(UserCommand::DeleteEvents {
                 tenant: tenant(),
+                reason: None,
                 user_id,
                 events: EventSelector::Item(item_id),
             }),

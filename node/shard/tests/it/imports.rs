@@ -41,7 +41,14 @@ impl OneItem {
     }
 
     fn import_updates(&mut self, import: u32, options: UpdateOptions, updates: Vec<ItemUpdate>) -> UpdateOutcome {
-        match self.apply(ItemCommand::ImportUpdates { tenant: tenant(), updates, options, import: Some(import) }) {
+        let command = ItemCommand::ImportUpdates {
+            tenant: tenant(),
+            updates,
+            options,
+            import: Some(import),
+            tracks_listing: true,
+        };
+        match self.apply(command) {
             ItemOutcome::Updated(outcome) => outcome,
             other => panic!("{other:?}"),
         }
@@ -150,6 +157,36 @@ fn an_undo_deletes_created_items_and_only_a_real_deletion_keeps_them_out() {
     shard.import(4, UpdateOptions { restore_deleted: true, ..MERGE }, &["a=4"]);
     assert_eq!(shard.undo(4), [0, 1, 0, 0]);
     assert_eq!(shard.import(5, MERGE, &["a=5"]).skipped, [0]);
+}
+
+#[test]
+fn undoing_imports_in_any_order_leaves_what_the_others_say() {
+    let lines = ["a=1 b=1", "a=1 b=2", "b=2", "a=1 b=1"];
+    for order in [[1, 2, 3, 4], [4, 3, 2, 1], [2, 4, 1, 3], [1, 4, 2, 3], [3, 1, 4, 2]] {
+        let mut shard = OneItem::default();
+        for (import, line) in (1..).zip(lines) {
+            shard.import(import, MERGE, &[line]);
+        }
+        for count in 1..=order.len() {
+            shard.undo(order[count - 1]);
+            let mut expected = OneItem::default();
+            for (import, line) in (1..).zip(lines).filter(|(import, _)| !order[..count].contains(import)) {
+                expected.import(import, MERGE, &[line]);
+            }
+            assert_eq!(shard.state(), expected.state(), "after undoing {:?}", &order[..count]);
+        }
+    }
+}
+
+#[test]
+fn imports_that_change_nothing_do_not_displace_an_entry() {
+    let mut shard = OneItem::default();
+    shard.import(1, MERGE, &["a=1 wrong=1"]);
+    for import in 2..2 * UNDO_DEPTH as u32 {
+        shard.import(import, MERGE, &["a=1"]);
+    }
+    assert_eq!(shard.undo(1), [0, 0, 1, 0]);
+    assert_eq!(shard.attributes(), "a=1");
 }
 
 #[test]

@@ -76,7 +76,10 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
                 return ItemOutcome::Skipped(skipped);
             }
         }
-        ItemCommand::ImportUpdates { .. } | ItemCommand::UndoImport { .. } => {
+        ItemCommand::ImportUpdates { .. }
+        | ItemCommand::UndoImport { .. }
+        | ItemCommand::ReleaseStubs { .. }
+        | ItemCommand::RemoveStubs { .. } => {
             unreachable!("these commands are tested in imports.rs")
         }
         ItemCommand::Digest => {}

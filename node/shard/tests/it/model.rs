@@ -249,6 +249,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
     ];
     let delete_events = (any::<u8>(), selector).prop_map(|(user, events)| UserCommand::DeleteEvents {
         tenant: tenant(),
+        reason: None,
         user_id: user_id(user),
         events,
     });

@@ -255,6 +255,7 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
             updates: vec![ItemUpdate { item_id: item_id(3), change: ItemChange::default(), take_down: true }],
             options: UpdateOptions::default(),
             import: Some(1),
+            tracks_listing: true,
         },
     ];
     apply_items(&mut source, &commands, 3);

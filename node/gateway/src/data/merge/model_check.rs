@@ -110,7 +110,7 @@ impl ModelOperation {
             DeleteEvent(id) => {
                 let command = |target: &UserId| {
                     let events = EventSelector::Item(initial_items(id).remove(0));
-                    Ok(UserCommand::DeleteEvents { tenant: tenant(), user_id: target.clone(), events })
+                    Ok(UserCommand::DeleteEvents { tenant: tenant(), reason: None, user_id: target.clone(), events })
                 };
                 protocol::write_to_person(shards, &user_id(id), &command).await?;
             }

@@ -1,11 +1,13 @@
 //! The registry of imports, which lets an operator undo an import by its number without having the file. This module
 //! also defines the updates that an import makes to items and users, and their outcomes.
 
+use crate::codec::FieldSince34;
 use crate::error::{Error, Result};
 use crate::id::ItemId;
 use crate::item::ItemChange;
 use crate::user::User;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The number of recent imports that a cluster lists. Older ones can still be undone, because events keep their
 /// import's number.
@@ -68,6 +70,10 @@ pub struct UserUpdate {
     /// The attributes to set. Opt-outs and blocks are added to the user's existing ones, none of which is removed.
     pub user: User,
     pub removed_attributes: Vec<String>,
+    /// When the client made each change, in milliseconds since 1970, if that is known. Such a change is skipped if the
+    /// attribute has had a newer one.
+    #[serde(with = "FieldSince34::<3>")]
+    pub attribute_times_ms: BTreeMap<String, i64>,
 }
 
 /// How a batch of updates is applied.

@@ -68,7 +68,7 @@ impl UserShard {
                 (user.user_id, UserChange { attributes, block: user.blocks, ..opt_out_change(user.consent) })
             }
             UserCommand::ImportUpdates { mut updates, .. } if updates.len() == 1 => {
-                let UserUpdate { user, removed_attributes } = updates.remove(0);
+                let UserUpdate { user, removed_attributes, .. } = updates.remove(0);
                 let mut attributes: BTreeMap<_, _> = removed_attributes.into_iter().map(|name| (name, None)).collect();
                 attributes.extend(attribute_assignments(user.attributes));
                 (user.user_id, UserChange { attributes, block: user.blocks, ..opt_out_change(user.consent) })

@@ -305,6 +305,7 @@ impl UserShard {
         visitor.moved_event_hashes = removed.newest_id_hashes.into_iter().rev().collect();
         visitor.attributes.clear();
         visitor.browser_usage = BrowserUsage::default();
+        visitor.attribute_times_ms.clear();
         visitor.consent = Consent::default();
         if let Some(target) = &mut visitor.merge_target {
             target.is_committed = true;

@@ -53,6 +53,9 @@ pub struct UserRecord {
     /// The marks of the events that were deleted last, newest last.
     #[serde(with = "FieldSince34::<8>")]
     pub deleted_events: Vec<DeletedEvent>,
+    /// For the attributes that the collector has changed, the time before which a call is too old to change them again.
+    #[serde(with = "FieldSince34::<9>")]
+    pub attribute_times_ms: BTreeMap<String, i64>,
 }
 
 /// The visitor's side of a merge.

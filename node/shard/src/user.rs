@@ -368,7 +368,7 @@ impl UserShard {
                 redirected.push(index);
                 continue;
             }
-            user.attributes = attributes;
+            user.set_attributes(attributes);
             tx.put(self.key(&tenant, RecordKind::User, &user_id), encode(&user));
             users_changed.push(user_id);
         }
@@ -423,7 +423,7 @@ impl UserShard {
             }
             user.consent = user.consent.intersect(imported.consent);
             user.was_restored |= predates_erasure;
-            user.attributes = imported.attributes;
+            user.set_attributes(imported.attributes);
             tx.put(user_key, encode(&user));
             if !imported.blocks.is_empty() {
                 let mut blocks = imported.blocks;
@@ -483,7 +483,9 @@ impl UserShard {
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut user = self.record_or_initial(tx, &tenant, &user_id)?;
         let mut blocks = self.blocks(tx, &tenant, &user_id)?;
-        change.apply_to(&mut user.attributes, &mut user.consent);
+        let mut attributes = user.attributes.clone();
+        change.apply_to(&mut attributes, &mut user.consent);
+        user.set_attributes(attributes);
 
         let old_block_count = blocks.len();
         let unblocked: BTreeSet<&ItemId> = change.unblock.iter().collect();
@@ -535,7 +537,7 @@ impl UserShard {
     }
 
     /// Updates the user's record, creating it if necessary.
-    fn update_record(
+    pub(crate) fn update_record(
         &self,
         tx: &mut Transaction<'_>,
         tenant: &TenantId,

@@ -64,7 +64,7 @@ impl TryFrom<v1::UserUpdate> for UserUpdate {
     fn try_from(update: v1::UserUpdate) -> Result<UserUpdate, Error> {
         check_removed_attributes(&update.removed_attributes)?;
         let user = update.user.unwrap_or_default().try_into()?;
-        Ok(UserUpdate { user, removed_attributes: update.removed_attributes })
+        Ok(UserUpdate { user, removed_attributes: update.removed_attributes, attribute_times_ms: Default::default() })
     }
 }
 

@@ -234,6 +234,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
                 last_erased_ms: None,
             },
             removed_attributes: Vec::new(),
+            attribute_times_ms: BTreeMap::new(),
         };
         for (name, value) in change(line).attributes {
             match value {

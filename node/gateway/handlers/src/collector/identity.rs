@@ -206,7 +206,10 @@ impl CollectorHandlers<'_> {
             }
         }
 
-        let Some(user_update) = to_user_update(user_id, &stored, attributes) else { return Ok(unapplied) };
+        let Some(mut user_update) = to_user_update(user_id, &stored, attributes) else { return Ok(unapplied) };
+        if self.gateway.can_track_late_writes() {
+            add_change_times(&mut user_update, &applied_updates);
+        }
         if let Some(reason) = self.write_user_update(user_update, deadline).await? {
             unapplied.extend(applied_updates.into_iter().map(|update| UnappliedCall::for_traits(update, reason)));
         }
@@ -303,7 +306,17 @@ fn to_user_update(
         merged: Vec::new(),
         last_erased_ms: stored.last_erased_ms,
     };
-    Some(UserUpdate { user, removed_attributes })
+    Some(UserUpdate { user, removed_attributes, attribute_times_ms: BTreeMap::new() })
+}
+
+/// Gives each change the time of the last of the sorted `calls` that names its attribute, so that the shard can skip one
+/// that arrives after a newer one.
+fn add_change_times(update: &mut UserUpdate, calls: &[&TraitUpdate]) {
+    for name in update.user.attributes.keys().chain(&update.removed_attributes) {
+        if let Some(call) = calls.iter().rfind(|call| call.changes.contains_key(name)) {
+            update.attribute_times_ms.insert(name.clone(), call.timestamp_ms);
+        }
+    }
 }
 
 fn count_unapplied(groups: Vec<Vec<UnappliedCall>>, unused: &mut UnusedCounts) {

@@ -30,6 +30,11 @@ pub const MAX_ATTRIBUTION_WINDOW_HOURS: u32 = 90 * 24;
 pub const DEFAULT_ATTRIBUTION_WINDOW_HOURS: u32 = 7 * 24;
 /// The event types that take a purchase back, unless an experiment names others.
 pub const DEFAULT_REFUND_TYPES: [&str; 3] = ["cancel", "refund", "return"];
+/// The key under which the context of a purchase or a refund may name its order.
+pub const ORDER_ID_KEY: &str = "order_id";
+/// The entry in a refund's context which says that its session is an order. Unlike a context, a session id is stored as
+/// a pseudonym.
+pub const SESSION_IS_ORDER: (&str, &str) = ("session_is", "order");
 /// The index of the control among an experiment's arms.
 pub const CONTROL_ARM: usize = 0;
 

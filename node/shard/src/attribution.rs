@@ -2,12 +2,15 @@
 //!
 //! The result depends only on the set of events, so it is the same in whichever order they arrived.
 
+use crate::orders::OrderReference;
 use docent_types::ItemId;
 use docent_types::experiment::results::PerMetric;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A refund that leaves less than this part of a price is a full one. Values are stored as `f32`, so they are rounded.
 const FULL_REFUND_TOLERANCE: f64 = 1e-6;
+/// The number of a product's purchases before a refund, and after it, to which the refund can apply.
+const MAX_SEARCHED_PURCHASES: usize = 1_000;
 
 /// The role of an event. Events with the same time take effect in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,31 +30,44 @@ pub(crate) struct AttributableEvent {
     /// The recommendation id, if it is that of one of the experiment's lists.
     pub(crate) recommendation_id: Option<String>,
     pub(crate) value: Option<f32>,
+    pub(crate) order: OrderReference,
 }
 
-/// A purchase that has not been refunded in full.
-struct OpenPurchase {
+/// A purchase, and how much of it was refunded.
+struct PurchaseBalance<'a> {
+    event: &'a AttributableEvent,
     price: f64,
     refunded: f64,
     is_credited: bool,
+    /// False once it is refunded in full.
+    is_open: bool,
+}
+
+impl PurchaseBalance<'_> {
+    fn refund(&mut self, value: Option<f32>) {
+        // Shops write the amount of a refund with either sign.
+        self.refunded += value.map_or(self.price, |value| f64::from(value.abs()));
+        self.is_open = self.refunded < self.price * (1.0 - FULL_REFUND_TOLERANCE);
+    }
 }
 
 /// Returns a user's totals.
 ///
 /// - Each item of a list counts as at most one click. A purchase that names a list is its own click, if there was none.
 /// - A purchase is credited if the latest click on its product is at most `window_ms` old.
-/// - A refund applies to the latest earlier purchase of its product, whether or not that was credited. Without a value,
-///   it refunds all of it.
+/// - A refund applies to the purchase of its product in the order that it names, or else to the latest earlier one
+///   that is not known to be of another order, whether or not that was credited. Without a value, it refunds all of it.
 pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) -> PerMetric<f64> {
     events.sort_by_key(|event| (event.timestamp_ms, event.role));
 
     let mut clicked_items = BTreeSet::new();
     let mut latest_click_ms: BTreeMap<&ItemId, i64> = BTreeMap::new();
-    let mut purchases: BTreeMap<&ItemId, Vec<OpenPurchase>> = BTreeMap::new();
+    let mut purchases: BTreeMap<&ItemId, Vec<PurchaseBalance<'_>>> = BTreeMap::new();
+    let mut refunds: BTreeMap<&ItemId, Vec<&AttributableEvent>> = BTreeMap::new();
     for event in &events {
         let product_id = &event.product_id;
         if event.role == EventRole::Refund {
-            refund_latest(purchases.entry(product_id).or_default(), event.value);
+            refunds.entry(product_id).or_default().push(event);
             continue;
         }
         if let Some(recommendation_id) = &event.recommendation_id {
@@ -64,25 +80,58 @@ pub(crate) fn user_totals(mut events: Vec<AttributableEvent>, window_ms: i64) ->
             let click_ms = latest_click_ms.get(product_id);
             let is_credited = click_ms.is_some_and(|click_ms| event.timestamp_ms - click_ms <= window_ms);
             let price = f64::from(event.value.unwrap_or(0.0).max(0.0));
-            purchases.entry(product_id).or_default().push(OpenPurchase { price, refunded: 0.0, is_credited });
+            let purchase = PurchaseBalance { event, price, refunded: 0.0, is_credited, is_open: true };
+            purchases.entry(product_id).or_default().push(purchase);
         }
+    }
+    for (product_id, refunds) in refunds {
+        apply_refunds(purchases.entry(product_id).or_default().as_mut_slice(), &refunds);
     }
 
     let mut totals = PerMetric { clicks: clicked_items.len() as f64, purchases: 0.0, revenue: 0.0 };
-    for purchase in purchases.values().flatten().filter(|purchase| purchase.is_credited) {
+    for purchase in purchases.values().flatten().filter(|purchase| purchase.is_credited && purchase.is_open) {
         totals.purchases += 1.0;
         totals.revenue += purchase.price - purchase.refunded;
     }
     totals
 }
 
-fn refund_latest(purchases: &mut Vec<OpenPurchase>, value: Option<f32>) {
-    let Some(purchase) = purchases.last_mut() else { return };
-    // Shops write the amount of a refund with either sign.
-    purchase.refunded += value.map_or(purchase.price, |value| f64::from(value.abs()));
-    if purchase.refunded >= purchase.price * (1.0 - FULL_REFUND_TOLERANCE) {
-        purchases.pop();
+/// Applies refunds, which are sorted by time, to the purchases of their product.
+fn apply_refunds(purchases: &mut [PurchaseBalance<'_>], refunds: &[&AttributableEvent]) {
+    // Refunds that name their order come first, so that a guess does not take their purchase.
+    let mut unmatched = Vec::new();
+    for &refund in refunds {
+        let nearby = nearby_purchases(purchases, refund);
+        let of_order = nearby.iter_mut().filter(|purchase| purchase.event.order.is_same_order(&refund.order));
+        // An order may have several variants of a product, which their prices tell apart.
+        let best = of_order.max_by_key(|purchase| {
+            let has_same_price = purchase.event.value == refund.value.map(f32::abs);
+            (purchase.is_open, purchase.event.timestamp_ms <= refund.timestamp_ms, has_same_price)
+        });
+        match best {
+            Some(purchase) => purchase.refund(refund.value),
+            None => unmatched.push(refund),
+        }
     }
+    for refund in unmatched {
+        let latest = nearby_purchases(purchases, refund).iter_mut().rfind(|purchase| {
+            let is_other_order = refund.order.is_explicit && !purchase.event.order.is_empty();
+            purchase.is_open && purchase.event.timestamp_ms <= refund.timestamp_ms && !is_other_order
+        });
+        if let Some(purchase) = latest {
+            purchase.refund(refund.value);
+        }
+    }
+}
+
+/// Returns the purchases that are searched for a refund. The limit keeps one user from causing quadratic work.
+fn nearby_purchases<'p, 'e>(
+    purchases: &'p mut [PurchaseBalance<'e>],
+    refund: &AttributableEvent,
+) -> &'p mut [PurchaseBalance<'e>] {
+    let earlier_count = purchases.partition_point(|purchase| purchase.event.timestamp_ms <= refund.timestamp_ms);
+    let end = purchases.len().min(earlier_count + MAX_SEARCHED_PURCHASES);
+    &mut purchases[earlier_count.saturating_sub(MAX_SEARCHED_PURCHASES)..end]
 }
 
 #[cfg(test)]
@@ -101,7 +150,14 @@ mod tests {
         for &(timestamp_ms, role, item, list, value) in rows {
             let product_id = ItemId::new(item).unwrap();
             let recommendation_id = list.map(str::to_owned);
-            events.push(AttributableEvent { timestamp_ms, role, product_id, recommendation_id, value });
+            events.push(AttributableEvent {
+                timestamp_ms,
+                role,
+                product_id,
+                recommendation_id,
+                value,
+                order: OrderReference::default(),
+            });
         }
         let totals = user_totals(events.clone(), WINDOW_MS);
         events.reverse();
@@ -133,6 +189,27 @@ mod tests {
         let named = (20, Purchase, "lamp", Some("r1"), Some(40.0));
         assert_eq!(totals(&[named]), [1.0, 1.0, 40.0]);
         assert_eq!(totals(&[CLICK, named]), [1.0, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn a_refund_applies_to_the_order_that_it_names_whatever_its_time() {
+        let event = |timestamp_ms, role, session: &str, is_explicit, value| AttributableEvent {
+            timestamp_ms,
+            role,
+            product_id: ItemId::new("lamp").unwrap(),
+            recommendation_id: Some("r1".to_owned()),
+            value,
+            order: OrderReference { order_id: None, session_id: Some(session.to_owned()), is_explicit },
+        };
+        let revenue_after = |refund| {
+            let first = event(1, Purchase, "first", false, Some(1.0));
+            let second = event(2, Purchase, "second", false, Some(2.0));
+            user_totals(vec![first, second, refund], WINDOW_MS).revenue
+        };
+        assert_eq!(revenue_after(event(3, Refund, "first", false, None)), 2.0);
+        assert_eq!(revenue_after(event(0, Refund, "first", true, None)), 2.0);
+        assert_eq!(revenue_after(event(3, Refund, "another order", true, None)), 3.0);
+        assert_eq!(revenue_after(event(3, Refund, "a visit", false, None)), 1.0);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use crate::attribution::{AttributableEvent, EventRole, user_totals};
 use crate::key::{self, RecordKind};
+use crate::orders::OrderReference;
 use crate::record::{EventRecord, check_stored_id, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
@@ -224,9 +225,11 @@ impl UserShard {
                 product_id: product_id(check_stored_id(ItemId::new(event.item_id))?),
                 recommendation_id: recommendation_id.map(str::to_owned),
                 value: event.value,
+                order: OrderReference::from_event(&event),
             });
             Ok(ControlFlow::Continue(()))
         })?;
+        self.add_early_refunds(view, tenant, user_id, &mut events)?;
         Ok(events)
     }
 }

@@ -191,6 +191,7 @@ impl UserShard {
             UserCommand::Merge { tenant, link, step: step @ (MergeStep::Freeze | MergeStep::AcceptVisitor { .. }) } => {
                 (tenant, BTreeSet::from([step.target(link)]))
             }
+            UserCommand::RefundOrder { tenant, user_id, .. } => (tenant, BTreeSet::from([user_id])),
             _ => return Ok(false),
         };
         for user_id in user_ids {

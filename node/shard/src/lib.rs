@@ -45,6 +45,7 @@
 //! | [`exposure`] | what users were shown and clicked on, and its counts |
 //! | [`fatigue`] | the items that a user keeps ignoring |
 //! | [`enrollments`] | the arms of users, and the counts of experiments |
+//! | `orders` | the order of a purchase or refund, and refunds that arrive before their order |
 //! | `attribution` | one user's clicks, purchases and revenue in an experiment |
 
 mod attribution;
@@ -76,6 +77,7 @@ pub mod key;
 pub mod late_writes;
 pub mod listing;
 pub mod merge;
+mod orders;
 pub mod popularity_counts;
 pub mod possible_blocks;
 mod purchases;

@@ -97,6 +97,7 @@ impl UserShard {
         | UserCommand::Change { tenant, user_id, .. }
         | UserCommand::DeleteEvents { tenant, user_id, .. }
         | UserCommand::DeleteUser { tenant, user_id, .. }
+        | UserCommand::RefundOrder { tenant, user_id, .. }
         | UserCommand::IfRevision { tenant, user_id, .. }) = command
         else {
             return Ok(false);

@@ -56,6 +56,9 @@ pub struct UserRecord {
     /// For the attributes that the collector has changed, the time before which a call is too old to change them again.
     #[serde(with = "FieldSince34::<9>")]
     pub attribute_times_ms: BTreeMap<String, i64>,
+    /// Hashes of the orders whose refund arrived before their purchases, newest last.
+    #[serde(with = "FieldSince34::<10>")]
+    pub refunded_order_hashes: Vec<[u8; 4]>,
 }
 
 /// The visitor's side of a merge.

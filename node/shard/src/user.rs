@@ -193,6 +193,9 @@ impl UserShard {
                 Ok((UserOutcome::Done, ApplyEffects::for_tenant(tenant)))
             }
             UserCommand::ExpireEvents { tenant, events, progress } => self.expire_events(tx, tenant, events, &progress),
+            UserCommand::RefundOrder { tenant, user_id, session_id, timestamp_ms } => {
+                self.refund_order(tx, tenant, user_id, &session_id, timestamp_ms)
+            }
             UserCommand::Digest => Ok((UserOutcome::Done, ApplyEffects::default())),
             UserCommand::MarkPurge { number } => {
                 purge::mark_purge(tx, number)?;

@@ -150,6 +150,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::Change { tenant, user_id, .. }
         | UserCommand::DeleteEvents { tenant, user_id, .. }
         | UserCommand::DeleteUser { tenant, user_id, .. }
+        | UserCommand::RefundOrder { tenant, user_id, .. }
         | UserCommand::IfRevision { tenant, user_id, .. } => (tenant, vec![user_id]),
         UserCommand::Merge { tenant, link, step } => (tenant, vec![step.target(link)]),
         UserCommand::Forwarded { command, .. } | UserCommand::Idempotent { command, .. } => {

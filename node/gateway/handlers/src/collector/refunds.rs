@@ -8,9 +8,11 @@ use crate::event_mappings::is_purchase_type;
 use docent_api::collector::UnusedReason;
 use docent_gateway::data::merge::{ClusterUserShards, protocol};
 use docent_gateway::data::users::UserAccess;
-use docent_types::Result;
+use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::schema::Schema;
+use docent_types::{Result, UserId};
+use std::sync::Arc;
 
 /// The number of events that are read at a time.
 const PAGE_EVENTS: u32 = 2_000;
@@ -30,6 +32,7 @@ impl CollectorHandlers<'_> {
         for refund in refunds {
             let purchases = self.find_purchases(&refund, schema).await?;
             if purchases.is_empty() {
+                self.store_early_refund(&refund).await?;
                 unused.for_message(refund.message_index).add(UnusedReason::UnknownOrder);
             }
             stored_count += self.store_tracked_events(&[refund.with_items_of(purchases)], unused).await?;
@@ -37,14 +40,38 @@ impl CollectorHandlers<'_> {
         Ok(stored_count)
     }
 
+    /// Records the refund of an order that may still arrive, so that experiments do not count it then.
+    async fn store_early_refund(self, refund: &TrackedEvent) -> Result<()> {
+        if !self.gateway.can_track_late_writes() {
+            return Ok(());
+        }
+        let Some((user_id, order_id)) = self.identify_order(refund) else { return Ok(()) };
+        let timestamp_ms = refund.timestamp_ms().unwrap_or_else(|| self.gateway.clock().now_ms());
+        let command_for = |target: &UserId| {
+            let session_id = order_id.to_string();
+            Ok(UserCommand::RefundOrder {
+                tenant: self.gateway.tenant(),
+                user_id: target.clone(),
+                session_id,
+                timestamp_ms,
+            })
+        };
+        let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
+        protocol::write_to_person(&shards, &user_id, &command_for).await?;
+        Ok(())
+    }
+
+    /// Returns the pseudonyms of a refund's user and order, or `None` if an id is invalid.
+    fn identify_order(self, refund: &TrackedEvent) -> Option<(UserId, Arc<str>)> {
+        let mut ids = self.gateway.id_translator();
+        let user_id = ids.identify_user(refund.user_id()).ok()?;
+        let order_id = ids.pseudonymize_session_id(refund.session_id()?).ok()?;
+        Some((user_id, order_id))
+    }
+
     /// Returns the purchases of the order that `refund` names, in an order that is the same for each repetition.
     async fn find_purchases(self, refund: &TrackedEvent, schema: &Schema) -> Result<Vec<Event>> {
-        let mut ids = self.gateway.id_translator();
-        let order_id = refund.session_id().unwrap_or_default();
-        let (Ok(user_id), Ok(order_id)) = (ids.identify_user(refund.user_id()), ids.pseudonymize_session_id(order_id))
-        else {
-            return Ok(Vec::new());
-        };
+        let Some((user_id, order_id)) = self.identify_order(refund) else { return Ok(Vec::new()) };
         let deadline = self.gateway.write_deadline();
         let link = protocol::resolve_alias(&ClusterUserShards::new(self.gateway, deadline), &user_id).await?;
         let user_id = link.map_or(user_id, |link| link.account);

@@ -9,7 +9,7 @@ use crate::event_mappings::is_purchase_type;
 use docent_api::collector::UnusedReason;
 use docent_gateway::data::events::EventInput;
 use docent_types::event::Event;
-use docent_types::experiment::DEFAULT_REFUND_TYPES;
+use docent_types::experiment::{DEFAULT_REFUND_TYPES, SESSION_IS_ORDER};
 use docent_types::limits::MAX_NAME_BYTES;
 use docent_types::schema::attribute::parse_number;
 use docent_types::schema::collector::CollectorMapping;
@@ -60,6 +60,10 @@ impl TrackedEvent {
 
     pub(super) fn user_id(&self) -> &str {
         &self.shared.user_id
+    }
+
+    pub(super) fn timestamp_ms(&self) -> Option<i64> {
+        self.shared.timestamp_ms
     }
 
     pub fn session_id(&self) -> Option<&str> {
@@ -235,7 +239,7 @@ pub(super) fn translate_without_items(
         .read(properties, ORDER_KEYS, id_text)
         .or_else(|| reader.read(properties, SESSION_KEYS, id_text))
         .or_else(|| reader.read(context, SESSION_KEYS, id_text));
-    let shared = EventInput {
+    let mut shared = EventInput {
         event_id: message_event_id(message),
         user_id,
         event_type: mapping.event_type.clone(),
@@ -245,17 +249,26 @@ pub(super) fn translate_without_items(
         context: event_context(context),
         ..EventInput::default()
     };
+    if is_refund_with_order(message, mapping) {
+        let (key, value) = SESSION_IS_ORDER;
+        shared.context.insert(key.to_owned(), value.to_owned());
+    }
     TrackedEvent { message_index: message.index, shared, items: Vec::new() }
+}
+
+fn is_refund_with_order(message: &CollectorMessage<'_>, mapping: &CollectorMapping) -> bool {
+    let is_refund = mapping.event_type.as_deref().is_some_and(|name| DEFAULT_REFUND_TYPES.contains(&name));
+    let properties = &message.fields["properties"];
+    let has_order = first_set(properties, ORDER_KEYS).is_some_and(|(_, order_id)| id_text(order_id).is_some());
+    is_refund && has_order
 }
 
 /// Returns true for a refund or a cancellation that names an order but no item.
 pub(super) fn is_refund_of_whole_order(message: &CollectorMessage<'_>, mapping: &CollectorMapping) -> bool {
-    let is_refund = mapping.event_type.as_deref().is_some_and(|name| DEFAULT_REFUND_TYPES.contains(&name));
-    let properties = &message.fields["properties"];
-    let has_order = first_set(properties, ORDER_KEYS).is_some_and(|(_, order_id)| id_text(order_id).is_some());
-    if !is_refund || !has_order {
+    if !is_refund_with_order(message, mapping) {
         return false;
     }
+    let properties = &message.fields["properties"];
     let location = ItemLocation::find(properties, mapping.item.as_deref());
     location.list_path.is_none() && location.item_id(properties).is_none()
 }

@@ -53,6 +53,7 @@ mod importing;
 mod indirect_access;
 mod invalid_input;
 mod item_age;
+mod late_calls;
 mod limits;
 mod list_kinds;
 mod lost_majority;

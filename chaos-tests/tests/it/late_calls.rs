@@ -128,7 +128,7 @@ fn a_retry_does_not_bring_back_a_deleted_event() {
 fn an_old_identify_call_replaces_no_newer_attribute() {
     let shop = TestShop::start();
     let mut schema = shop.get("schema");
-    schema["user_attributes"] = json!({ "plan": "string" });
+    schema["user_attributes"] = json!({ "plan": "text" });
     must(shop.client.put("/v1/schema", &schema));
     let identify = |plan: &str, timestamp: &str| {
         let traits = json!({ "plan": plan });

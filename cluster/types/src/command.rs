@@ -150,7 +150,7 @@ pub enum UserCommand {
     StoreReceipt { tenant: TenantId, id: ReceiptId, erased_ms: i64 },
     /// Deletes those of the named events that have expired according to the pass in `progress`, and stores `progress`.
     ExpireEvents { tenant: TenantId, events: Vec<(UserId, Vec<EventId>)>, progress: ExpiryProgress },
-    /// Records that a whole order is refunded although none of its purchases has arrived yet. `session_id` is the order.
+    /// Records that a whole order is refunded although none of its purchases has arrived. `session_id` is the order.
     RefundOrder { tenant: TenantId, user_id: UserId, session_id: String, timestamp_ms: i64 },
 }
 

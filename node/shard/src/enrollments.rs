@@ -229,7 +229,7 @@ impl UserShard {
             });
             Ok(ControlFlow::Continue(()))
         })?;
-        self.add_early_refunds(view, tenant, user_id, &mut events)?;
+        self.add_early_refunds(view, tenant, user_id, &mut events.trusted)?;
         Ok(events)
     }
 }

@@ -195,7 +195,8 @@ mod tests {
                     panic!("{view:?} is not an append");
                 };
                 // The comparison is of the text, because a changed byte may turn a value into NaN.
-                prop_assert_eq!(format!("{view:?}"), format!("{:?}", AppendView::new(tenant, &events).received_at(received_ms)));
+                let expected = AppendView::new(tenant, &events).received_at(received_ms);
+                prop_assert_eq!(format!("{view:?}"), format!("{expected:?}"));
             }
         }
 

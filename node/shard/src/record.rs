@@ -47,9 +47,6 @@ pub struct UserRecord {
     /// For an alias, hashes of the ids of the latest events that went to the account, newest last. An erasure puts them
     /// into the alias's mark.
     pub moved_event_hashes: Vec<[u8; 4]>,
-    /// An upper bound on the stored events that browsers have sent.
-    #[serde(with = "FieldSince34::<11>")]
-    pub browser_usage: BrowserUsage,
     /// The marks of the events that were deleted last, newest last.
     #[serde(with = "FieldSince34::<8>")]
     pub deleted_events: Vec<DeletedEvent>,
@@ -59,6 +56,9 @@ pub struct UserRecord {
     /// Hashes of the orders whose refund arrived before their purchases, newest last.
     #[serde(with = "FieldSince34::<10>")]
     pub refunded_order_hashes: Vec<[u8; 4]>,
+    /// An upper bound on the stored events that browsers have sent.
+    #[serde(with = "FieldSince34::<11>")]
+    pub browser_usage: BrowserUsage,
 }
 
 /// The visitor's side of a merge.

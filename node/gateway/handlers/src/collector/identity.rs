@@ -309,8 +309,8 @@ fn to_user_update(
     Some(UserUpdate { user, removed_attributes, attribute_times_ms: BTreeMap::new() })
 }
 
-/// Gives each change the time of the last of the sorted `calls` that names its attribute, so that the shard can skip one
-/// that arrives after a newer one.
+/// Gives each change the time of the last of the sorted `calls` that names its attribute, so that the shard can skip
+/// one that arrives after a newer one.
 fn add_change_times(update: &mut UserUpdate, calls: &[&TraitUpdate]) {
     for name in update.user.attributes.keys().chain(&update.removed_attributes) {
         if let Some(call) = calls.iter().rfind(|call| call.changes.contains_key(name)) {

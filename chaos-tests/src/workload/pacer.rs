@@ -10,24 +10,26 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct RequestPacer {
     rate: f64,
-    next: Mutex<(usize, Instant)>,
+    /// The number and time of the next request. The schedule starts when the first one is asked for. Otherwise the
+    /// requests for the time in which the cluster was prepared would all be sent at once, each on a new connection.
+    next: Mutex<Option<(usize, Instant)>>,
     surges: Workload,
     /// The start of the chaos phase, from which surges are timed.
     chaos_started_at: OnceLock<Instant>,
     is_stopped: AtomicBool,
 }
 
+/// The time before the first request, in which the client threads start.
+const START_DELAY: Duration = Duration::from_millis(50);
 /// The longest single sleep, which bounds the delay in stopping.
 const MAX_SLEEP: Duration = Duration::from_millis(20);
 
 impl RequestPacer {
     /// Creates a pacer for `rate` requests per second, multiplied during the workload's surges.
     pub fn new(rate: f64, workload: &Workload) -> RequestPacer {
-        let start = Instant::now() + Duration::from_millis(50);
-        let next = Mutex::new((0, start));
         RequestPacer {
             rate,
-            next,
+            next: Mutex::new(None),
             surges: workload.clone(),
             chaos_started_at: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
@@ -58,7 +60,8 @@ impl RequestPacer {
     ///
     /// The caller sleeps while holding the lock, so no worker claims a request that is due far in the future.
     pub fn wait_for_next(&self) -> Option<(usize, Instant)> {
-        let mut next = self.next.lock();
+        let mut schedule = self.next.lock();
+        let next = schedule.get_or_insert_with(|| (0, Instant::now() + START_DELAY));
         loop {
             let (number, due) = *next;
             let time_until_due = due.saturating_duration_since(Instant::now());
@@ -94,10 +97,20 @@ mod tests {
     use docent_checker::workload::LoadSurge;
 
     #[test]
+    fn no_requests_pile_up_before_the_load_starts() {
+        let pacer = RequestPacer::new(100.0, &Workload::default());
+        std::thread::sleep(START_DELAY * 2);
+        let load_start = Instant::now();
+        let (_, first_due) = pacer.wait_for_next().unwrap();
+        assert!(first_due >= load_start);
+    }
+
+    #[test]
     fn a_surge_shortens_the_gaps_between_requests_until_it_ends() {
         let surge = LoadSurge { at_ms: 0, for_ms: 100, factor: 10.0 };
         let pacer = RequestPacer::new(50.0, &Workload { surges: vec![surge], ..Workload::default() });
-        pacer.start_chaos();
+        let (_, first_due) = pacer.wait_for_next().unwrap();
+        pacer.chaos_started_at.set(first_due).unwrap();
         let due: Vec<Instant> = (0..80).filter_map(|_| pacer.wait_for_next()).map(|(_, due)| due).collect();
         let gaps: Vec<u128> = due.windows(2).map(|pair| (pair[1] - pair[0]).as_millis()).collect();
         assert_eq!((gaps.first(), gaps.last()), (Some(&2), Some(&20)));

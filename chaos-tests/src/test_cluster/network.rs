@@ -147,7 +147,12 @@ impl BridgeNetwork {
 
     /// Returns the total number of packets that fault rules have dropped.
     pub fn dropped_packets(&self) -> Result<u64> {
-        self.namespaces.iter().try_fold(self.dropped_packets, |sum, namespace| Ok(sum + dropped_packets_at(namespace)?))
+        // Reading the counters starts a process for each member, and a run asks several times per second.
+        let no_rules = NetworkRules::default();
+        let mut with_rules = self.namespaces.iter().filter(|namespace| {
+            self.rules.nftables_script(namespace.address) != no_rules.nftables_script(namespace.address)
+        });
+        with_rules.try_fold(self.dropped_packets, |sum, namespace| Ok(sum + dropped_packets_at(namespace)?))
     }
 
     /// Returns the numbers of duplicated and of reordered packets since the delay proxy was last started.

@@ -9,6 +9,7 @@
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -22,7 +23,15 @@ struct controls {
 	int64_t sync_delay_us; /* The delay that is added to each sync. */
 	int64_t sync_errno; /* The error with which syncs fail, or 0 if they succeed. */
 	int64_t syncs_failed; /* The number of injected sync failures. This library increments it. */
+	int64_t sync_hold; /* One of the values below. The test arms and ends a hold, and this library begins it. */
 };
+
+enum { HOLD_OFF, HOLD_ARMED, HOLD_BEGUN };
+
+/* An armed hold begins when the member logs this text. */
+static const char hold_text[] = "entered joint consensus";
+/* A sync continues after this long even if the test has not ended the hold. */
+static const int max_hold_ms = 5000;
 
 static volatile struct controls *controls;
 
@@ -83,9 +92,18 @@ time_t time(time_t *to)
 	return now.tv_sec;
 }
 
+ssize_t write(int fd, const void *bytes, size_t size)
+{
+	if (fd == STDERR_FILENO && controls && memmem(bytes, size, hold_text, sizeof hold_text - 1))
+		__sync_bool_compare_and_swap(&controls->sync_hold, HOLD_ARMED, HOLD_BEGUN);
+	return syscall(SYS_write, fd, bytes, size);
+}
+
 /* Makes the system call `call` (fsync or fdatasync) after the injected delay, or fails with the injected error. */
 static int sync_with(long call, int fd)
 {
+	for (int held_ms = 0; controls && controls->sync_hold == HOLD_BEGUN && held_ms < max_hold_ms; held_ms++)
+		usleep(1000);
 	if (controls && controls->sync_delay_us > 0) {
 		struct timespec nap = { controls->sync_delay_us / 1000000, controls->sync_delay_us % 1000000 * 1000 };
 		while (nanosleep(&nap, &nap) != 0 && errno == EINTR)

@@ -175,7 +175,7 @@ impl<'a> PhaseRunner<'a> {
             for action in actions {
                 self.record_fault(action);
             }
-            if has_changed {
+            if has_changed && !nemesis.is_waiting() {
                 self.poll();
             }
             // Polling takes time, so skip it while a step waits for its trigger or is due within 100 ms.

@@ -8,6 +8,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`cluster_roles`] | the members' current roles |
+//! | [`move_trigger`] | waiting for a phase of a replica move, and holding the move there |
 //! | [`process_faults`], [`network_faults`], [`disk_faults`] | faults of processes, the network and disks |
 //! | [`resource_faults`] | faults of clocks, CPU and memory |
 //! | [`operator_actions`] | operator actions, run with the `docent` CLI |
@@ -25,6 +26,7 @@ macro_rules! members_or_skip {
 
 mod cluster_roles;
 mod disk_faults;
+mod move_trigger;
 mod network_faults;
 mod observer;
 mod operator_actions;
@@ -38,6 +40,7 @@ use docent_checker::{
     BackendKind, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultTarget, FaultTrigger, InjectionResult,
     MemberKind, MemberName,
 };
+use move_trigger::MoveTriggerState;
 use observer::ClusterObserver;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -54,6 +57,7 @@ pub struct LocalBackend {
     /// The members that will be left with a torn write when they are next killed.
     tearing_writes: BTreeSet<MemberName>,
     observer: ClusterObserver,
+    move_trigger: MoveTriggerState,
 }
 
 /// The members that a fault targets, or the skipped result to report if there are none.
@@ -72,6 +76,7 @@ impl LocalBackend {
             losing_unsynced_writes: BTreeSet::new(),
             tearing_writes: BTreeSet::new(),
             observer: ClusterObserver::default(),
+            move_trigger: MoveTriggerState::Idle,
         })
     }
 
@@ -247,10 +252,14 @@ impl FaultBackend for LocalBackend {
     }
 
     fn inject(&mut self, fault: &Fault, seed: u64) -> InjectionResult {
-        if let Err(reason) = self.check_support(fault.kind()) {
-            return InjectionResult::skipped(reason);
+        let mut result = match self.check_support(fault.kind()) {
+            Ok(()) => self.try_apply_fault(fault, seed),
+            Err(reason) => Ok(InjectionResult::skipped(reason)),
+        };
+        let heals_everything = matches!(fault, Fault::Heal { layer: FaultLayer::Everything, .. });
+        if self.move_trigger == MoveTriggerState::Fired || heals_everything {
+            result = self.release_moves().and(result);
         }
-        self.try_apply_fault(fault, seed)
-            .unwrap_or_else(|error| InjectionResult::indeterminate(format!("{fault}: {error:#}")))
+        result.unwrap_or_else(|error| InjectionResult::indeterminate(format!("{fault}: {error:#}")))
     }
 }

@@ -10,9 +10,10 @@ use std::process::Command;
 /// The `errno` value for an I/O error.
 const EIO: i64 = 5;
 
-/// The size of the library's `struct controls`. The next constant is the offset of its counter of failed syncs.
-const CONTROLS_BYTES: u64 = 48;
+/// The size of the library's `struct controls`. The next constants are the offsets of two of its fields.
+const CONTROLS_BYTES: u64 = 56;
 const FAILED_SYNCS_OFFSET: u64 = 40;
+const SYNC_HOLD_OFFSET: u64 = 48;
 
 /// The faults that the library injects into one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,6 +83,14 @@ impl PreloadShim {
         let mut bytes = [0; 8];
         File::open(&self.controls)?.read_exact_at(&mut bytes, FAILED_SYNCS_OFFSET)?;
         Ok(u64::from_ne_bytes(bytes))
+    }
+
+    /// If `is_armed`, the process's syncs wait from the moment that it logs that a group has entered joint consensus.
+    /// The group cannot leave that phase meanwhile, because it must first store its final membership. Passing false
+    /// lets the syncs continue.
+    pub fn hold_joint_consensus(&self, is_armed: bool) -> Result<()> {
+        let file = File::options().write(true).open(&self.controls)?;
+        Ok(file.write_all_at(&i64::from(is_armed).to_ne_bytes(), SYNC_HOLD_OFFSET)?)
     }
 
     /// Replaces the injected faults, both for the running process and for later restarts. Changing the drift rate

@@ -597,6 +597,10 @@ async fn publish_status(
         group.record_own_leader_contact();
         let current = status::from_metrics(group.id(), &openraft_metrics.borrow_watched(), &previous);
         status::report_log_regressions(&previous, &current);
+        if current.is_joint && !previous.is_joint {
+            // The chaos tests wait for this line.
+            tracing::info!(group = current.group, replica = current.replica, "entered joint consensus");
+        }
 
         if current.is_leader() != previous.is_leader() || current.leader != previous.leader {
             metrics.leader_changes.increment(1);

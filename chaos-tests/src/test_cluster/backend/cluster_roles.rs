@@ -2,9 +2,9 @@
 //! logs.
 
 use super::LocalBackend;
+use super::move_trigger::MoveTriggerState;
 use crate::client::NodeClient;
 use crate::leaders::{self, GaugesByGroup};
-use docent_checker::schedule::MovePhase;
 use docent_checker::target::MemberRole;
 use docent_checker::{ClusterRoles, FaultTrigger, GroupName, MemberKind, MemberName};
 use serde_json::Value;
@@ -49,7 +49,10 @@ impl LocalBackend {
         }
         // A partitioned leader keeps reporting itself as leader for a while, so the highest term wins.
         retain_highest_term_leaders(&mut roles, &gauges);
-        if let Some(status) = self.cluster_status() {
+        if self.move_trigger == MoveTriggerState::Fired {
+            // The trigger has just read the move, and asking the coordinators again would delay the fault.
+            roles.moving = self.observer.track_move(None);
+        } else if let Some(status) = self.cluster_status() {
             let ids = self.node_ids(&status);
             let name = |id: &Value| member_with_id(&ids, id);
             let shards = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -123,42 +126,22 @@ impl LocalBackend {
                 let models = models["models"].as_array().map(Vec::as_slice).unwrap_or_default();
                 Ok(models.iter().any(|model| model["state"] == "staged"))
             }
-            FaultTrigger::Move(phase) => self.has_move_in_phase(*phase).ok_or_else(no_response),
+            FaultTrigger::Move(phase) => self.has_move_in_phase(*phase).map_err(|error| format!("{error:#}")),
         }
     }
 
-    /// Returns whether any replica move is in the given phase, or `None` if no node responds.
-    ///
-    /// Joint consensus is not observable. It starts as soon as the learner has caught up, so a caught-up learner is
-    /// taken as that phase.
-    fn has_move_in_phase(&mut self, phase: MovePhase) -> Option<bool> {
-        let status = self.cluster_status()?;
+    /// Returns the shards of which a replica is moving, and remembers the members of the first move.
+    pub(super) fn poll_moving_shards(&mut self) -> Vec<String> {
+        let Some(status) = self.cluster_status() else { return Vec::new() };
         let ids = self.node_ids(&status);
         let shards = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let moving: Vec<&Value> =
+        let moves: Vec<&Value> =
             shards.iter().map(|shard| &shard["move"]).filter(|replica_move| !replica_move.is_null()).collect();
         let name = |id: &Value| member_with_id(&ids, id);
-        if let Some(replica_move) = moving.first() {
+        if let Some(replica_move) = moves.first() {
             self.observer.track_move(Some((name(&replica_move["from"]), name(&replica_move["to"]))));
         }
-        self.observer.read_logs(&self.cluster);
-        let has_added_learner = |replica_move: &&Value| {
-            self.observer.last_step(replica_move["shard"].as_str().unwrap_or_default()) == Some("AddLearner")
-        };
-        Some(match phase {
-            MovePhase::Begun => !moving.is_empty(),
-            MovePhase::Learner => moving.iter().any(has_added_learner),
-            MovePhase::Leaving => self.observer.has_swapped(),
-            MovePhase::Joint => {
-                let gauges = self.poll_replica_gauges();
-                moving.iter().filter(|replica_move| has_added_learner(replica_move)).any(|replica_move| {
-                    let learner = name(&replica_move["to"]).and_then(|to| gauges.get(&to));
-                    learner.is_some_and(|learner| {
-                        is_caught_up(replica_move["shard"].as_str().unwrap_or_default(), learner, &gauges)
-                    })
-                })
-            }
-        })
+        moves.iter().map(|replica_move| replica_move["shard"].as_str().unwrap_or_default().to_owned()).collect()
     }
 }
 
@@ -166,19 +149,6 @@ impl LocalBackend {
 fn member_with_id(node_ids: &BTreeMap<MemberName, u64>, id: &Value) -> Option<MemberName> {
     let id = id.as_u64()?;
     node_ids.iter().find(|(_, node_id)| **node_id == id).map(|(name, _)| *name)
-}
-
-/// Returns true if a replica has applied at least as many entries as every other replica of its shard.
-fn is_caught_up(shard: &str, node_gauges: &GaugesByGroup, all_gauges: &BTreeMap<MemberName, GaugesByGroup>) -> bool {
-    let Some(own_index) = applied_index(node_gauges, shard) else { return false };
-    let mut all_indexes = all_gauges.values().filter_map(|gauges| applied_index(gauges, shard));
-    own_index > 0 && all_indexes.all(|index| own_index >= index)
-}
-
-/// Returns the applied log index of a node's replica of `shard`, if it has one.
-fn applied_index(gauges: &GaugesByGroup, shard: &str) -> Option<u64> {
-    let (_, replica) = gauges.iter().find(|(group, _)| leaders::shard_name(**group) == shard)?;
-    Some(replica.applied_index)
 }
 
 /// Returns true if a job has completed at least `percent` of its epochs.

@@ -2,8 +2,8 @@
 
 use super::LocalBackend;
 use crate::test_cluster::TestCluster;
-use docent_checker::MemberName;
 use docent_checker::history::{LogLevel, Observation, ObservationKind};
+use docent_checker::{MemberKind, MemberName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -23,6 +23,8 @@ pub(super) struct ClusterObserver {
     coordinator_leader: Option<(u64, MemberName)>,
     /// The name of the latest membership change step logged for each shard.
     last_steps: BTreeMap<String, String>,
+    /// Whether a node has logged that it entered joint consensus since this was last reset.
+    pub(super) has_entered_joint_consensus: bool,
     /// The source and destination of the most recently observed replica move.
     last_move: Option<(Option<MemberName>, Option<MemberName>)>,
     removed: BTreeSet<MemberName>,
@@ -116,7 +118,12 @@ impl ClusterObserver {
             let term = log_field(line, "term=").and_then(|term| term.parse().ok()).unwrap_or(0);
             self.coordinator_leader = self.coordinator_leader.max(Some((term, name)));
         }
+        if name.role == MemberKind::Node && line.contains("entered joint consensus") {
+            self.has_entered_joint_consensus = true;
+        }
+        // A transfer of leadership, which a move away from the leader includes, does not change the move's phase.
         if line.contains("changed the Raft group")
+            && !line.contains("Leadership(")
             && let (Some(shard), Some(step)) = (log_field(line, "shard="), log_field(line, "step="))
         {
             let step_name = step.chars().take_while(char::is_ascii_alphabetic).collect();
@@ -209,6 +216,8 @@ mod tests {
             MemberName::node(1),
             "x  INFO docent_node: changed the Raft group shard=users/3 step=AddLearner(ReplicaPlacement { id: 7 })",
         );
+        let transfer = "x  INFO docent_node: changed the Raft group shard=users/3 step=TransferLeadership(5)";
+        observer.process_line(MemberName::node(1), transfer);
         assert_eq!(
             (observer.coordinator_leader(), observer.last_step("users/3")),
             (Some(MemberName::coordinator(1)), Some("AddLearner"))

@@ -25,8 +25,8 @@ use docent_checker::workload::CRAWLER_USER_ID;
 use docent_checker::{GroupName, MemberName, Workload};
 use pacer::RequestPacer;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// The maximum number of reads, and separately of writes, in flight. At the default rates this covers three seconds in
@@ -67,6 +67,9 @@ pub struct WorkloadRunner<'a> {
     crawl_pacer: RequestPacer,
     /// The time of each group's latest acknowledged event, in microseconds since the start of the run.
     last_ack_us: Mutex<BTreeMap<GroupName, u64>>,
+    /// The model versions that responses have named.
+    seen_versions: Mutex<BTreeSet<u64>>,
+    is_adding_items: AtomicBool,
 }
 
 impl<'a> WorkloadRunner<'a> {
@@ -90,6 +93,8 @@ impl<'a> WorkloadRunner<'a> {
             read_pacer: RequestPacer::new(workload.reads_per_s, workload),
             crawl_pacer: RequestPacer::new(workload.crawler.map_or(0.0, |crawler| crawler.reads_per_s), workload),
             last_ack_us: Mutex::default(),
+            seen_versions: Mutex::default(),
+            is_adding_items: AtomicBool::new(workload.new_items > 0),
         }
     }
 
@@ -110,6 +115,16 @@ impl<'a> WorkloadRunner<'a> {
     /// Returns the time of each group's latest acknowledged event, in microseconds since the start of the run.
     pub fn last_ack_us(&self) -> BTreeMap<GroupName, u64> {
         self.last_ack_us.lock().clone()
+    }
+
+    /// Returns the number of different model versions that responses have named.
+    pub fn seen_version_count(&self) -> u64 {
+        self.seen_versions.lock().len() as u64
+    }
+
+    /// Returns true until the events of all of the workload's new items have been acknowledged.
+    pub fn is_adding_items(&self) -> bool {
+        self.is_adding_items.load(Ordering::SeqCst)
     }
 
     /// Writes `events_per_user` initial events per user, so that a model has data to train on and every item is known.
@@ -340,6 +355,7 @@ impl<'a> WorkloadRunner<'a> {
                 self.last_ack_us.lock().insert(position.group, self.history_writer.now_us());
             }
             CallOutcome::Ok(CallResponse::Recommendations(recommendation)) => {
+                self.seen_versions.lock().extend(recommendation.version.filter(|version| *version > 0));
                 client.session.clone_from(&recommendation.session)
             }
             _ => {}

@@ -8,7 +8,7 @@ use crate::run::topology::{self, ClusterTopology};
 use crate::run::{RunOptions, audit, describe_phase};
 use crate::workload::WorkloadRunner;
 use anyhow::{Result, ensure};
-use docent_checker::history::{FaultRecord, HistoryRecord, Observation};
+use docent_checker::history::{FaultRecord, HistoryRecord, Observation, ObservationKind};
 use docent_checker::schedule::{Nemesis, NemesisAction};
 use docent_checker::{
     BackendKind, ChaosScenario, ClusterRoles, Fault, FaultBackend, FaultKind, FaultLayer, FaultSchedule, FaultTarget,
@@ -106,7 +106,7 @@ impl<'a> PhaseRunner<'a> {
     pub(super) fn run_phases(&mut self, schedule: FaultSchedule) -> Result<()> {
         self.start_phase(RunPhase::Baseline);
         self.poll();
-        self.wait(Duration::from_millis(self.scenario.phases.baseline_ms));
+        self.wait_while(Duration::from_millis(self.scenario.phases.baseline_ms), |_| true);
         self.start_phase(RunPhase::Chaos);
         self.run_chaos(schedule);
         self.start_phase(RunPhase::Heal);
@@ -156,21 +156,57 @@ impl<'a> PhaseRunner<'a> {
         }
     }
 
-    fn wait(&mut self, duration: Duration) {
+    /// Keeps polling the backend for as long as `condition` holds, but no longer than `limit`.
+    fn wait_while(&mut self, limit: Duration, condition: impl Fn(&mut Self) -> bool) {
         let start = Instant::now();
-        while start.elapsed() < duration && !self.is_cancelled() {
+        while start.elapsed() < limit && !self.is_cancelled() && condition(self) {
             self.poll_if_due();
             std::thread::sleep(TICK);
         }
     }
 
+    /// Returns how much longer than planned the run may wait for a state, which a slow machine reaches later. A drill
+    /// never keeps its faults for longer than it has announced.
+    fn max_extension(&self) -> Duration {
+        if self.injector.kind() == BackendKind::Drill {
+            return Duration::ZERO;
+        }
+        Duration::from_millis(self.scenario.phases.converge_ms)
+    }
+
+    fn is_training(&mut self) -> bool {
+        self.injector.is_triggered(&FaultTrigger::Training { percent: 0 }).unwrap_or(false)
+    }
+
+    /// Returns true if the clients have seen fewer model versions than the scenario expects.
+    fn lacks_versions(&self) -> bool {
+        let expected = self.scenario.expect.observations.get(&ObservationKind::Versions);
+        expected.is_some_and(|expected| self.clients.seen_version_count() < *expected)
+    }
+
     fn run_chaos(&mut self, schedule: FaultSchedule) {
-        let start = Instant::now();
         let duration = Duration::from_millis(self.scenario.phases.chaos_ms);
+        let max_extension = self.max_extension();
         self.clients.start_chaos();
+        self.wait_while(max_extension, |runner| runner.clients.is_adding_items());
+
+        let first_rollback = schedule.steps.iter().find(|step| step.fault == Fault::RollBack);
+        let mut first_rollback_ms = first_rollback.map(|step| step.at_ms);
         let mut nemesis = Nemesis::new(schedule);
-        while start.elapsed() < duration && !self.is_cancelled() {
-            let actions = nemesis.advance(&mut self.injector, start.elapsed().as_millis() as u64);
+        let mut start = Instant::now();
+        while start.elapsed() < duration + max_extension && !self.is_cancelled() {
+            if start.elapsed() >= duration && !nemesis.is_waiting() && !self.lacks_versions() {
+                break;
+            }
+            let now_ms = start.elapsed().as_millis() as u64;
+            if first_rollback_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+                // There is nothing to roll back until the job has ended, so the schedule's clock stops.
+                first_rollback_ms = None;
+                let stopped_at = Instant::now();
+                self.wait_while(max_extension, |runner| runner.is_training());
+                start += stopped_at.elapsed();
+            }
+            let actions = nemesis.advance(&mut self.injector, now_ms);
             let has_changed = !actions.is_empty();
             for action in actions {
                 self.record_fault(action);

@@ -7,6 +7,7 @@ use docent_checker::history::ClientCall;
 use socket2::SockRef;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The number of events per new item, which is enough for the next model to include the item.
@@ -33,13 +34,17 @@ impl WorkloadRunner<'_> {
                 std::thread::sleep(RETRY_PAUSE);
             }
         }
+        self.is_adding_items.store(false, Ordering::SeqCst);
         Ok(())
     }
 
     /// Builds an event for a new item. New items are numbered after the workload's regular items.
+    ///
+    /// Each round goes through all items. If an item's events came together, the users' latest likes would be of items
+    /// that have no earlier ones, and a model that is evaluated on those would beat popularity only by luck.
     fn new_item_event(&self, number: u32) -> ClientCall {
-        let item = number / EVENTS_PER_NEW_ITEM;
-        let round = number % EVENTS_PER_NEW_ITEM;
+        let item = number % self.workload.new_items;
+        let round = number / self.workload.new_items;
         self.with_prefix(ClientCall::Event {
             event_id: format!("grown-{number}"),
             user: format!("u{}", (item + round * 10) % self.workload.users),

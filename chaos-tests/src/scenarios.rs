@@ -1,7 +1,7 @@
 //! Loads chaos scenarios, either the built-in ones from `chaos-tests/scenarios` or a file that the user supplies.
 
 use anyhow::{Context, Result, bail};
-use docent_checker::{BackendKind, ChaosScenario};
+use docent_checker::ChaosScenario;
 use std::path::Path;
 
 /// The contents of the built-in scenario files, embedded at build time.
@@ -51,27 +51,7 @@ pub fn find(name_or_file: &str) -> Result<ChaosScenario> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         return ChaosScenario::from_toml(&text).with_context(|| format!("the scenario file {}", path.display()));
     }
-    match docent_checker::matrix::find(name_or_file) {
-        Some(row) => {
-            let reason = row.missing_feature.unwrap_or("not implemented yet");
-            bail!("scenario {name_or_file} is missing ({reason}); `docent-chaos list` shows the available ones")
-        }
-        None => bail!(
-            "there is no scenario `{name_or_file}`, and no file of that name; `docent-chaos list` shows all names"
-        ),
-    }
-}
-
-/// Returns the name of each built-in scenario, paired with each backend that it can run on.
-///
-/// # Errors
-/// Fails if a built-in scenario is invalid.
-pub fn available() -> Result<Vec<(String, BackendKind)>> {
-    let mut available = Vec::new();
-    for scenario in all()? {
-        available.extend(scenario.backends.iter().map(|backend| (scenario.name.clone(), *backend)));
-    }
-    Ok(available)
+    bail!("there is no scenario `{name_or_file}`, and no file of that name; `docent-chaos list` shows all names")
 }
 
 #[cfg(test)]
@@ -90,6 +70,5 @@ mod tests {
     fn the_error_for_an_unknown_scenario_points_to_the_list_command() {
         let error = |name: &str| format!("{:#}", find(name).unwrap_err());
         assert!(error("no-such-thing").contains("docent-chaos list"));
-        assert!(error("training-duplicate-push").contains("is missing (no scenario"));
     }
 }

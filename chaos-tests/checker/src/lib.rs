@@ -13,7 +13,6 @@
 //! | [`backend`] | the trait for injecting faults, and the phases of a run |
 //! | [`scenario`] | the TOML file that defines a run |
 //! | [`workload`] | client calls, generated from a seed |
-//! | [`matrix`] | the required scenarios and their implementation status |
 //! | [`history`] | the recorded calls, responses, faults and observations, and their JSON Lines format |
 //! | [`check`] | the checkers |
 
@@ -22,7 +21,6 @@ pub mod check;
 mod expectations;
 pub mod fault;
 pub mod history;
-pub mod matrix;
 pub mod names;
 pub mod scenario;
 pub mod schedule;

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChaosScenario {
-    /// Lower-case words joined by `-`; one of [`crate::matrix::MATRIX`], or an operator's own.
+    /// Lower-case words joined by `-`.
     pub name: String,
     /// The guarantee that the scenario tests, in one sentence.
     pub description: String,

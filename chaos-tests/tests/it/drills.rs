@@ -107,7 +107,6 @@ fn invalid_arguments_and_files_are_rejected_with_a_clear_message() {
     let nameless = write("cluster.toml", "[[members]]\nname = \"node-1\"\n");
     let cases: &[(&[&str], &str)] = &[
         (&["run", "--scenario", "no-such-thing"], "there is no scenario `no-such-thing`"),
-        (&["run", "--scenario", "training-duplicate-push"], "is missing (no scenario"),
         (&["run", "--scenario", &unknown], "unknown field `stepz`"),
         (&["run", "--scenario", &late], "`steps[0]` in the scenario must start before the end"),
         (&["run", "--scenario", &fault], "explode"),
@@ -128,24 +127,14 @@ fn invalid_arguments_and_files_are_rejected_with_a_clear_message() {
 }
 
 #[test]
-fn the_scenario_list_counts_and_explains_missing_scenarios() {
+fn the_scenario_list_names_the_backends_of_each_scenario() {
     let output = run_chaos(&["list", "--output", "json"]);
     let list: Value = serde_json::from_slice(&output.stdout).unwrap();
     let rows = list["rows"].as_array().unwrap();
-    let state = |name: &str, backend: &str| {
-        rows.iter()
-            .find(|row| row["scenario"] == name && row["backend"] == backend)
-            .map(|row| row["state"].clone())
-            .unwrap()
-    };
-    assert_eq!(state("leader-loss", "local"), "built");
-    assert_eq!(state("training-duplicate-push", "local"), "missing: feature");
-    let missing = rows.iter().filter(|row| row["state"] != "built").count();
-    assert_eq!(list["missing"], missing);
-    assert!(
-        rows.iter().all(|row| (row["state"] == "built") == (row["reason"] == "")),
-        "a row should have a reason if and only if its scenario is missing"
-    );
+    let is_listed =
+        |name: &str, backend: &str| rows.iter().any(|row| row["scenario"] == name && row["backend"] == backend);
+    assert!(is_listed("leader-loss", "local") && is_listed("leader-loss", "drill"));
+    assert!(!is_listed("whole-cluster-kill", "drill"));
 }
 
 #[test]

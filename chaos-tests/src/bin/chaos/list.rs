@@ -1,57 +1,27 @@
-//! `docent-chaos list`: prints the scenario matrix, including the rows that are not implemented.
+//! `docent-chaos list`: prints the built-in scenarios, and the backends on which each can run.
 
 use crate::{CommandVerdict, OutputFormat};
 use anyhow::Result;
 use docent_chaos::scenarios;
-use docent_checker::BackendKind;
-use docent_checker::matrix::{ImplementationState, ScenarioStatus, scenario_statuses};
 use serde_json::json;
 
-/// Returns the status of every matrix row on every backend. Simulation rows count as built only if `docent-sim` exists.
-pub(crate) fn matrix_statuses() -> Result<Vec<ScenarioStatus>> {
-    let mut built = scenarios::available()?;
-    if crate::sim::sim_binary().is_err() {
-        built.retain(|(_, backend)| *backend != BackendKind::Sim);
-    }
-    let built: Vec<(&str, BackendKind)> = built.iter().map(|(name, backend)| (name.as_str(), *backend)).collect();
-    Ok(scenario_statuses(&built))
-}
-
-fn status_to_json(status: &ScenarioStatus) -> serde_json::Value {
-    json!({
-        "scenario": status.row.name,
-        "description": status.row.description,
-        "backend": status.backend,
-        "state": status.state,
-        "reason": status.missing_reason(),
-    })
-}
-
 pub(crate) fn list(output: OutputFormat) -> Result<CommandVerdict> {
-    let statuses = matrix_statuses()?;
-    let missing_count = statuses.iter().filter(|status| status.state != ImplementationState::Implemented).count();
+    let scenarios = scenarios::all()?;
     if output == OutputFormat::Json {
-        let rows: Vec<_> = statuses.iter().map(status_to_json).collect();
-        println!("{:#}", json!({ "rows": rows, "missing": missing_count }));
+        let mut rows = Vec::new();
+        for scenario in &scenarios {
+            for backend in &scenario.backends {
+                rows.push(
+                    json!({ "scenario": scenario.name, "description": scenario.description, "backend": backend }),
+                );
+            }
+        }
+        println!("{:#}", json!({ "rows": rows }));
         return Ok(CommandVerdict::Passed);
     }
-    for status in &statuses {
-        println!("{:<33} {:<6} {:<21} {}", status.row.name, status.backend, status.state, status.row.description);
-    }
-    let built_in = scenarios::all()?;
-    for scenario in built_in.iter().filter(|scenario| docent_checker::matrix::find(&scenario.name).is_none()) {
-        println!(
-            "{:<33} {:<6} {:<21} {}",
-            scenario.name, scenario.backends[0], "not in the matrix", scenario.description
-        );
-    }
-    println!(
-        "\n{} of {} rows are implemented; {missing_count} missing:",
-        statuses.len() - missing_count,
-        statuses.len()
-    );
-    for status in statuses.iter().filter(|status| status.state != ImplementationState::Implemented) {
-        println!("  {} on the {} backend: {}", status.row.name, status.backend, status.missing_reason());
+    for scenario in &scenarios {
+        let backends: Vec<&str> = scenario.backends.iter().map(|backend| backend.name()).collect();
+        println!("{:<33} {:<18} {}", scenario.name, backends.join(", "), scenario.description);
     }
     Ok(CommandVerdict::Passed)
 }

@@ -42,7 +42,7 @@ enum OutputFormat {
 
 #[derive(Debug, Subcommand)]
 enum ChaosCommand {
-    /// List every planned scenario and whether it is implemented
+    /// List the built-in scenarios and where each can run
     List,
     /// Run a scenario on a new local cluster, in the simulation, or on your own cluster
     Run(run::RunArgs),

@@ -1,14 +1,12 @@
 //! `docent-chaos suite`: runs many simulation seeds and then each local scenario once. `make chaos` and `make
 //! chaos-smoke` use it.
 
-use crate::list;
 use crate::sim::{self, SimBatchSummary};
 use crate::{CommandVerdict, EXIT_UNSUPPORTED, OutputFormat};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use docent_chaos::scenarios;
 use docent_checker::BackendKind;
-use docent_checker::matrix::ImplementationState;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::fs::File;
@@ -98,27 +96,21 @@ pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVer
         row.verdict == SuiteVerdict::Passed || (row.verdict == SuiteVerdict::Unsupported && args.may_skip)
     };
     let is_passed = rows.iter().all(is_acceptable);
-    let missing: Vec<String> = list::matrix_statuses()?
-        .iter()
-        .filter(|entry| entry.state != ImplementationState::Implemented)
-        .map(|entry| format!("{} in the {}: {}", entry.row.name, entry.backend, entry.missing_reason()))
-        .collect();
     let elapsed_s = start.elapsed().as_secs_f64();
     match output {
         OutputFormat::Json => {
-            println!("{:#}", json!({ "rows": rows, "missing": missing, "seconds": elapsed_s, "is_passed": is_passed }))
+            println!("{:#}", json!({ "rows": rows, "seconds": elapsed_s, "is_passed": is_passed }))
         }
         OutputFormat::Text => {
             println!("\n{:<33} {:<7} {:<9} {:>7}  summary", "scenario", "backend", "verdict", "seconds");
             for row in &rows {
                 println!("{}", format_row(row));
             }
-            println!("\nmatrix rows that are not implemented and do not count as passed ({}):", missing.len());
-            for entry in &missing {
-                println!("  {entry}");
-            }
             let passed = rows.iter().filter(|row| row.verdict == SuiteVerdict::Passed).count();
-            println!("{passed} of {} passed in {elapsed_s:.0} s", rows.len());
+            println!("\n{passed} of {} passed in {elapsed_s:.0} s", rows.len());
+            for row in rows.iter().filter(|row| row.verdict != SuiteVerdict::Passed) {
+                println!("{}", format_row(row));
+            }
         }
     }
     Ok(if is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
@@ -169,6 +161,7 @@ fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
     let (verdict, summary) = match outcome {
         Ok((true, batch)) => (SuiteVerdict::Passed, summarize_batch(&batch)),
         Ok((false, batch)) => (SuiteVerdict::Failed, summarize_batch(&batch)),
+        Err(error) if sim::sim_binary().is_err() => (SuiteVerdict::Unsupported, format!("{error:#}")),
         Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
     };
     SuiteRow {

@@ -246,7 +246,7 @@ bench-kafka: programs ## The Kafka connector's rate beside that of `docent impor
 	cargo test --release --locked --workspace --test kafka -- rate:: --ignored --nocapture
 
 .PHONY: chaos chaos-smoke
-chaos: programs ## 200 simulated clusters and every scenario on real processes: at most 30 minutes on two cores. ARGS="--help"
+chaos: programs ## 200 simulated clusters and every scenario on real processes: at most an hour on two cores. ARGS="--help"
 	target/release/docent-chaos suite --regressions chaos-tests/sim/regressions.txt $(ARGS)
 
 # What a machine does not allow (network namespaces without root) is reported here, and fails only `make chaos`.

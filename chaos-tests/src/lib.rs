@@ -15,6 +15,7 @@
 //! | [`gateway_pool`], [`traffic`] | the nodes available to clients, and event and query traffic through them |
 //! | [`leaders`] | finding shard leaders from the nodes' metrics |
 //! | [`scenarios`], [`run`], [`workload`] | running a chaos scenario: phases, clients, history and verdicts |
+//! | [`parallel`] | running independent tests side by side |
 //! | [`report`] | the HTML report of a run |
 //! | [`drill`], [`logs`] | a fault backend for an operator's own cluster, and log tailing |
 //! | [`disk_faults`] | failing syncs, full file systems and corrupted files |
@@ -36,6 +37,7 @@ pub mod leaders;
 pub mod load;
 pub mod logs;
 pub mod mutation_test;
+pub mod parallel;
 pub mod percentiles;
 pub mod report;
 pub mod run;

@@ -5,8 +5,8 @@ use crate::sim::{self, SimBatchSummary};
 use crate::{CommandVerdict, EXIT_UNSUPPORTED, OutputFormat};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
-use docent_chaos::scenarios;
-use docent_checker::BackendKind;
+use docent_chaos::{parallel, scenarios, test_cluster};
+use docent_checker::{BackendKind, ChaosScenario};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::fs::File;
@@ -20,6 +20,8 @@ const SMOKE_SCENARIOS: &[&str] =
     &["leader-loss", "partition-symmetric", "event-deletion-and-schema-change", "whole-cluster-kill"];
 /// A local scenario that runs for longer than this is considered hung.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
+/// A scenario with more requests per second than this has the machine to itself.
+const MAX_SHARED_RATE: f64 = 200.0;
 /// The pause between checks of whether a child process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -36,17 +38,23 @@ pub(crate) struct SuiteArgs {
     /// Size of the suite
     #[arg(long, value_enum, default_value_t = SuiteProfile::Full)]
     profile: SuiteProfile,
-    /// Number of simulation seeds [default: 200, or 12 for the smoke profile]
+    /// Number of simulation seeds; 0 leaves the simulation out [default: 200, or 12 for the smoke profile]
     #[arg(long)]
     seeds: Option<u64>,
     /// Number of simulations to run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
+    /// Number of local clusters to run side by side; scenarios with heavy load or limits on latency still run alone
+    #[arg(long, default_value_t = 1)]
+    clusters: usize,
+    /// Number of times to run each local scenario
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    repeat: u16,
     /// Run only this local scenario; may be repeated
     #[arg(long = "scenario", value_name = "NAME")]
     scenarios: Vec<String>,
     /// Time limit in seconds; scenarios that have not started by then count as not passed
-    #[arg(long, default_value_t = 1_800)]
+    #[arg(long, default_value_t = 3_600)]
     time_limit: u64,
     /// Report runs that this machine cannot perform as skipped, not failed
     #[arg(long)]
@@ -80,17 +88,37 @@ struct SuiteRow {
     summary: String,
 }
 
+/// One run of a local scenario.
+struct LocalRun {
+    /// The scenario's name or file.
+    scenario: String,
+    /// The name of the run's row and of its files.
+    label: String,
+    must_run_alone: bool,
+}
+
 pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVerdict> {
     let start = Instant::now();
     let limit = Duration::from_secs(args.time_limit);
     std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot create {}", args.dir.display()))?;
-    let mut rows = vec![run_simulations(args, limit)];
-    print_row(&rows[0]);
-    for name in selected_scenarios(args)? {
-        let time_left = limit.saturating_sub(start.elapsed());
-        let row = if time_left.is_zero() { not_run_row(&name) } else { run_local_scenario(&name, args, time_left) };
+    let (exclusive_runs, shared_runs): (Vec<_>, Vec<_>) =
+        local_runs(args)?.into_iter().partition(|run| run.must_run_alone);
+    let mut rows = Vec::new();
+    if args.seeds != Some(0) {
+        let row = run_simulations(args, limit);
         print_row(&row);
         rows.push(row);
+    }
+
+    let _machine_lock = test_cluster::lock_machine()?;
+    for (runs, cluster_count) in [(shared_runs, args.clusters), (exclusive_runs, 1)] {
+        rows.extend(parallel::map(&runs, cluster_count, |run: &LocalRun| {
+            let time_left = limit.saturating_sub(start.elapsed());
+            let row =
+                if time_left.is_zero() { not_run_row(&run.label) } else { run_local_scenario(run, args, time_left) };
+            print_row(&row);
+            row
+        }));
     }
     let is_acceptable = |row: &SuiteRow| {
         row.verdict == SuiteVerdict::Passed || (row.verdict == SuiteVerdict::Unsupported && args.may_skip)
@@ -114,6 +142,27 @@ pub(crate) fn suite(args: &SuiteArgs, output: OutputFormat) -> Result<CommandVer
         }
     }
     Ok(if is_passed { CommandVerdict::Passed } else { CommandVerdict::Failed })
+}
+
+fn local_runs(args: &SuiteArgs) -> Result<Vec<LocalRun>> {
+    let mut runs = Vec::new();
+    for name in selected_scenarios(args)? {
+        let scenario = scenarios::find(&name).map_err(crate::usage_error)?;
+        for round in 1..=args.repeat {
+            let label = if args.repeat == 1 { scenario.name.clone() } else { format!("{}.{round}", scenario.name) };
+            runs.push(LocalRun { scenario: name.clone(), label, must_run_alone: must_run_alone(&scenario) });
+        }
+    }
+    Ok(runs)
+}
+
+/// Returns true if another cluster would distort what the scenario measures, or would suffer from its load.
+fn must_run_alone(scenario: &ChaosScenario) -> bool {
+    let ChaosScenario { expect, workload, .. } = scenario;
+    expect.slowdown_max.is_some()
+        || expect.p99_ms_max.is_some()
+        || workload.new_items > 0
+        || workload.writes_per_s + workload.reads_per_s > MAX_SHARED_RATE
 }
 
 /// Returns the names of the local scenarios to run.
@@ -197,14 +246,14 @@ fn summarize_batch(batch: &SimBatchSummary) -> String {
 }
 
 /// Runs one scenario in a separate process, so that a crash or a hang does not stop the other scenarios.
-fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> SuiteRow {
+fn run_local_scenario(run: &LocalRun, args: &SuiteArgs, time_left: Duration) -> SuiteRow {
     let start = Instant::now();
-    let (verdict, summary) = match run_scenario_process(name, &args.dir, time_left) {
+    let (verdict, summary) = match run_scenario_process(run, &args.dir, time_left) {
         Ok(result) => result,
         Err(error) => (SuiteVerdict::Failed, format!("{error:#}")),
     };
     SuiteRow {
-        scenario: name.to_owned(),
+        scenario: run.label.clone(),
         backend: BackendKind::Local,
         verdict,
         seconds: start.elapsed().as_secs_f64(),
@@ -212,9 +261,14 @@ fn run_local_scenario(name: &str, args: &SuiteArgs, time_left: Duration) -> Suit
     }
 }
 
-fn run_scenario_process(name: &str, dir: &Path, time_left: Duration) -> Result<(SuiteVerdict, String)> {
+fn run_scenario_process(run: &LocalRun, dir: &Path, time_left: Duration) -> Result<(SuiteVerdict, String)> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["run", "--scenario", name, "--backend", "local", "--output", "json", "--history"]);
+    // The suite holds the machine's lock for all of its runs. That lock is a file in the temporary directory, so a run
+    // with a directory of its own does not wait for it.
+    let temporary_dir = tempfile::tempdir()?;
+    command.env("TMPDIR", temporary_dir.path());
+    let name = &run.label;
+    command.args(["run", "--scenario", run.scenario.as_str(), "--backend", "local", "--output", "json", "--history"]);
     command.arg(dir.join(format!("{name}.jsonl"))).arg("--report").arg(dir.join(format!("{name}.html")));
     let output = run_with_timeout(command, time_left.min(SCENARIO_TIMEOUT))?;
     std::fs::write(dir.join(format!("{name}.log")), &output.stderr)?;

@@ -258,9 +258,12 @@ proof: programs ## An independent Python client audits a cluster that loses a no
 	proof=(target/release/docent-proof $(if $(VICTIM),--victim "$(VICTIM)") $(if $(KEEP),--keep "$(KEEP)"))
 	if [ -z "$(SABOTAGE)" ]; then exec "$${proof[@]}"; fi
 	$(MAKE) build-sabotage PROFILE=release
+	$(MAKE) programs
 	DOCENT_SABOTAGE="$(SABOTAGE)" "$${proof[@]}" --binary target/sabotage/docent
 
-BUILD_PROGRAMS := cargo build --profile $(PROFILE) --locked --workspace --bins
+SABOTAGE_PROGRAMS := docent docent-sim docent-chaos docent-sabotage
+# With a test among the targets, dependencies get the same features as in `make test-long`, and are not built again.
+SABOTAGE_TARGETS := $(addprefix --bin ,$(SABOTAGE_PROGRAMS)) $(if $(filter dev,$(PROFILE)),--test simulation)
 .PHONY: build-sabotage sabotage
 build-sabotage: setup ## Build docent and its simulation with the planted bugs: target/sabotage; DOCENT_SABOTAGE=NAME chooses one
 	# The bugs are patches, which are applied to a copy of the sources.
@@ -269,18 +272,16 @@ build-sabotage: setup ## Build docent and its simulation with the planted bugs: 
 	mkdir -p "$$tree"
 	git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents --preserve=timestamps -t "$$tree"
 	for patch in chaos-tests/planted-bugs/*.patch; do git apply --directory="$$tree" "$$patch"; done
-	(cd "$$tree" && DOCENT_SABOTAGE_BUILD=yes CARGO_TARGET_DIR="$(CURDIR)/target" $(BUILD_PROGRAMS) --features docent/sabotage,docent-sim/sabotage)
-	# Both builds write binaries of the same name, so move these away before the ordinary build.
+	(cd "$$tree" && DOCENT_SABOTAGE_BUILD=yes CARGO_TARGET_DIR="$(CURDIR)/target" \
+	  cargo build --profile $(PROFILE) --locked --workspace $(SABOTAGE_TARGETS) --features docent/sabotage,docent-sim/sabotage)
+	# An ordinary build writes binaries of the same names, so move these away.
 	# After a build that had nothing to do, the old and the new name are links to one file, which mv refuses.
-	rm -f target/sabotage/docent target/sabotage/docent-sim
-	mv $(PROFILE_DIR)/docent $(PROFILE_DIR)/docent-sim target/sabotage
+	rm -f $(addprefix target/sabotage/,$(SABOTAGE_PROGRAMS))
+	mv $(addprefix $(PROFILE_DIR)/,$(SABOTAGE_PROGRAMS)) target/sabotage
 	target/sabotage/docent --version | grep SABOTAGE
-	$(BUILD_PROGRAMS)
 
 sabotage: build-sabotage ## Check that the tests detect each planted bug. ARGS="--bug NAME" for one, PROFILE=release
-	# It runs the docent that lies beside it.
-	cp $(PROFILE_DIR)/docent-chaos target/sabotage
-	$(PROFILE_DIR)/docent-sabotage --json target/sabotage/table.json $(ARGS)
+	target/sabotage/docent-sabotage --json target/sabotage/table.json $(ARGS)
 
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= $(notdir $(wildcard chaos-tests/fuzz/seeds/*))

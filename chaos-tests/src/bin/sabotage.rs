@@ -19,6 +19,9 @@ struct SabotageArgs {
     /// Skip the control runs, in which no bug is active
     #[arg(long)]
     no_control: bool,
+    /// Number of runs side by side
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
     /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -37,7 +40,7 @@ fn main() -> Result<ExitCode> {
         println!("{}", serde_json::to_string(&violations)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let report = runner::run(&args.binary, &args.bugs, !args.no_control)?;
+    let report = runner::run(&args.binary, &args.bugs, !args.no_control, args.jobs)?;
     println!("{report}");
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_string_pretty(&report)?)?;

@@ -3,10 +3,12 @@
 
 use super::ProbeViolation;
 use super::plan::{self, DetectionMethod, DetectionPlan, PLANS};
+use crate::parallel;
 use anyhow::{Context, Result, bail, ensure};
 use docent_checker::check::{CheckResults, CheckVerdict, CheckerKind};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,6 +18,9 @@ use std::time::{Duration, Instant};
 const BUG_ENV_VAR: &str = "DOCENT_SABOTAGE";
 /// The time after which a run is killed, together with the processes that it started.
 const RUN_TIMEOUT: Duration = Duration::from_secs(400);
+
+/// The violations of simulations without a bug, by method and seed. A seed determines its run, so once is enough.
+type ControlCache = Mutex<BTreeMap<(DetectionMethod, u64), Vec<ProbeViolation>>>;
 
 /// The result of the search for one planted bug.
 #[derive(Clone, Debug, Serialize)]
@@ -77,14 +82,14 @@ impl fmt::Display for MutationReport {
     }
 }
 
-/// Tries to catch each of `bugs`, or every planted bug if the list is empty.
+/// Tries to catch each of `bugs`, or every planted bug if the list is empty, with `jobs` runs side by side.
 ///
 /// If `has_control` is set, each detection method first runs without a bug and must find nothing. `docent-sim` and
 /// `docent-chaos` must be in the same directory as `binary` if a plan uses them.
 ///
 /// # Errors
 /// Fails if `binary` was built without planted bugs, or if a bug name is unknown.
-pub fn run(binary: &Path, bugs: &[String], has_control: bool) -> Result<MutationReport> {
+pub fn run(binary: &Path, bugs: &[String], has_control: bool, jobs: usize) -> Result<MutationReport> {
     check_binary(binary)?;
     let plans: Vec<&DetectionPlan> = if bugs.is_empty() {
         PLANS.iter().collect()
@@ -92,12 +97,14 @@ pub fn run(binary: &Path, bugs: &[String], has_control: bool) -> Result<Mutation
         bugs.iter().map(|bug| plan::for_bug(bug).with_context(|| unknown_bug_message(bug))).collect::<Result<_>>()?
     };
     let mut rows = Vec::new();
+    let controls = ControlCache::default();
     if has_control {
         let methods: BTreeSet<DetectionMethod> =
             plans.iter().flat_map(|plan| plan.attempts).map(|attempt| attempt.method).collect();
-        rows.extend(methods.into_iter().map(|method| print_result(run_control(binary, method))));
+        let methods: Vec<DetectionMethod> = methods.into_iter().collect();
+        rows.extend(parallel::map(&methods, jobs, |method| print_result(run_control(binary, *method, &controls))));
     }
-    rows.extend(plans.into_iter().map(|plan| print_result(search_for_bug(binary, plan))));
+    rows.extend(parallel::map(&plans, jobs, |plan| print_result(search_for_bug(binary, plan, &controls))));
     Ok(MutationReport { rows })
 }
 
@@ -124,9 +131,9 @@ fn check_binary(binary: &Path) -> Result<()> {
 }
 
 /// Runs a detection method without a bug, in which case it must find nothing.
-fn run_control(binary: &Path, method: DetectionMethod) -> MutationResult {
+fn run_control(binary: &Path, method: DetectionMethod, controls: &ControlCache) -> MutationResult {
     let start = Instant::now();
-    let outcome = run_once(binary, None, method, 1);
+    let outcome = run_without_bug(binary, method, 1, controls);
     let seconds = start.elapsed().as_secs_f64();
     let (is_passed, evidence, checker) = match outcome {
         Ok(violations) => match violations.into_iter().next() {
@@ -138,14 +145,14 @@ fn run_control(binary: &Path, method: DetectionMethod) -> MutationResult {
     MutationResult { bug: String::new(), method: method.to_string(), checker, evidence, runs: 1, seconds, is_passed }
 }
 
-fn search_for_bug(binary: &Path, plan: &DetectionPlan) -> MutationResult {
+fn search_for_bug(binary: &Path, plan: &DetectionPlan, controls: &ControlCache) -> MutationResult {
     let start = Instant::now();
     let mut runs = 0;
     let mut findings = Vec::new();
     for attempt in plan.attempts {
         for seed in 1..=attempt.max_seeds {
             runs += 1;
-            match try_to_catch(binary, plan, attempt.method, seed) {
+            match try_to_catch(binary, plan, attempt.method, seed, controls) {
                 Ok(Ok(first)) => {
                     return MutationResult {
                         bug: plan.bug.to_owned(),
@@ -181,6 +188,7 @@ fn try_to_catch(
     plan: &DetectionPlan,
     method: DetectionMethod,
     seed: u64,
+    controls: &ControlCache,
 ) -> Result<Result<ProbeViolation, Vec<String>>> {
     let violations = run_once(binary, Some(plan.bug), method, seed)?;
     let (expected, others): (Vec<_>, Vec<_>) =
@@ -189,7 +197,7 @@ fn try_to_catch(
         others.iter().map(|other| format!("{} (unexpected checker): {}", other.checker, other.message)).collect();
     if matches!(method, DetectionMethod::Sim | DetectionMethod::Theme(_)) && !expected.is_empty() {
         // The control run covers only one seed, so check that this seed passes without the bug.
-        let control = run_once(binary, None, method, seed)?;
+        let control = run_without_bug(binary, method, seed, controls)?;
         if let Some(same) =
             control.into_iter().find(|control| expected.iter().any(|expected| expected.checker == control.checker))
         {
@@ -198,6 +206,20 @@ fn try_to_catch(
         }
     }
     Ok(expected.into_iter().next().ok_or(findings))
+}
+
+fn run_without_bug(
+    binary: &Path,
+    method: DetectionMethod,
+    seed: u64,
+    controls: &ControlCache,
+) -> Result<Vec<ProbeViolation>> {
+    if let Some(violations) = controls.lock().get(&(method, seed)) {
+        return Ok(violations.clone());
+    }
+    let violations = run_once(binary, None, method, seed)?;
+    controls.lock().insert((method, seed), violations.clone());
+    Ok(violations)
 }
 
 /// Executes one run in a child process and returns its violations.

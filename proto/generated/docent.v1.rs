@@ -478,6 +478,13 @@ pub struct DeleteUserEventsRequest {
     pub event_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "3")]
     pub item_id: ::prost::alloc::string::String,
+    /// If true, the events' import is being undone: they may be sent again, and a user who has nothing else is removed.
+    #[prost(bool, tag = "4")]
+    pub undo: bool,
+    /// With `undo`, items of the undone events, of any user. Those that only events have created are removed once they
+    /// have no events left.
+    #[prost(string, repeated, tag = "5")]
+    pub undone_item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteUserEventsResponse {
@@ -874,7 +881,7 @@ pub struct Coverage {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Degradation {
-    /// One of `missing_shard`, `user_state` and `stale_items`.
+    /// One of `missing_shard`, `user_state`, `stale_items` and `incomplete_counts`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -1150,6 +1157,9 @@ pub struct ApiKey {
     #[prost(string, repeated, tag = "13")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "14")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyRequest {
@@ -1178,6 +1188,9 @@ pub struct CreateKeyRequest {
     /// Up to 64 item attributes that responses include. Default: none.
     #[prost(string, repeated, tag = "8")]
     pub attributes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Up to 200 event types that browsers may send. Default: all declared types but purchases and refunds.
+    #[prost(string, repeated, tag = "9")]
+    pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1250,7 +1263,7 @@ pub struct HealthProblem {
     /// One of `no_writes`, `under_replicated`, `replica_lagging`, `member_down`, `slow_move`, `split_stalled`,
     /// `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `certificate_overdue`,
     /// `secret_rotation`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`,
-    /// `upgrade_not_finalized` and `coordinators_unreachable`.
+    /// `upgrade_not_finalized`, `empty_catalog`, `coordinators_unreachable` and `coordinators_foreign`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The affected shard. Empty if the problem does not concern a shard.
@@ -1494,6 +1507,9 @@ pub struct ReplicaLogStatus {
     /// longest log.
     #[prost(uint64, tag = "8")]
     pub last_term: u64,
+    /// True if too few of the shard's voters responded to elect a leader.
+    #[prost(bool, tag = "9")]
+    pub has_lost_quorum: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoverShardRequest {
@@ -1604,6 +1620,9 @@ pub struct StartExperimentRequest {
     /// Empty means `cancel`, `refund` and `return`.
     #[prost(string, repeated, tag = "8")]
     pub refund_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Also count the events of publishable keys and user tokens, which anybody can forge.
+    #[prost(bool, tag = "9")]
+    pub trust_browsers: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArmRequest {
@@ -1691,6 +1710,8 @@ pub struct Experiment {
     pub history: ::prost::alloc::vec::Vec<ExperimentHistoryPoint>,
     #[prost(string, repeated, tag = "18")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "19")]
+    pub trust_browsers: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

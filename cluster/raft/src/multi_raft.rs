@@ -463,7 +463,8 @@ impl MultiRaft {
     }
 
     /// Stops a group and appends a membership in which `member` is the only voter. Returns the index of that entry.
-    /// When the caller reopens the group, it elects itself.
+    /// When the caller reopens the group, it elects itself. Observers order memberships by index, so the entry comes
+    /// after `known_membership_index`, even if this replica has missed that change.
     ///
     /// Use this only after a majority has been lost permanently. Any writes that were committed without this replica
     /// are lost.
@@ -476,11 +477,20 @@ impl MultiRaft {
         group: u64,
         member: &'a RaftMember,
         expected_last_index: u64,
+        known_membership_index: u64,
     ) -> BoxFuture<'a, Result<u64, GroupError>> {
         Box::pin(async move {
             self.close_group(group).await;
             let group_log = self.inner.journal.group(group);
-            recovery::force_sole_voter(group, group_log, member, expected_last_index, MAX_APPEND_BYTES).await
+            recovery::force_sole_voter(
+                group,
+                group_log,
+                member,
+                expected_last_index,
+                known_membership_index,
+                MAX_APPEND_BYTES,
+            )
+            .await
         })
     }
 

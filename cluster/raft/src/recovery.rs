@@ -16,13 +16,19 @@ use crate::options::MAX_APPEND_BYTES;
 use crate::type_config::{Entry, EntryPayload, LeaderId, LogId, ReplicaAddress, StoredMembership, Vote};
 use crate::{CommittedCommand, GroupError, RaftMember, StateMachine, StateMachineError, record};
 
+/// The number of blank entries that are written with one sync.
+const BLANK_ENTRIES_PER_WRITE: u64 = 10_000;
+
 /// Appends a membership with `member` as the only voter to its log, as if the last leader had proposed it, and returns
 /// the entry's index. Committing it also commits all earlier entries, including any that never reached a majority.
+///
+/// A log that ends before `known_membership_index` is filled with blank entries up to there.
 pub(crate) async fn force_sole_voter(
     group: u64,
     group_log: GroupLog,
     member: &RaftMember,
     expected_last_index: u64,
+    known_membership_index: u64,
     max_read_bytes: u64,
 ) -> Result<u64, GroupError> {
     let storage_error = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
@@ -39,10 +45,20 @@ pub(crate) async fn force_sole_voter(
     }
 
     let membership = sole_voter_membership(group, member)?;
-    let log_id = LogId::new(last.leader_id, last.index + 1);
-    let entry = log_store::to_journal_entry(&Entry { log_id, payload: EntryPayload::Membership(membership) });
-    log_store::write_durably(|done| group_log.append(vec![entry], done)).await.map_err(storage_error)?;
-    Ok(log_id.index)
+    // The membership also precedes the blank entries, so that a crash cannot leave them in a member of the old group.
+    let first_index = last.index + 1;
+    let final_index = last.index.max(known_membership_index) + 1;
+    let mut entries = Vec::new();
+    for index in first_index..=final_index {
+        let is_membership = index == first_index || index == final_index;
+        let payload = if is_membership { EntryPayload::Membership(membership.clone()) } else { EntryPayload::Blank };
+        entries.push(log_store::to_journal_entry(&Entry { log_id: LogId::new(last.leader_id, index), payload }));
+        if index == final_index || index.is_multiple_of(BLANK_ENTRIES_PER_WRITE) {
+            let batch = std::mem::take(&mut entries);
+            log_store::write_durably(|done| group_log.append(batch, done)).await.map_err(storage_error)?;
+        }
+    }
+    Ok(final_index)
 }
 
 /// Returns the consecutive entries from `first_index` on in the log of a group that is not open. As in every recovery,

@@ -60,8 +60,11 @@ pub(crate) async fn ensure_recoverable(
     let evidence: BTreeMap<ReplicaId, ReplicaEvidence> = replicas.into_keys().zip(results).collect();
 
     let mut majority_loss = ensure_majority_is_lost(shard, &log.voters, &evidence);
-    // In the middle of a move, an election also needs a majority of the previous voters.
-    if majority_loss.is_err() && local.group.status().is_joint {
+    // In the middle of a move, an election also needs a majority of the previous voters. If this replica has missed a
+    // change, it needs a majority of the later ones.
+    let status = local.group.status();
+    let may_have_missed_change = status.membership_index <= Some(placement.membership_index);
+    if majority_loss.is_err() && (status.is_joint || may_have_missed_change) {
         majority_loss = ensure_majority_is_lost(shard, &placement.replicas, &evidence);
     }
     majority_loss?;

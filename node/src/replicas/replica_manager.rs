@@ -217,7 +217,8 @@ impl ReplicaManager {
         let replica = ReplicaPlacement { id: request.replica, node: self.node };
         let member = to_raft_member(cluster_metadata, &replica);
         self.replicas.remove(request.shard);
-        let result = self.multi_raft.force_sole_voter(request.shard.group(), &member, request.last_index).await;
+        let group = request.shard.group();
+        let result = self.multi_raft.force_sole_voter(group, &member, request.last_index, shard.membership_index).await;
         // The replica is reopened even if the change was rejected, so that it continues as before.
         self.open(cluster_metadata, shard, replica, metadata_watch).await.map_err(OpenReplicaError::into_error)?;
         let index = result.map_err(|error| Error::new(ErrorKind::Conflict, error.to_string()))?;

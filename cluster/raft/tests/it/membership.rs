@@ -97,14 +97,15 @@ async fn the_survivor_of_a_lost_majority_can_lead_alone_and_add_voters() {
         lost.stop(&cluster.net).await;
     }
     let end = survivor.group.status().last_index.unwrap();
-    let rejected = survivor.multi_raft.force_sole_voter(GROUP, &member(1), end + 1).await.unwrap_err();
+    let rejected = survivor.multi_raft.force_sole_voter(GROUP, &member(1), end + 1, 0).await.unwrap_err();
     assert!(rejected.to_string().contains("inspect the replicas again"), "{rejected}");
-    let index = survivor.multi_raft.force_sole_voter(GROUP, &member(1), end).await.unwrap();
-    assert_eq!(index, end + 1);
+    let index = survivor.multi_raft.force_sole_voter(GROUP, &member(1), end, end + 5).await.unwrap();
+    assert_eq!(index, end + 6, "the membership must follow the one that the survivor has missed");
     let state_machine = survivor.stop(&cluster.net).await;
     let alone = cluster.start(1, state_machine).await;
     alone.wait("the only replica to become the leader", |status| status.is_leader() && status.members.len() == 1).await;
     alone.propose("after").await.unwrap();
+    assert_eq!(alone.group.status().membership_index, Some(index));
     assert!(alone.state_machine.payloads().iter().any(|payload| payload == "before"));
     let new = cluster.start(4, recorder()).await;
     alone.group.add_learner(member(4), TEST_TIMEOUT).await.unwrap();

@@ -117,6 +117,11 @@ impl LivenessTracker {
         self.replica_reports.insert(node, replicas);
     }
 
+    /// Returns a node's last report on its replicas.
+    pub(crate) fn reported_replicas(&self, node: NodeId) -> &[ReplicaReport] {
+        self.replica_reports.get(&node).map(Vec::as_slice).unwrap_or_default()
+    }
+
     /// Records the limits that a node reached recently, by setting name.
     pub fn record_limits_reached(&mut self, node: NodeId, limits: Vec<String>) {
         self.limits_reached.insert(node, limits);

@@ -41,6 +41,7 @@ pub(crate) fn detect(
     );
     problems.extend(metadata.nodes.keys().filter_map(|node| liveness.certificate(*node)?.problem(*node)));
     problems.extend(empty_catalog_problem(policy, metadata, liveness, now));
+    problems.extend(metadata.nodes.keys().filter_map(|node| unknown_replica_problem(metadata, liveness, *node)));
     problems.extend(model_problems(state));
     problems.extend(
         liveness
@@ -301,6 +302,25 @@ fn empty_catalog_problem(
         member: None,
         message: message.to_owned(),
     })
+}
+
+/// Reports a node that keeps users' data which no erasure reaches, as one can that a recovery has given up.
+fn unknown_replica_problem(
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
+    node: NodeId,
+) -> Option<HealthProblem> {
+    let unknown = liveness.reported_replicas(node).iter().find(|report| {
+        report.shard.keyspace == Keyspace::Users
+            && !metadata.is_replica_hosted(report.shard, report.replica)
+            && !metadata.has_ordered_deletion(report.shard, report.replica)
+    })?;
+    let message = format!(
+        "node {node} cannot purge a replica of shard {} that the cluster metadata does not know, so erased data may \
+         remain on its disk; if no data is missing from the cluster, drain, remove and wipe that node",
+        unknown.shard
+    );
+    Some(HealthProblem { kind: HealthProblemKind::PurgeStalled, shard: None, member: Some(node), message })
 }
 
 fn limit_reached_problem(node: NodeId, limits: &[String]) -> HealthProblem {

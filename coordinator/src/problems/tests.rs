@@ -203,3 +203,13 @@ fn a_catalog_counts_as_empty_only_in_a_cluster_that_is_in_use() {
         assert_eq!(fixture.liveness.time_with_empty_catalog(MS(9_000)), MS(expected_ms));
     }
 }
+
+#[test]
+fn a_replica_that_the_metadata_does_not_know_is_reported() {
+    let mut fixture = ProblemsFixture::placed();
+    let shard = docent_types::ShardId { keyspace: Keyspace::Users, index: 999 };
+    let report = ReplicaReport { shard, replica: ReplicaId(1 << 40), condition: ReplicaCondition::Follower };
+    fixture.liveness.record_replica_reports(NodeId(101), vec![report]);
+    let problems = fixture.problems(0);
+    assert!(problems.iter().any(|(_, why)| why.contains("cannot purge a replica of shard users/999")), "{problems:?}");
+}

@@ -258,6 +258,8 @@ pub struct LocalReplicas {
     open_replicas: RwLock<BTreeMap<ShardId, Arc<LocalReplica>>>,
     /// Replicas that can never be opened again, each with the reason.
     lost_replicas: RwLock<BTreeMap<ShardId, (ReplicaId, String)>>,
+    /// Replicas on this disk that the cluster metadata neither assigns nor has ordered to delete.
+    unknown_replicas: RwLock<BTreeMap<ShardId, ReplicaId>>,
     /// The shards that splits have replaced, according to the cluster metadata.
     retired_shards: RwLock<BTreeSet<ShardId>>,
     /// Incremented to request an immediate heartbeat.
@@ -285,6 +287,7 @@ impl Default for LocalReplicas {
         LocalReplicas {
             open_replicas: RwLock::default(),
             lost_replicas: RwLock::default(),
+            unknown_replicas: RwLock::default(),
             retired_shards: RwLock::default(),
             heartbeat_trigger: watch::channel(0).0,
             recovery_sender,
@@ -308,6 +311,11 @@ impl LocalReplicas {
     /// Records shards that splits have replaced. This must precede the deletion of their replicas.
     pub fn record_retired(&self, shards: impl Iterator<Item = ShardId>) {
         self.retired_shards.write().extend(shards);
+    }
+
+    /// Replaces the replicas that the cluster metadata does not know, and returns the previous ones.
+    pub(crate) fn replace_unknown(&self, replicas: BTreeMap<ShardId, ReplicaId>) -> BTreeMap<ShardId, ReplicaId> {
+        std::mem::replace(&mut *self.unknown_replicas.write(), replicas)
     }
 
     /// Returns the replica of an item shard with its in-memory state.
@@ -422,7 +430,7 @@ impl LocalReplicas {
         self.heartbeat_trigger.subscribe()
     }
 
-    /// Returns the condition of every open or lost replica, for the heartbeat.
+    /// Returns the condition of every open, lost or unknown replica, for the heartbeat.
     pub fn replica_reports(&self) -> Vec<ReplicaReport> {
         let open_reports = self.all().into_iter().map(|replica| ReplicaReport {
             shard: replica.shard_id,
@@ -435,7 +443,13 @@ impl LocalReplicas {
             replica: *replica_id,
             condition: ReplicaCondition::Lost(reason.clone()),
         });
-        open_reports.chain(lost_reports).collect()
+        let mut reports: Vec<ReplicaReport> = open_reports.chain(lost_reports).collect();
+        for (&shard, &replica) in self.unknown_replicas.read().iter() {
+            if !reports.iter().any(|report| report.replica == replica) {
+                reports.push(ReplicaReport { shard, replica, condition: ReplicaCondition::Follower });
+            }
+        }
+        reports
     }
 
     /// Returns the state of the splits in which the open replicas are the parent, for the heartbeat.

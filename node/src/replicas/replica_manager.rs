@@ -31,7 +31,7 @@ use docent_store::{ShardStore, StateStore};
 use docent_types::metadata::{ClusterMetadata, ReplicaPlacement, ShardPlacement};
 use docent_types::placement::PendingDeletion;
 use docent_types::{Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, SLOTS, ShardId, SlotRange};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -109,7 +109,6 @@ impl ReplicaManager {
             return Err(internal_error("the replica manager is already running"));
         };
         self.clean_up_deleted_replicas().await;
-        let mut reported_unknown = BTreeSet::new();
         loop {
             let cluster_metadata = metadata_watch.borrow_and_update().clone();
             self.replicas.record_retired(cluster_metadata.collection.retired_shards.keys().copied());
@@ -122,7 +121,7 @@ impl ReplicaManager {
                 }
             }
 
-            self.check_unassigned_replicas(&cluster_metadata, &mut reported_unknown).await?;
+            self.check_unassigned_replicas(&cluster_metadata).await?;
             let is_nothing_set_aside = self.expire_set_aside(&cluster_metadata).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "could not delete a replica that was set aside; retrying");
                 false
@@ -290,16 +289,13 @@ impl ReplicaManager {
     }
 
     /// Handles the local replicas that the cluster metadata does not mention. One whose deletion was ordered has come
-    /// back with an old copy of the data directory, and is deleted again. Any other is kept, and reported once.
-    async fn check_unassigned_replicas(
-        &self,
-        cluster_metadata: &ClusterMetadata,
-        reported_unknown: &mut BTreeSet<ReplicaId>,
-    ) -> Result<()> {
+    /// back with an old copy of the data directory, and is deleted again. Any other is kept and reported.
+    async fn check_unassigned_replicas(&self, cluster_metadata: &ClusterMetadata) -> Result<()> {
         let mut shards: BTreeSet<ShardId> = cluster_metadata.collection.retired_shards.keys().copied().collect();
         shards.extend(cluster_metadata.hosted_shards().map(|shard| shard.id));
         shards.extend(self.journal.group_ids().into_iter().filter_map(ShardId::from_group));
         shards.extend(self.replicas.all().iter().map(|replica| replica.shard_id));
+        let mut unknown = BTreeMap::new();
         for shard in shards {
             let placement = cluster_metadata.hosted_shard(shard);
             if placement.is_some_and(|placement| self.assigned_replica(cluster_metadata, placement).is_some()) {
@@ -313,7 +309,14 @@ impl ReplicaManager {
             }
             if cluster_metadata.has_ordered_deletion(shard, replica) {
                 self.set_aside(shard, replica).await?;
-            } else if reported_unknown.insert(replica) {
+            } else if !self.is_set_aside(shard, replica)? {
+                unknown.insert(shard, replica);
+            }
+        }
+
+        let already_logged = self.replicas.replace_unknown(unknown.clone());
+        for (shard, replica) in unknown {
+            if !already_logged.contains_key(&shard) {
                 tracing::warn!(
                     %shard,
                     %replica,

@@ -194,7 +194,7 @@ pub struct ReplicaReport {
 /// A replica's role or failure, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaCondition {
-    /// The replica is running and is not the leader.
+    /// The replica is intact and is not the leader.
     Follower,
     /// The replica is the leader of its Raft group, which has this membership.
     Leader(GroupMembership),

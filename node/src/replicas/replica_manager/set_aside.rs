@@ -72,6 +72,10 @@ impl ReplicaManager {
         Ok(is_done)
     }
 
+    pub(super) fn is_set_aside(&self, shard: ShardId, replica: ReplicaId) -> Result<bool> {
+        Ok(self.set_aside_replicas()?.get(&shard).is_some_and(|entry| entry.id == replica))
+    }
+
     fn set_aside_replicas(&self) -> Result<BTreeMap<ShardId, SetAsideReplica>> {
         Ok(self.meta_store.get(SET_ASIDE_KEY).map_err(internal_error)?.unwrap_or_default())
     }

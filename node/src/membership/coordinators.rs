@@ -11,6 +11,7 @@ use docent_proto::internal::coordinator::{
 };
 use docent_proto::internal::encoding::{decode_metadata, encode_metadata};
 use docent_rpc::GrpcPeerClient;
+use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
 use docent_types::health::{HealthProblem, HealthProblemKind};
@@ -425,7 +426,8 @@ pub(super) fn apply_metadata_update(
 
     coordinators.peers.identity().apply_metadata(&received);
     if without_job_progress(&received) != without_job_progress(&current) {
-        meta_store.put(CLUSTER_METADATA_KEY, &received).map_err(internal_error)?;
+        // Nothing is awaited here: if the watch were cancelled, its write could overtake a later one.
+        block_in_place_if(true, || meta_store.put(CLUSTER_METADATA_KEY, &received)).map_err(internal_error)?;
     }
     publisher.send_replace(Arc::new(received));
     Ok(())

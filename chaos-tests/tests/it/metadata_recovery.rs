@@ -103,3 +103,27 @@ fn nodes_keep_every_change_without_coordinators_and_rebuild_them() {
     eventually("the node that was given up follows again", || has_scenario(&cluster, 1, "later"));
     assert!(has_scenario(&cluster, 1, "home"));
 }
+
+#[test]
+fn a_backup_of_a_node_that_restarted_without_coordinators_is_complete() {
+    let dir = tempfile::tempdir().unwrap();
+    let backups = dir.path().to_str().unwrap();
+    // The command tries to tell the coordinators of the backup until this deadline.
+    let node_settings = "[gateway]\nwrite_deadline_ms = 3000\n".to_owned();
+    let mut source = TestCluster::start(&TestClusterOptions { node_settings, ..small_cluster_options() }).unwrap();
+    let import = import_events(&source, "history", 50);
+    must(source.client(0).put("/v1/scenarios/home", &json!({ "n": 5 })));
+    source.coordinators[0].kill().unwrap();
+    source.nodes[0].kill().unwrap();
+    source.nodes[0].start().unwrap();
+    eventually("the node is ready", || source.client(0).is_ready());
+    source.run_cli(&["backup", "create", backups]).unwrap();
+    drop(source);
+
+    let mut restored = TestCluster::start(&small_cluster_options()).unwrap();
+    restored.run_cli(&["backup", "restore", backups]).unwrap();
+    restored.wait_ready(Duration::from_secs(90)).unwrap();
+    assert_eq!(event_count(&restored), 50);
+    assert!(has_scenario(&restored, 0, "home"));
+    assert_eq!(must(restored.client(0).get("/v1/imports"))["imports"][0]["number"].to_string(), import);
+}

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 pub const LATE_WRITES_FORMAT: u8 = NUMBERED_FIELDS_FORMAT;
 /// A write that has waited this long is *late*. All replicas must use the same value.
 pub const MIN_LATE_DELAY_MS: i64 = 200;
+/// A write that has waited this long is *very late*. A busy node can cause any shorter delay. All replicas must use the
+/// same value.
+pub const MIN_VERY_LATE_DELAY_MS: i64 = 1_000;
 /// The longest time after a pause during which a node assumes that a request has waited through it.
 pub const MAX_PAUSE_BACKLOG_MS: u32 = 1_000;
 
@@ -24,6 +27,11 @@ impl WriteTiming {
     /// Only a late write is compared with the times of others, so a wrong clock cannot block a timely one.
     pub fn is_late(self) -> bool {
         self.delay_ms >= MIN_LATE_DELAY_MS
+    }
+
+    /// A very late write yields to every newer write, and not only to restrictions.
+    pub fn is_very_late(self) -> bool {
+        self.delay_ms >= MIN_VERY_LATE_DELAY_MS
     }
 }
 

@@ -23,8 +23,6 @@ use std::collections::BTreeSet;
 const MAX_IDS_PER_SLOT: usize = 16;
 /// A command with more ids records only its restrictions, or a bulk load would write twice as many records.
 const MAX_RECORDED_BATCH_IDS: usize = 16;
-/// After a shorter delay, which a busy node can cause, a write yields only to restrictions.
-const MIN_DELAY_TO_YIELD_TO_UPDATES_MS: i64 = 1_000;
 
 /// What a write does to one id. A *restriction* is an opt-out, a block, a take-down, a deletion or an erasure.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,8 +71,8 @@ pub struct SlotWriteTimes {
 struct IdWriteTimes {
     id_hash: u32,
     sent_ms: i64,
-    /// When the latest restriction was proposed. This is later than its sending, so that a restriction wins over a
-    /// write that has waited through the same pause.
+    /// When the latest restriction was sent, or when it was proposed if it was very late. It then wins over a write
+    /// that has waited through the same pause. After a short pause, that write is more likely the client's next one.
     restriction_ms: Option<i64>,
 }
 
@@ -91,8 +89,7 @@ impl SlotWriteTimes {
             return true;
         }
         let Some(times) = self.ids.iter().find(|times| times.id_hash == id_hash) else { return false };
-        let should_yield_to_updates = timing.delay_ms >= MIN_DELAY_TO_YIELD_TO_UPDATES_MS;
-        times.restriction_ms > Some(timing.sent_ms) || (should_yield_to_updates && times.sent_ms > timing.sent_ms)
+        times.restriction_ms > Some(timing.sent_ms) || (timing.is_very_late() && times.sent_ms > timing.sent_ms)
     }
 
     fn record(&mut self, id_hash: u32, kind: WriteKind, timing: WriteTiming) {
@@ -102,7 +99,8 @@ impl SlotWriteTimes {
         };
         times.sent_ms = times.sent_ms.max(timing.sent_ms);
         if kind != WriteKind::Update {
-            times.restriction_ms = times.restriction_ms.max(Some(timing.sent_ms.saturating_add(timing.delay_ms)));
+            let delay_ms = if timing.is_very_late() { timing.delay_ms } else { 0 };
+            times.restriction_ms = times.restriction_ms.max(Some(timing.sent_ms.saturating_add(delay_ms)));
         }
         self.ids.push(times);
         if self.ids.len() > MAX_IDS_PER_SLOT {
@@ -305,6 +303,16 @@ fn written_items(command: &ItemCommand) -> Option<WrittenIds<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn after_a_short_pause_a_client_can_lift_its_own_restriction_but_not_one_through_another_node() {
+        let paused = WriteTiming { sent_ms: 100, delay_ms: 300 };
+        let mut times = SlotWriteTimes::default();
+        times.record(0, WriteKind::Restriction, paused);
+        assert!(!times.has_newer_write(0, paused));
+        times.record(0, WriteKind::Restriction, WriteTiming { sent_ms: 200, delay_ms: 0 });
+        assert!(times.has_newer_write(0, paused));
+    }
 
     #[test]
     fn a_restriction_wins_within_one_pause_and_outlasts_its_entry() {

@@ -4,10 +4,13 @@
 //! therefore be as old as the pause, and its client may have given up and sent other writes elsewhere.
 
 use docent_runtime::Clock;
-use docent_types::write_timing::{MAX_PAUSE_BACKLOG_MS, MIN_LATE_DELAY_MS, WriteTiming};
+use docent_types::write_timing::{MAX_PAUSE_BACKLOG_MS, MIN_LATE_DELAY_MS, MIN_VERY_LATE_DELAY_MS, WriteTiming};
 use std::time::Duration;
 
 const MIN_PAUSE: Duration = Duration::from_millis(MIN_LATE_DELAY_MS as u64);
+const MIN_LONG_PAUSE: Duration = Duration::from_millis(MIN_VERY_LATE_DELAY_MS as u64);
+/// A busy node often has short pauses, and must not take many new requests for old ones.
+const SHORT_PAUSE_BACKLOG: Duration = Duration::from_millis(100);
 const MAX_BACKLOG: Duration = Duration::from_millis(MAX_PAUSE_BACKLOG_MS as u64);
 
 /// A moment at which the process was running.
@@ -42,7 +45,8 @@ impl PauseDetector {
         if gap < MIN_PAUSE {
             return;
         }
-        let backlog_end = now.monotonic + gap.min(MAX_BACKLOG);
+        let backlog = if gap < MIN_LONG_PAUSE { SHORT_PAUSE_BACKLOG } else { MAX_BACKLOG };
+        let backlog_end = now.monotonic + backlog;
         // A pause is extended only once, or on an overloaded node all requests would seem ever older.
         let interrupted = self.last_pause.filter(|pause| previous.monotonic < pause.backlog_end && !pause.is_extended);
         self.last_pause = Some(match interrupted {

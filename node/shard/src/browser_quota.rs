@@ -9,6 +9,7 @@ use crate::record::{EventRecord, EventSequence, decode, encode};
 use crate::user::UserShard;
 use crate::view::{StateView, Transaction};
 use docent_types::command::UserOutcome;
+use docent_types::event_source::{BROWSER_MARK_KEY, DISLIKE_MARK_VALUE};
 use docent_types::{Result, TenantId, UserId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -18,6 +19,8 @@ use std::ops::{AddAssign, ControlFlow};
 const MAX_USAGE: BrowserUsage = BrowserUsage { event_count: 10_000, text_bytes: 2_000_000 };
 /// An eviction reads all of the user's events, so it makes room for many new ones.
 const MAX_USAGE_AFTER_EVICTION: BrowserUsage = BrowserUsage { event_count: 8_000, text_bytes: 1_600_000 };
+/// The dislikes that arrived first are never evicted, up to this amount, so no flood can bring their items back.
+const MAX_PROTECTED_USAGE: BrowserUsage = BrowserUsage { event_count: 4_000, text_bytes: 800_000 };
 
 /// An amount of events from browsers. That of a user only grows between evictions, which count it anew, so deletions
 /// and expiry need not maintain it.
@@ -59,6 +62,8 @@ impl AddAssign for BrowserUsage {
 /// A stored event from a browser.
 struct EvictionCandidate {
     key: Vec<u8>,
+    event_type: String,
+    is_dislike: bool,
     timestamp_ms: i64,
     sequence: EventSequence,
     usage: BrowserUsage,
@@ -94,23 +99,40 @@ impl UserShard {
     }
 }
 
-/// Returns a user's events from browsers in the order in which they are kept: the newest of each type, then the second
-/// newest of each type, and so on. Thousands of impressions thus displace no rating or dislike.
+/// Returns a user's events from browsers in the order in which they are kept: the protected dislikes, the newest other
+/// event of each type, the second newest of each type, and so on. Thousands of impressions thus displace no rating.
 fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<EvictionCandidate>> {
-    let mut by_type: BTreeMap<String, Vec<EvictionCandidate>> = BTreeMap::new();
+    let mut candidates: Vec<EvictionCandidate> = Vec::new();
     view.scan_prefix(event_prefix, &mut |key, value| {
         let event: EventRecord<'_> = decode("event", value)?;
         if let Some(usage) = BrowserUsage::for_event(&event) {
             let candidate = EvictionCandidate {
                 key: key.to_vec(),
+                event_type: event.event_type.to_owned(),
+                is_dislike: event.context.contains(&(BROWSER_MARK_KEY, DISLIKE_MARK_VALUE)),
                 timestamp_ms: event.timestamp_ms,
                 sequence: event.sequence,
                 usage,
             };
-            by_type.entry(event.event_type.to_owned()).or_default().push(candidate);
+            candidates.push(candidate);
         }
         Ok(ControlFlow::Continue(()))
     })?;
+
+    candidates.sort_by_key(|event| event.sequence);
+    let mut protected = Vec::new();
+    let mut dislike_usage = BrowserUsage::default();
+    let mut by_type: BTreeMap<String, Vec<EvictionCandidate>> = BTreeMap::new();
+    for event in candidates {
+        if event.is_dislike {
+            dislike_usage += event.usage;
+        }
+        if event.is_dislike && !dislike_usage.exceeds(MAX_PROTECTED_USAGE) {
+            protected.push(event);
+        } else {
+            by_type.entry(event.event_type.clone()).or_default().push(event);
+        }
+    }
 
     let mut ranked: Vec<(usize, EvictionCandidate)> = Vec::new();
     for mut events in by_type.into_values() {
@@ -118,7 +140,8 @@ fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<E
         ranked.extend(events.into_iter().enumerate());
     }
     ranked.sort_by_key(|(rank, _)| *rank);
-    Ok(ranked.into_iter().map(|(_, event)| event).collect())
+    let others = ranked.into_iter().map(|(_, event)| event);
+    Ok(protected.into_iter().chain(others).collect())
 }
 
 #[cfg(test)]
@@ -129,7 +152,11 @@ mod tests {
     use docent_placement::SlotHasher;
     use docent_types::command::UserCommand;
     use docent_types::event::Event;
+    use docent_types::schema::Schema;
     use docent_types::{EventId, ItemId};
+    use std::sync::LazyLock;
+
+    static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::default);
 
     fn event(timestamp_ms: i64, event_type: &str, is_sent_by_browser: bool) -> Event {
         let mut event = Event {
@@ -145,8 +172,23 @@ mod tests {
             context: BTreeMap::new(),
             import: None,
         };
-        event.record_source(is_sent_by_browser);
+        event.record_source(is_sent_by_browser, &SCHEMA);
         event
+    }
+
+    #[test]
+    fn a_flood_of_dislikes_is_bounded_and_evicts_no_earlier_dislike() {
+        let shard = UserShard::new(SlotHasher::new(&[1; 16]));
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        let events = (0..=10_000).map(|time_ms| event(time_ms, "dislike", true)).collect();
+        let command = UserCommand::Append { tenant: TenantId::default(), events, received_ms: 0 };
+        assert_eq!(shard.apply(&mut tx, 1, command).unwrap().1.evicted_event_count, 2_001);
+
+        let prefix = shard.key(&TenantId::default(), RecordKind::Event, &UserId::new("ann").unwrap());
+        for (event_id, is_kept) in [("0", true), ("3999", true), ("4000", false), ("10000", true)] {
+            assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
+        }
     }
 
     #[test]

@@ -32,6 +32,7 @@ use docent_types::event_source::EVENT_SOURCE_FORMAT;
 use docent_types::id::user_or_visitor;
 use docent_types::merge::{MAX_REDIRECTS, MergeLink, too_many_redirects};
 use docent_types::retention::EventRetention;
+use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, LogPosition, Result, ShardId, TenantId, UserId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,6 +176,7 @@ struct EventConverter<'a> {
     browser_scope: Option<&'a BrowserScope>,
     /// False until the upgrade to the format that marks browsers' events is finalized.
     should_record_source: bool,
+    schema: Arc<Schema>,
     /// This node's clock.
     now_ms: i64,
     previous_user: LastConversion<UserId>,
@@ -206,6 +208,7 @@ impl EventConverter<'_> {
             id_generator: gateway.id_generator(),
             browser_scope: gateway.principal().browser_key().map(|key| &key.scope),
             should_record_source: gateway.newest_metadata().format() >= EVENT_SOURCE_FORMAT,
+            schema: gateway.current_schema(),
             now_ms,
             previous_user: LastConversion(None),
             previous_session: LastConversion(None),
@@ -243,7 +246,7 @@ impl EventConverter<'_> {
         };
         event.validate(self.now_ms)?;
         if self.should_record_source {
-            event.record_source(self.browser_scope.is_some());
+            event.record_source(self.browser_scope.is_some(), &self.schema);
         }
         Ok(event)
     }

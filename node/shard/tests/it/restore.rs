@@ -2,11 +2,12 @@
 //! each chunk is applied once and in order.
 
 use crate::support::{
-    Applied, any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, tenant, user_id,
-    user_shard,
+    ALL_SLOTS, Applied, any_event, apply_items, apply_users, event, event_counts_by_item, item_id, item_shard, tenant,
+    user_id, user_shard,
 };
 use docent_placement::SlotHasher;
 use docent_shard::digest::compute_digest;
+use docent_shard::history::export_events;
 use docent_shard::restore::{StoredRestoreStatus, read_backup_page, read_lineage, restore_status};
 use docent_shard::{InMemoryView, ShardDigest, StateView, Transaction, UserShard, WriteBatch};
 use docent_types::Keyspace;
@@ -15,6 +16,7 @@ use docent_types::command::{
 };
 use docent_types::import::{ItemUpdate, UpdateOptions};
 use docent_types::item::{Item, ItemChange};
+use docent_types::schema::Schema;
 use docent_types::user::{Consent, UserProfile};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -109,6 +111,20 @@ fn some_users() -> InMemoryView {
     ];
     apply_users(&mut state, 100, &commands, 2);
     state
+}
+
+#[test]
+fn an_event_from_a_browser_is_still_marked_after_a_restore() {
+    let mut claim = event(1, 1, 1, 1, None, 1);
+    claim.record_source(true, &Schema::default());
+    let mut source = InMemoryView::default();
+    apply_user_command(&mut source, 1, append(vec![claim]));
+
+    let backup = pages(&source, 1 << 20);
+    let state = restored(&backup, end(BACKUP, backup.len(), 1, digest_state(&source)));
+    let mut stored = export_events(&state, &tenant(), ALL_SLOTS, None, 1 << 20).unwrap().events.remove(0).event;
+    stored.present_source();
+    assert_eq!(stored.context["docent.source"], "browser");
 }
 
 #[test]

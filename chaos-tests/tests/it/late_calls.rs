@@ -135,6 +135,7 @@ fn an_old_identify_call_replaces_no_newer_attribute() {
         shop.collect(&json!({ "type": "identify", "userId": "ann", "traits": traits, "timestamp": timestamp }));
         shop.get("users/ann")["attributes"]["plan"].clone()
     };
+    assert_eq!(identify("pro", "2023-12-01T00:00:00Z"), "pro");
     assert_eq!(identify("pro", "2024-02-01T00:00:00Z"), "pro");
     assert_eq!(identify("trial", "2024-01-01T00:00:00Z"), "pro");
     must(shop.client.patch("/v1/users/ann", &json!({ "attributes": { "plan": "ended" } })));

@@ -206,10 +206,11 @@ impl CollectorHandlers<'_> {
             }
         }
 
-        let Some(mut user_update) = to_user_update(user_id, &stored, attributes) else { return Ok(unapplied) };
-        if self.gateway.can_track_late_writes() {
-            add_change_times(&mut user_update, &applied_updates);
-        }
+        let timed_calls: &[&TraitUpdate] = if self.gateway.can_track_late_writes() { &applied_updates } else { &[] };
+        let Some(mut user_update) = to_user_update(user_id, &stored, attributes, timed_calls) else {
+            return Ok(unapplied);
+        };
+        add_change_times(&mut user_update, timed_calls);
         if let Some(reason) = self.write_user_update(user_update, deadline).await? {
             unapplied.extend(applied_updates.into_iter().map(|update| UnappliedCall::for_traits(update, reason)));
         }
@@ -275,20 +276,23 @@ fn apply_changes(update: &TraitUpdate, attributes: &mut BTreeMap<String, String>
     dropped_count
 }
 
-/// Returns the update that gives a user the `new_attributes`, or `None` if they already have them.
+/// Returns the update that gives a user the `new_attributes`, or `None` if there is nothing to write.
 ///
 /// It has the form of an imported line, because the shard skips such a line if the user has been erased since the
 /// erasure that it names. It holds only the differences, so that a concurrent change of other attributes is kept.
+/// A value that one of `timed_calls` states again is written too, or an older call could still replace it.
 fn to_user_update(
     user_id: &UserId,
     stored: &StoredIdentity,
     mut new_attributes: BTreeMap<String, String>,
+    timed_calls: &[&TraitUpdate],
 ) -> Option<UserUpdate> {
     let mut removed_attributes = Vec::new();
     for (name, stored_value) in stored.attributes.iter().flatten() {
+        let is_stated = timed_calls.iter().any(|call| call.changes.contains_key(name));
         match new_attributes.get(name) {
             None => removed_attributes.push(name.clone()),
-            Some(value) if value == stored_value => drop(new_attributes.remove(name)),
+            Some(value) if value == stored_value && !is_stated => drop(new_attributes.remove(name)),
             Some(_) => {}
         }
     }

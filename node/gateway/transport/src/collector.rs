@@ -153,7 +153,7 @@ pub(crate) fn basic_user_name(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Returns true if a text starts like one of Docent's keys, or like a JSON Web Token.
-fn has_credential_form(write_key: &str) -> bool {
+pub(crate) fn has_credential_form(write_key: &str) -> bool {
     let write_key = write_key.trim();
     let is_key =
         [API_KEY_PREFIX, PUBLISHABLE_KEY_PREFIX, SIGNING_KEY_PREFIX].iter().any(|prefix| write_key.starts_with(prefix));

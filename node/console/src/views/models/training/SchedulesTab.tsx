@@ -14,7 +14,8 @@ import { AddScheduleDialog } from "./AddScheduleDialog";
 export function SchedulesTab() {
   const listing = usePolled(["schedules"], (signal) => client.schedules.list({ signal }));
   const [isAdding, setIsAdding] = useState(false);
-  const canAdd = useIsAllowed("set_schedule");
+  // An operator may call set_schedule too, but only to complete a restore.
+  const canAdd = useIsAllowed("start_training");
   const takenNames = listing.data?.schedules.map(({ name }) => name) ?? [];
   const actions = (
     <>

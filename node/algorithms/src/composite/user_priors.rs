@@ -22,7 +22,7 @@ const ESTABLISHED_HISTORY_LEN: usize = 16;
 /// The number of likes up to which a shared term has its full weight.
 const NEW_HISTORY_LEN: usize = 5;
 /// The log odds for an item with a term for which the user has certainly chosen their first likes.
-const SHARED_TERM_LOG_ODDS: f32 = 1.2;
+const SHARED_TERM_LOG_ODDS: f32 = 0.9;
 /// The factor of those log odds at the start of a visit, where the ranker leans towards best sellers.
 const VISIT_START_FACTOR: f32 = 1.5;
 

@@ -148,7 +148,7 @@ mod tests {
     }
 
     fn chosen_index(local: &ClusterMetadata, offers: &[&ClusterMetadata], given_up: &[u64]) -> Result<u64> {
-        let offers = (101..).map(NodeId).zip(offers.iter().map(|offer| ClusterMetadata::clone(offer))).collect();
+        let offers = (101..).map(NodeId).zip(offers.iter().copied().cloned()).collect();
         let given_up = given_up.iter().copied().map(NodeId).collect();
         choose_metadata(local, &offers, &given_up).map(|chosen| chosen.metadata.index)
     }

@@ -45,6 +45,7 @@ use parking_lot::Mutex;
 use pool::{AdmissionPool, CallerClass, ShardWorkLimiter, new_semaphore};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 /// Initial estimate of an item's size in a response. It is deliberately high, because with a low estimate hundreds of

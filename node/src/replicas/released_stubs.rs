@@ -15,7 +15,7 @@ use std::time::Duration;
 const WATCH_PERIOD: Duration = Duration::from_secs(600);
 
 /// The watched stubs, each with the end of its period. There are no more than the shard has had items.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct ReleasedStubs(Mutex<BTreeMap<ItemId, Deadline>>);
 
 impl ReleasedStubs {

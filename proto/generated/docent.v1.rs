@@ -2125,7 +2125,7 @@ pub struct ExposureDay {
     /// Share of the showings that the ten most shown items had, from 0 to 1.
     #[prost(double, tag = "8")]
     pub concentration: f64,
-    /// Smallest number of items that together had 95 % of the showings.
+    /// Smallest number of items that together had 98 % of the showings.
     #[prost(uint64, tag = "9")]
     pub core_items: u64,
     /// Share of the showings that items in their first seven days had, from 0 to 1.

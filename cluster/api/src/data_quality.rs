@@ -36,7 +36,7 @@ pub struct ExposureDay {
     pub catalog_coverage: f64,
     /// Share of the showings that the ten most shown items had, from 0 to 1.
     pub concentration: f64,
-    /// Smallest number of items that together had 95 % of the showings.
+    /// Smallest number of items that together had 98 % of the showings.
     pub core_items: u64,
     /// Share of the showings that items in their first seven days had, from 0 to 1.
     pub new_item_share: f64,

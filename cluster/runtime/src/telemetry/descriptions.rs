@@ -94,7 +94,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_exposure_catalog_coverage", Gauge, "Share of the catalog that was shown on the latest day."),
     ("docent_exposure_click_rate", Gauge, "Clicks per shown item on the latest day."),
     ("docent_exposure_concentration", Gauge, "Share of the latest day's showings that its top ten items had."),
-    ("docent_exposure_core_items", Gauge, "The fewest items that had 95 % of the latest day's showings."),
+    ("docent_exposure_core_items", Gauge, "The fewest items that had 98 % of the latest day's showings."),
     ("docent_exposure_missing_shards", Gauge, "Item shards that did not report what lists have shown."),
     ("docent_exposure_narrow", Gauge, "1 if lists showed too few different items on the latest day, otherwise 0."),
     ("docent_exposure_new_item_share", Gauge, "Share of the latest day's showings of items in their first week."),

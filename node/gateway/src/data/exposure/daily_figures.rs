@@ -8,8 +8,9 @@ use docent_api::data_quality::ExposureDay;
 use docent_proto::internal::exposure::DaySummary;
 use std::collections::BTreeMap;
 
-/// The percentage of a day's showings that its core items have.
-pub const CORE_PERCENT: u64 = 95;
+/// The percentage of a day's showings that its core items have. The rest must be well below the share of trials,
+/// which are the whole tail where all users want the same items.
+pub const CORE_PERCENT: u64 = 98;
 /// Concentration is the share of this many items.
 const TOP_ITEMS: u64 = 10;
 /// A day with fewer showings is not judged.
@@ -119,7 +120,7 @@ mod tests {
     fn the_figures_follow_from_the_histogram() {
         let days = figures(110.0, &[&[(20, 5), (2, 50)]]);
         let day = &days[0];
-        assert_eq!((day.showings, day.shown_items, day.core_items), (200, 55, 50));
+        assert_eq!((day.showings, day.shown_items, day.core_items), (200, 55, 53));
         assert_eq!(
             [day.click_rate, day.catalog_coverage, day.concentration, day.new_item_share],
             [0.05, 0.5, 0.55, 0.25]
@@ -131,13 +132,14 @@ mod tests {
         assert!(is_narrow_now(880.0, &[CONFINED]));
         assert!(is_narrow_now(1e6, &[LONG_TAIL, CONFINED]));
         assert!(is_narrow_now(880.0, &[&[(100, 20), (11, 86)]]));
-        assert!(is_narrow_now(880.0, &[&[(333, 30), (1, 400)]]), "stray impressions must not hide it");
+        assert!(is_narrow_now(880.0, &[&[(333, 30), (1, 250)]]), "stray impressions must not hide it");
     }
 
     #[test]
     fn favourites_little_traffic_and_the_size_of_the_catalog_do_not_make_lists_narrow() {
         assert!(!is_narrow_now(880.0, &[CONFINED, LONG_TAIL]));
         assert!(!is_narrow_now(1e6, &[LONG_TAIL]));
+        assert!(!is_narrow_now(880.0, &[&[(100, 83), (2, 150), (1, 135)]]), "trials are a long tail");
         assert!(!is_narrow_now(30.0, &[CONFINED]));
         assert!(!is_narrow_now(880.0, &[&[(50, 10)]]));
     }

@@ -1582,6 +1582,8 @@ export interface components {
       attributes?: string[];
       /** Format: int64 */
       created_ms: number;
+      /** @description The event types that browsers may send. If absent, all declared types but purchases and refunds. */
+      event_types?: string[];
       /** Format: int64 */
       expires_ms?: number | null;
       /** @description The public part of the key: 16 hexadecimal digits. */
@@ -1639,7 +1641,7 @@ export interface components {
       comparison?: null | components["schemas"]["ArmComparison"];
       /**
        * Format: double
-       * @description Mean over the arm's users, including those who did nothing.
+       * @description Mean over the arm's users, including those who did nothing. Outliers are capped here and in `comparison`.
        */
       per_user: number;
       /**
@@ -2372,11 +2374,13 @@ export interface components {
     CreateKeyRequest: {
       /** @description Up to 64 item attributes that responses include. Default: none. */
       attributes?: string[];
+      /** @description Up to 200 event types that browsers may send. Default: all declared types but purchases and refunds. */
+      event_types?: string[];
       /** @description Lifetime of the key, such as `12h` or `90d`; from one second to 3,660 days. Default: it never expires. */
       expires_in?: string | null;
       /**
        * @description `secret` (the default), `publishable` for web pages, or `signing` for user tokens. Only a secret key has roles,
-       *     and only the others have origins, scenarios and attributes.
+       *     and only the others have origins, scenarios, attributes and event types.
        * @enum {string|null}
        */
       kind?: "secret" | "publishable" | "signing" | null;
@@ -2510,10 +2514,11 @@ export interface components {
     /**
      * @description Kind of degradation. `missing_shard`: a shard did not respond in time, so its items are missing. `user_state`: the
      *     user's history was unavailable, so the response is not personalized. `stale_items`: a shard's items may lack the
-     *     last few seconds of changes.
+     *     last few seconds of changes. `incomplete_counts`: after a restart, a shard ranked its items without the likes and
+     *     clicks of some users.
      * @enum {string}
      */
-    DegradationKind: "missing_shard" | "user_state" | "stale_items";
+    DegradationKind: "missing_shard" | "user_state" | "stale_items" | "incomplete_counts";
     /**
      * @description The result of deleting events.
      * @example {
@@ -2754,6 +2759,8 @@ export interface components {
        */
       started_ms: number;
       state: components["schemas"]["ExperimentPhase"];
+      /** @description Whether the events of publishable keys and user tokens count. */
+      trust_browsers?: boolean;
       verdict: components["schemas"]["ExperimentConclusion"];
       /** @description What a reader of the figures should know. */
       warnings: string[];
@@ -2964,7 +2971,7 @@ export interface components {
       concentration: number;
       /**
        * Format: int64
-       * @description Smallest number of items that together had 95 % of the showings.
+       * @description Smallest number of items that together had 98 % of the showings.
        */
       core_items: number;
       /** @description Whether the core items were too few for this catalog and this traffic. */
@@ -3033,7 +3040,7 @@ export interface components {
      * @description Kind of a problem.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */
@@ -4731,6 +4738,8 @@ export interface components {
       refund_types?: string[] | null;
       /** @description If set, only requests that name this scenario take part. Default: all requests. */
       scenario?: string | null;
+      /** @description Also count the events of publishable keys and user tokens, which anybody can forge. Default: false. */
+      trust_browsers?: boolean | null;
     };
     /**
      * @description Body of `PUT /v1/studies/{name}`.

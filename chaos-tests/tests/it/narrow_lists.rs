@@ -68,7 +68,7 @@ fn lists_are_reported_by_day_and_as_narrow_once_they_are_confined_to_a_few_items
     wait_for_day(1);
     assert!(has_kind(&read_report()["warnings"], "narrow_lists"));
     let printed = cluster.run_cli(&["data-quality"]).unwrap();
-    assert!(printed.contains("29 of 800 items") && printed.contains("50.0 %"), "{printed}");
+    assert!(printed.contains("30 of 800 items") && printed.contains("50.0 %"), "{printed}");
     eventually("the metrics report narrow lists", || {
         let page = client.metrics().unwrap();
         page.lines().any(|line| line.starts_with("docent_exposure_narrow{") && line.ends_with(" 1"))

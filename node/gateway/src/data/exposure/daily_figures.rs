@@ -20,7 +20,7 @@ const WIDE_CORE_ITEMS: u64 = 200;
 /// Neither is a core that holds one in this many items of the catalog.
 const CATALOG_ITEMS_PER_CORE_ITEM: u64 = 8;
 /// Neither is a core with one item for this many showings, because little traffic cannot reach many items.
-const SHOWINGS_PER_CORE_ITEM: u64 = 30;
+const SHOWINGS_PER_CORE_ITEM: u64 = 25;
 /// The number of days, including today, that can stand for the present.
 const RECENT_DAYS: i64 = 4;
 const DAY_MS: i64 = 86_400_000;

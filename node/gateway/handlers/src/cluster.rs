@@ -81,11 +81,16 @@ impl<'a> ClusterHandlers<'a> {
 
     /// Returns the cluster as this node sees it, for an operation that has been admitted.
     async fn read_cluster_status(self) -> ClusterStatus {
-        let (not_ready_reason, health) = tokio::join!(self.gateway.not_ready_reason(), self.fetch_health_report());
+        let index_before_report = self.gateway.newest_metadata().index;
+        let (not_ready_reason, mut health) = tokio::join!(self.gateway.not_ready_reason(), self.fetch_health_report());
+        let cluster_metadata = self.gateway.newest_metadata();
+        // The readiness check waits for a node that has just died, which may have been marked as down since the report.
+        if health.problems.is_empty() && cluster_metadata.index != index_before_report {
+            health = self.fetch_health_report().await;
+        }
         let HealthReport { problems, seconds_since_last_seen, split_progress } = health;
         let is_ready =
             not_ready_reason.is_none() && !problems.iter().any(|problem| problem.kind == HealthProblemKind::NoWrites);
-        let cluster_metadata = self.gateway.newest_metadata();
         let mut leaders = self.gateway.router().leaders.all();
         leaders.retain(|shard, _| cluster_metadata.collection.shards.contains_key(shard));
         let splits = cluster_metadata

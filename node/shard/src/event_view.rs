@@ -180,7 +180,7 @@ mod tests {
         #[test]
         fn every_append_is_read_in_place(events in proptest::collection::vec(any_event(), 0..4)) {
             let bytes = encode_append(events.clone());
-            let expected = UserCommandView::Append(AppendView::new(TenantId::default(), &events).received_at(1));
+            let expected = UserCommandView::Append(AppendView::new(TenantId::default(), &events).received_at(1 << 40));
             prop_assert_eq!(UserCommandView::decode(&bytes).unwrap(), expected);
         }
 

@@ -353,7 +353,7 @@ pub async fn watch_cluster_metadata(
         match result {
             // The upgrade has been finalized without this node. It must not serve data that it may not understand.
             Err(error) if error.kind == ErrorKind::Unsupported => return Err(error),
-            Err(error) if error.kind == ErrorKind::Conflict || is_outdated_metadata_error(&error) => {
+            Err(error) if needs_operator(&error) => {
                 if last_warning.as_ref() != Some(&error) {
                     tracing::warn!(%error, "ignoring unusable cluster metadata");
                 }
@@ -365,6 +365,11 @@ pub async fn watch_cluster_metadata(
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Returns true if a watch has failed because the metadata is foreign or outdated, or could not be stored.
+fn needs_operator(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Conflict | ErrorKind::Internal) || is_outdated_metadata_error(error)
 }
 
 /// Applies the updates from one coordinator until its stream ends.

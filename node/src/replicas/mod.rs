@@ -22,7 +22,7 @@ pub mod digest;
 pub mod local_replica;
 pub(crate) mod long_reads;
 pub mod membership_reconciler;
-mod recovery_check;
+pub mod recovery_check;
 pub mod released_stubs;
 pub(crate) mod replica_manager;
 pub(crate) mod service_state;

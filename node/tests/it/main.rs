@@ -13,6 +13,7 @@ mod job_runner;
 mod membership_reconciler;
 mod memory_monitor;
 mod part_store;
+mod recovery_check;
 mod settings;
 mod shard_service;
 mod split;

@@ -36,6 +36,9 @@ const BASELINE_DURATION: Duration = Duration::from_secs(2);
 const CONVERGE_DURATION: Duration = Duration::from_millis(4 * MAX_ELECTION_TIMEOUT_MS + 3_000);
 /// The length of the converge phase after a disaster, whose recovery has already ended by then.
 const DISASTER_CONVERGE_DURATION: Duration = Duration::from_secs(4);
+/// A fault starts and ends up to a tick late. After a disaster it must still end by itself, because nothing is healed
+/// before the recovery, which waits for stopped nodes.
+const LAST_FAULT_MARGIN_MS: u64 = 100;
 /// The time allowed for recoveries to end after the last step of the schedule.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for an audit step. A cluster that needs longer is unhealthy.
@@ -367,7 +370,8 @@ impl SimRun {
     fn run_chaos_phase(&mut self, schedule: &FaultSchedule) -> Result<()> {
         let started = self.cluster.now();
         let mut nemesis = Nemesis::new(schedule.clone());
-        let min_length_ms = if self.cluster.topology.has_disaster { 0 } else { CHAOS_MS };
+        let min_length_ms =
+            if self.cluster.topology.has_disaster { schedule.length_ms() + LAST_FAULT_MARGIN_MS } else { CHAOS_MS };
         let length = Duration::from_millis(min_length_ms.max(schedule.length_ms()));
         // Every other seed starts a purge, at a point in the faults that varies with the seed.
         let purge_eighths = (schedule.seed / 2 % 6 + 1) as u32;

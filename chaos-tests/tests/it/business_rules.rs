@@ -98,10 +98,11 @@ fn business_rules_match_brute_force_with_every_algorithm() {
         let ranking = item_ids(&recommend(&cluster.client(0), json!({ "n": 1_000 })));
         assert_eq!(ranking.len(), ITEMS - likes(1).len(), "{flags:?}");
         check_filters(&cluster.client(0), &ranking);
-        check_boosts(&cluster.client(1), flags.and_then(|flags| flags.split(' ').next()).unwrap_or("ials"));
+        let algorithm = flags.and_then(|flags| flags.split(' ').next()).unwrap_or("ials");
+        check_boosts(&cluster.client(1), algorithm);
         check_caps_and_pins(&cluster.client(1), &ranking);
         check_reserves(&cluster.client(0), &ranking);
-        check_baskets_candidates_and_batches(&cluster.client(2), &ranking);
+        check_baskets_candidates_and_batches(&cluster.client(2), algorithm, &ranking);
     }
 }
 
@@ -214,17 +215,19 @@ fn check_reserves(client: &NodeClient, ranking: &[String]) {
     }
 }
 
-fn check_baskets_candidates_and_batches(client: &NodeClient, ranking: &[String]) {
+fn check_baskets_candidates_and_batches(client: &NodeClient, algorithm: &str, ranking: &[String]) {
     let own = recommend(client, json!({ "explain": true }));
     assert_ne!(own["items"][0]["reasons"], json!([]));
-    assert_eq!(
-        recommend(client, json!({ "user_id": null, "item_ids": likes(1), "explain": true }))["items"],
-        own["items"]
-    );
+    let basket = recommend(client, json!({ "user_id": null, "item_ids": likes(1), "explain": true }));
+    assert_ne!(basket["items"][0]["reasons"], json!([]));
+    // The hybrid model takes a basket for an order in progress, and the user's old likes for a finished one.
+    if algorithm != "hybrid" {
+        assert_eq!(basket["items"], own["items"]);
+    }
     let mut events: Vec<Value> = likes(1).iter().map(|id| json!({ "item_id": id, "type": "like" })).collect();
     events.push(json!({ "item_id": "i2", "type": "sniff" }));
     let session = recommend(client, json!({ "user_id": null, "events": events }));
-    assert_eq!(item_ids(&session), ranking[..10]);
+    assert_eq!(item_ids(&session), item_ids(&basket));
     assert!(session["warnings"].to_string().contains("sniff"), "{session}");
 
     let again = recommend(client, json!({ "item_ids": ["i1"], "include_seen": true, "n": ITEMS }));

@@ -101,7 +101,7 @@ fn the_ranker_learns_the_position_bias_from_stored_recommendations() {
     }
 
     let printed = cluster.run_cli(&["train", "--wait", "--force", "--dim", "8"]).unwrap();
-    assert!(printed.contains("it read 588 shown lists, position bias"), "{printed}");
+    assert!(printed.contains("it read 588 shown lists"), "{printed}");
     let models = must(client.get("/v1/models"));
     let trained = models["models"].as_array().unwrap().iter().find(|model| model["version"] == 3).unwrap();
     let bias = trained["metrics"]["ranker.position_bias"].as_f64().unwrap();

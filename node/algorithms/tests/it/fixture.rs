@@ -115,8 +115,9 @@ impl TestDataset {
         let mut data = self.clone();
         for user in data.users.iter_mut().filter(|user| user.slot < 4096 / 3) {
             for (liked, _, time_ms) in user.positives.iter().rev() {
-                let others = self.items.iter().map(|item| &item.id).filter(|other| *other != liked);
-                let mut ids = Vec::from_iter(others.take(4));
+                // The others are of the same cluster. If features gave the like away, the position bias could be anything.
+                let from_liked = self.items.iter().map(|item| &item.id).cycle().skip_while(|id| *id != liked);
+                let mut ids = Vec::from_iter(from_liked.step_by(CLUSTERS as usize).skip(1).take(4));
                 ids.insert(usize::from((user.slot ^ slot(liked)) % 5), liked);
                 let items = ids.into_iter().zip(1..).map(|(id, position)| ListedItem {
                     item_id: id.clone(),

@@ -337,8 +337,11 @@ impl<'a> PhaseRunner<'a> {
         if let Some(node) = cluster.nodes.iter().find(is_unexpectedly_down) {
             return Some(format!("the coordinators still report node {} as down", node.id));
         }
+        // A shard that was split acknowledges nothing any more.
+        let mut last_ack_us = self.clients.last_ack_us();
+        last_ack_us.retain(|group, _| cluster.shards.iter().any(|shard| shard.id == *group));
         if self.scenario.workload.writes_per_s > 0.0
-            && let Some((group, _)) = self.clients.last_ack_us().into_iter().find(|(_, at_us)| *at_us < healed_us)
+            && let Some((group, _)) = last_ack_us.into_iter().find(|(_, at_us)| *at_us < healed_us)
         {
             return Some(format!("{group} has not acknowledged an event since the faults were healed"));
         }

@@ -64,13 +64,12 @@ fn popularity_counts_users_and_not_events() {
         assert_eq!((status, body["error"]["field"].as_str()), (400, Some(field)), "{body}");
     }
 
-    // An item that is deleted and recreated immediately regains its popularity.
+    // An item that is deleted and recreated regains its popularity.
     cluster.run_cli(&["items", "delete", "liked"]).unwrap();
     assert_eq!(client.put("/v1/items/liked", &json!({ "title": "Back" })).unwrap().0, 200);
-    assert_eq!(
-        (popular(&client, "n=1"), client.get("/v1/items/liked").unwrap().1["events"].clone()),
-        (vec!["liked".to_owned()], json!(3))
-    );
+    // A follower may serve the list, and applies the write a moment after it is acknowledged.
+    wait_for_popular(&client, "n=1", &["liked"]);
+    eventually("the item has its events", || client.get("/v1/items/liked").unwrap().1["events"] == 3);
 
     // Deleted events no longer count, and restarting the whole cluster does not change the ranking.
     cluster.run_cli(&["users", "delete-events", "u0", "--item", "liked"]).unwrap();

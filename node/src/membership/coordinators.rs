@@ -355,7 +355,7 @@ pub async fn watch_cluster_metadata(
             Err(error) if error.kind == ErrorKind::Unsupported => return Err(error),
             Err(error) if needs_operator(&error) => {
                 if last_warning.as_ref() != Some(&error) {
-                    tracing::warn!(%error, "ignoring unusable cluster metadata");
+                    warn_about_failed_update(&error);
                 }
                 last_warning = Some(error);
             }
@@ -370,6 +370,14 @@ pub async fn watch_cluster_metadata(
 /// Returns true if a watch has failed because the metadata is foreign or outdated, or could not be stored.
 fn needs_operator(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::Conflict | ErrorKind::Internal) || is_outdated_metadata_error(error)
+}
+
+fn warn_about_failed_update(error: &Error) {
+    if error.kind == ErrorKind::Internal {
+        tracing::warn!(%error, "could not store the cluster metadata; using the previous copy until it can be stored");
+    } else {
+        tracing::warn!(%error, "ignoring unusable cluster metadata");
+    }
 }
 
 /// Applies the updates from one coordinator until its stream ends.

@@ -58,6 +58,8 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("the limit of training sessions is reached", ANY_FAULT_OR_OPERATOR),
     ("model version cannot be staged on this node", ANY_FAULT_OR_OPERATOR),
     ("could not delete a replica; retrying", ANY_FAULT_OR_OPERATOR),
+    ("could not delete a replica that was set aside; retrying", WRITE_FAILURES),
+    ("could not store the cluster metadata; using the previous copy", WRITE_FAILURES),
     ("cannot build a raft snapshot; will retry", ANY_FAULT),
     ("cannot purge the raft log; will retry", ANY_FAULT),
     ("the journal stops", WRITE_FAILURES),

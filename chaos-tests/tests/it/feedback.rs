@@ -1,7 +1,7 @@
 //! Tests that models learn the feedback that users gave: the latest event on an item counts, a dislike is not a like,
 //! and the schema defines both.
 
-use crate::support::start_cluster;
+use crate::support::{eventually, start_cluster};
 use docent_chaos::client::NodeClient;
 use docent_chaos::jobs;
 use docent_chaos::test_cluster::TestCluster;
@@ -283,6 +283,7 @@ fn merging_a_visitor_into_an_account_moves_the_history_exactly_once() {
     // Both ids get the same recommendations.
     client.ingest(&[like("5", "berta", "vase"), like("6", "berta", "mirror"), like("7", "berta", "rug")]).unwrap();
     let list = |user: &str| ids(&other.recommend(user, 9).unwrap()).into_iter().map(str::to_owned).collect::<Vec<_>>();
+    eventually("the new item is recommended", || list("anna").contains(&"vase".to_owned()));
     assert_eq!((list("visitor"), list("anna")), (vec!["vase".to_owned()], vec!["vase".to_owned()]));
 
     for (from, into, status) in [("anna", "anna", 400), ("visitor", "berta", 409), ("berta", "visitor", 409)] {

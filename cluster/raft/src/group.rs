@@ -22,7 +22,7 @@ use crate::compaction::LogCompactor;
 use crate::disk_space::{SharedDiskReserve, is_disk_low};
 use crate::leader_contact::LeaderContact;
 use crate::raft_metrics::RaftMetrics;
-use crate::read_barrier::{self, ReadGuard};
+use crate::read_barrier::{self, PassedBarrier, ReadGuard};
 use crate::read_leases::ReadLeases;
 use crate::type_config::{
     LogId, OpaquePayload, ProposalPermits, ProposalResponder, Raft, ReplicaAddress, TypeConfig, leader_hint,
@@ -72,6 +72,7 @@ pub(crate) struct RaftGroupInner {
     /// Tracks the last time this replica had everything its leader had committed.
     pub(crate) leader_contact: Mutex<LeaderContact>,
     pub(crate) leases: Arc<ReadLeases>,
+    pub(crate) last_barrier: Mutex<Option<PassedBarrier>>,
     pub(crate) journal_space: JournalSpace,
     pub(crate) disk_full_replicas: DiskFullReplicas,
     /// Becomes true when the group is closed, which stops its compaction task.

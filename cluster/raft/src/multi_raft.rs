@@ -224,6 +224,7 @@ impl MultiRaft {
             last_transfer_term: AtomicU64::new(0),
             leader_contact: Mutex::new(LeaderContact::default()),
             leases,
+            last_barrier: Mutex::new(None),
             journal_space: self.journal_space(group_log),
             disk_full_replicas,
             closed: watch::channel(false).0,

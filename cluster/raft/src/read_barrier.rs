@@ -2,7 +2,8 @@
 //!
 //! A leader that a quorum has acknowledged within three quarters of its read lease reads immediately (a lease read).
 //! Otherwise it first confirms its leadership with a quorum (a read-index read). In both cases it waits until the state
-//! machine has applied everything that was committed before the read began.
+//! machine has applied everything that was committed before the read began. Later reads share that barrier for as long
+//! as the log does not grow and the lease is renewed, so they send no message to openraft's task.
 //!
 //! The process can be paused between the barrier and the read, and lose its leadership meanwhile. So after reading, the
 //! caller checks [`ReadGuard::is_still_leader`].
@@ -16,7 +17,7 @@ use openraft::{Instant as _, ServerState};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::group::RaftGroup;
-use crate::status::is_sole_voter;
+use crate::status::{is_sole_voter, is_voter};
 use crate::type_config::{OpenraftMetrics, TypeConfig};
 use crate::{ReadError, type_config};
 
@@ -33,6 +34,14 @@ pub struct ReadGuard {
     read_index: u64,
     /// The deadline of the read.
     deadline: Instant,
+}
+
+/// What a [`ReadGuard`] has established, kept for later reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PassedBarrier {
+    term: u64,
+    confirmed_at: Instant,
+    read_index: u64,
 }
 
 impl ReadGuard {
@@ -74,7 +83,7 @@ impl ReadGuard {
         metrics.running_state.is_ok()
             && metrics.state == ServerState::Leader
             && metrics.current_term == self.term
-            && metrics.membership_config.voter_ids().any(|voter| voter == metrics.id)
+            && is_voter(metrics)
             && !self.group.is_transferring(self.term)
     }
 }
@@ -89,6 +98,11 @@ pub(crate) async fn wait_for_read_barrier(group: &RaftGroup, timeout: Duration) 
 
     // The last eighth of the lease is a margin for clock drift, and the eighth before it is for the read itself.
     let max_ack_age = lease_duration(group) * 3 / 4;
+    // Nothing else in a local query has to wait, so a long series of them would keep other tasks off this thread.
+    tokio::task::yield_now().await;
+    if let Some(guard) = share_last_barrier(group, max_ack_age, deadline) {
+        return Ok(guard);
+    }
     loop {
         let started_at = Instant::now();
         let term_before = group.term();
@@ -98,6 +112,7 @@ pub(crate) async fn wait_for_read_barrier(group: &RaftGroup, timeout: Duration) 
 
         let Some(lease_end) = group.leases().earliest_serving_time(Instant::now(), term) else {
             let confirmed_at = started_at.checked_sub(max_ack_age).unwrap_or(started_at);
+            *group.inner().last_barrier.lock() = Some(PassedBarrier { term, confirmed_at, read_index });
             return Ok(ReadGuard { group: group.clone(), term, confirmed_at, read_index, deadline });
         };
 
@@ -107,6 +122,21 @@ pub(crate) async fn wait_for_read_barrier(group: &RaftGroup, timeout: Duration) 
         }
         sleep_until(lease_end).await; // Only time can end a lease.
     }
+}
+
+/// Returns a guard from the last barrier if a new barrier would give the same one.
+///
+/// An entry is in the leader's log before any replica receives it. So if the log still ends at the barrier's index,
+/// this leader has committed nothing since, and the lease shows that no other leader has acknowledged anything.
+fn share_last_barrier(group: &RaftGroup, max_ack_age: Duration, deadline: Instant) -> Option<ReadGuard> {
+    let PassedBarrier { term, confirmed_at, read_index } = (*group.inner().last_barrier.lock())?;
+    let last_entry = group.last_entry_id()?;
+    if last_entry.term != term || last_entry.index != read_index {
+        return None;
+    }
+    let guard = ReadGuard { group: group.clone(), term, confirmed_at, read_index, deadline };
+    let has_lease = guard.lease_age()? < max_ack_age;
+    has_lease.then_some(guard)
 }
 
 /// Waits until a quorum has acknowledged this leader at most `max_ack_age` ago, and the state machine has applied

@@ -248,6 +248,10 @@ fn millis_since_quorum_ack(metrics: &OpenraftMetrics) -> Option<u64> {
 }
 
 pub(crate) fn is_sole_voter(metrics: &OpenraftMetrics) -> bool {
-    metrics.membership_config.voter_ids().all(|voter| voter == metrics.id)
-        && metrics.membership_config.voter_ids().next().is_some()
+    is_voter(metrics) && metrics.membership_config.get_joint_config().iter().flatten().all(|voter| *voter == metrics.id)
+}
+
+/// Returns true if this replica votes. Every read asks this, and openraft's `voter_ids` would allocate a set.
+pub(crate) fn is_voter(metrics: &OpenraftMetrics) -> bool {
+    metrics.membership_config.get_joint_config().iter().any(|voters| voters.contains(&metrics.id))
 }

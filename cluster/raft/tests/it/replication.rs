@@ -98,6 +98,26 @@ async fn a_read_after_the_barrier_sees_every_acknowledged_write() {
     }
 }
 
+#[tokio::test]
+async fn reads_share_a_barrier_until_the_log_grows() {
+    use futures::FutureExt;
+
+    let cluster = RaftTestCluster::new(options());
+    let nodes = cluster.start_all(1).await;
+    let group = &nodes[0].group;
+    for payload in ["first", "second"] {
+        let committed = propose(&nodes, payload).await;
+        nodes[0].wait_applied(committed.index).await;
+        assert_eq!(group.read_barrier(TEST_TIMEOUT).await.unwrap().read_index(), committed.index);
+
+        // The runtime has one thread, so openraft's task cannot run between these polls.
+        let mut barrier = Box::pin(group.read_barrier(TEST_TIMEOUT));
+        assert!(barrier.as_mut().now_or_never().is_none(), "a read should yield to other tasks");
+        let shared = barrier.now_or_never().expect("the read should not wait for openraft");
+        assert_eq!(shared.unwrap().read_index(), committed.index);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_rejects_new_reads_and_invalidates_running_ones() {
     let cluster = RaftTestCluster::new(options());

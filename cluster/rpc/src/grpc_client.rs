@@ -6,10 +6,11 @@ use crate::call_spans;
 use crate::connector::{CONNECT_TIMEOUT, MemberConnector};
 use crate::handler::RpcHandler;
 use crate::identity::ProcessIdentity;
-use crate::peer_client::{BulkResponse, ChunkStream, PeerClient};
+use crate::peer_client::{BulkResponse, ChunkStream, PeerClient, decode_shard_response};
 use crate::wire;
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::ShardResponse;
 use docent_proto::transport::Envelope;
 use docent_proto::transport::internal_client::InternalClient;
 use docent_runtime::net::NetworkProvider;
@@ -371,6 +372,17 @@ impl PeerClient for GrpcPeerClient {
             deadline.run_with_timeout(&format!("the call to node {to}"), call).await
         };
         span.run(remote_call).boxed()
+    }
+
+    fn call_shard(&self, to: NodeId, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ShardResponse>> {
+        let Some(handler) = self.local_handler(to, ServiceId::Shard) else {
+            return decode_shard_response(self.call(to, ServiceId::Shard, body, deadline));
+        };
+        let span = call_spans::for_call(&self.inner.identity, ServiceId::Shard, Some(to));
+        let handler_span = call_spans::for_local_handler(&self.inner.identity, ServiceId::Shard, &span);
+        let handle =
+            async move { deadline.run_with_timeout("the local call", handler.call_shard(body, deadline)).await };
+        span.run(handler_span.run(handle)).boxed()
     }
 
     fn fetch(

@@ -1,7 +1,8 @@
 //! The [`RpcHandler`] trait, which each internal service implements.
 
-use crate::peer_client::{BulkResponse, ChunkStream};
+use crate::peer_client::{BulkResponse, ChunkStream, decode_shard_response};
 use bytes::Bytes;
+use docent_proto::internal::shard::ShardResponse;
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, NodeId, Result};
 use futures::future::BoxFuture;
@@ -52,6 +53,12 @@ pub trait RpcHandler: Send + Sync + 'static {
             Caller::Member(_) => self.call(body, deadline),
             Caller::Anonymous => Box::pin(async { Err(certificate_needed_error()) }),
         }
+    }
+
+    /// Handles a request to a shard from this process itself. The shard service implements it so that its response is
+    /// not encoded and decoded again.
+    fn call_shard(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ShardResponse>> {
+        decode_shard_response(self.call(body, deadline))
     }
 
     /// Handles a request whose response is a stream of chunks of at most 1 MiB each.

@@ -3,10 +3,15 @@
 
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::ShardResponse;
 use docent_runtime::Deadline;
+use docent_runtime::threads::block_in_place_if;
 use docent_types::{Error, NodeId, Result};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+
+/// Larger responses are decoded off the async threads, because decoding them would delay other requests.
+const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 
 /// A streamed response body.
 pub type ChunkStream = BoxStream<'static, Result<Bytes, Error>>;
@@ -49,6 +54,12 @@ pub trait PeerClient: Send + Sync + 'static {
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<Bytes>>;
 
+    /// Sends a request to [`ServiceId::Shard`] and returns its decoded response. A response from this process itself
+    /// need not be encoded at all.
+    fn call_shard(&self, to: NodeId, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ShardResponse>> {
+        decode_shard_response(self.call(to, ServiceId::Shard, body, deadline))
+    }
+
     /// Sends a request and returns a stream of responses. The deadline applies only to opening the stream, so the
     /// caller must handle a stream that stalls.
     fn fetch(
@@ -69,4 +80,14 @@ pub trait PeerClient: Send + Sync + 'static {
         body: Bytes,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<BulkResponse>>;
+}
+
+/// Decodes the result of a call to [`ServiceId::Shard`].
+pub(crate) fn decode_shard_response(
+    call: BoxFuture<'static, Result<Bytes>>,
+) -> BoxFuture<'static, Result<ShardResponse>> {
+    Box::pin(async move {
+        let bytes = call.await?;
+        block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || ShardResponse::decode(&bytes))
+    })
 }

@@ -23,6 +23,13 @@ macro_rules! text_id {
                 Ok(Self(Arc::from(text)))
             }
 
+            /// Like [`Self::new`], but shares the text instead of copying it.
+            pub fn from_arc(text: Arc<str>) -> Result<Self> {
+                let check: fn(&str) -> Result<(), String> = $check;
+                check(&text).map_err(|message| Error::invalid($field, message))?;
+                Ok(Self(text))
+            }
+
             pub fn as_str(&self) -> &str {
                 &self.0
             }

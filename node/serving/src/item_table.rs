@@ -720,7 +720,7 @@ fn loading_counts_error() -> Error {
 
 /// Converts the hits of an index, whose ids are plain strings, to scored items.
 fn to_scored_items(hits: Vec<docent_index::ScoredItem>) -> Result<Vec<ScoredItem>> {
-    hits.into_iter().map(|hit| Ok(ScoredItem { item_id: ItemId::new(&hit.id)?, score: hit.score })).collect()
+    hits.into_iter().map(|hit| Ok(ScoredItem { item_id: ItemId::from_arc(hit.id)?, score: hit.score })).collect()
 }
 
 /// Returns the item sets to search separately. `None` means all items.

@@ -64,6 +64,8 @@ const EVENTS_PAGE_BYTES: usize = 1 << 20;
 
 /// The number of items whose metadata may be read and encoded on the serving thread; see [`is_long_read`].
 const MAX_INLINE_READ_ITEMS: usize = 64;
+/// The number of floats in items' payloads that may be encoded on the serving thread.
+const MAX_INLINE_PAYLOAD_VALUES: usize = 1 << 16;
 /// The size above which a query counts as long: about 500 history items and a vector. Most users have a few dozen
 /// items.
 const LONG_QUERY_BYTES: usize = 6 << 10;
@@ -933,7 +935,7 @@ impl StalenessLimits {
     }
 }
 
-/// Returns true if reading or encoding the response would noticeably delay other requests on the serving thread.
+/// Returns true if a read would noticeably delay other requests on the serving thread.
 fn is_long_read(read: &ItemReadRequest) -> bool {
     let item_count: usize = read.shards.iter().map(|(_, ids)| ids.len()).sum();
     match &read.kind {
@@ -943,6 +945,24 @@ fn is_long_read(read: &ItemReadRequest) -> bool {
         ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
         ReadKind::SimilarItemsQuery { .. } | ReadKind::ClickPayload => false,
     }
+}
+
+/// Returns true if encoding a response would noticeably delay other requests on the serving thread.
+fn is_long_response(response: &ShardResponse) -> bool {
+    match response {
+        ShardResponse::Items(shards) => count_items(shards) > MAX_INLINE_READ_ITEMS,
+        ShardResponse::Features(shards) => count_items(shards) > MAX_INLINE_READ_ITEMS,
+        ShardResponse::RerankFeatures(shards) => count_items(shards) > 4 * MAX_INLINE_READ_ITEMS,
+        ShardResponse::Payloads(shards) => {
+            let payloads = shards.iter().flat_map(|(_, result)| result).flatten().flatten();
+            payloads.map(Vec::len).sum::<usize>() > MAX_INLINE_PAYLOAD_VALUES
+        }
+        _ => false,
+    }
+}
+
+fn count_items<T>(shards: &[(ShardId, Result<Vec<T>>)]) -> usize {
+    shards.iter().flat_map(|(_, result)| result).map(Vec::len).sum()
 }
 
 fn map_shards<T>(
@@ -964,19 +984,25 @@ pub enum AppendRequest<'a> {
 
 impl RpcHandler for ShardService {
     fn call(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
+        let call = self.call_shard(body, deadline);
+        async move {
+            let response = call.await?;
+            Ok(block_in_place_if(is_long_response(&response), || response.encode()))
+        }
+        .boxed()
+    }
+
+    fn call_shard(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ShardResponse>> {
         let service = self.clone();
         async move {
             // Events are checked in place, which costs a fraction of decoding them.
             if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
                 request_span::describe_user_write(shard);
-                let response = service.write_users(shard, UserCommandView::Append(command), &body, deadline).await?;
-                return Ok(response.encode());
+                return service.write_users(shard, UserCommandView::Append(command), &body, deadline).await;
             }
             let request = ShardRequest::decode(&body)?;
             request_span::describe(&request);
-            let is_long = matches!(&request, ShardRequest::ReadItems(read) if is_long_read(read));
-            let response = service.handle_request(request, &body, deadline).await?;
-            Ok(block_in_place_if(is_long, || response.encode()))
+            service.handle_request(request, &body, deadline).await
         }
         .boxed()
     }

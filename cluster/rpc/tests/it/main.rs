@@ -6,6 +6,7 @@ mod raft;
 
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
+use docent_proto::internal::shard::ShardResponse;
 use docent_rpc::peer_client::{BulkResponse, ChunkStream};
 use docent_rpc::{GrpcPeerClient, PeerClient, ProcessIdentity, RpcHandler, RpcServer, admission};
 use docent_runtime::net::{NetworkProvider, TcpNetwork};
@@ -113,6 +114,24 @@ async fn thread(peers: &GrpcPeerClient, service: ServiceId) -> String {
 
 async fn read(peers: &GrpcPeerClient, service: ServiceId, body: &'static [u8]) -> Result<BulkResponse> {
     peers.read_bulk(SERVER, service, Bytes::from_static(body), Deadline::after(TEST_TIMEOUT)).await
+}
+
+#[tokio::test]
+async fn a_response_from_a_local_shard_is_never_encoded() {
+    struct UnencodedHandler;
+
+    impl RpcHandler for UnencodedHandler {
+        fn call_shard(&self, _: Bytes, _: Deadline) -> BoxFuture<'static, Result<ShardResponse>> {
+            futures::future::ready(Ok(ShardResponse::Time(7))).boxed()
+        }
+    }
+
+    let identity = member_identity(ClusterId(1), CLIENT);
+    identity.set_node(CLIENT).unwrap();
+    let peers = GrpcPeerClient::new(Arc::new(identity), Arc::new(TcpNetwork), BackgroundRuntime::default());
+    peers.serve_locally(ServiceId::Shard, Arc::new(UnencodedHandler));
+    let response = peers.call_shard(CLIENT, Bytes::new(), Deadline::after(TEST_TIMEOUT)).await;
+    assert_eq!(response.unwrap(), ShardResponse::Time(7));
 }
 
 #[tokio::test]

@@ -115,11 +115,11 @@ impl ShardRouter {
             loop {
                 let call = |node: NodeId, attempt_deadline: Deadline| {
                     let body = late_writes::add_delay(&body, self.clock.monotonic().saturating_sub(started_at));
-                    self.peer_client.call(node, ServiceId::Shard, body, attempt_deadline)
+                    self.peer_client.call_shard(node, body, attempt_deadline)
                 };
                 let error = match self.call_with_leader_search(&mut search, deadline, call).await {
                     Err(error) if error.is_shard_retired() => error,
-                    result => return ShardResponse::decode(&result?).and_then(late_writes::fail_if_superseded),
+                    result => return result.and_then(late_writes::fail_if_superseded),
                 };
 
                 // The parent may have applied the write in an earlier attempt. Only the same request is recognized as a

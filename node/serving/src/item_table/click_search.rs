@@ -60,7 +60,7 @@ struct Candidate {
 
 impl Candidate {
     fn to_hit(&self) -> Result<ScoredItem> {
-        Ok(ScoredItem { item_id: ItemId::new(&self.id)?, score: self.score })
+        Ok(ScoredItem { item_id: ItemId::from_arc(self.id.clone())?, score: self.score })
     }
 }
 

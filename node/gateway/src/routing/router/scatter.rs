@@ -8,19 +8,14 @@ use super::peer_health::InFlightGuard;
 use super::{ShardRouter, plan};
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::shard_map::ShardMap;
-use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
-use docent_runtime::threads::block_in_place_if;
 use docent_types::{Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// Larger responses are decoded off the async threads, because decoding them would delay other requests.
-const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 
 /// One shard's result, with the node that returned it.
 #[derive(Clone, Debug)]
@@ -61,7 +56,7 @@ pub struct ScatterRequest<'a, T> {
 enum ScatterEvent {
     Responded {
         call: usize,
-        outcome: Result<bytes::Bytes>,
+        outcome: Result<Box<ShardResponse>>,
     },
     /// The call has taken `hedge_after_ms`, and is hedged if the budget allows.
     Slow {
@@ -248,7 +243,7 @@ impl ScatterState<'_> {
             let call = self.calls.len();
             self.attempted.extend(shards.iter().map(|shard| (*shard, node)));
             self.in_flight.push(Some(self.router.peer_health.start_call(node)));
-            let response = self.router.peer_client.call(node, ServiceId::Shard, body, self.deadline);
+            let response = self.router.peer_client.call_shard(node, body, self.deadline).map_ok(Box::new);
             self.running.push(response.map(move |outcome| ScatterEvent::Responded { call, outcome }).boxed());
             self.schedule_event(
                 Duration::from_millis(self.router.settings.hedge_after_ms),
@@ -303,15 +298,13 @@ impl ScatterState<'_> {
         self.send_calls(shards);
     }
 
-    fn handle_response(&mut self, call: usize, outcome: Result<bytes::Bytes>) {
+    fn handle_response(&mut self, call: usize, outcome: Result<Box<ShardResponse>>) {
         self.calls[call].is_in_flight = false;
         self.in_flight[call] = None;
         let node = self.calls[call].node;
-        let shard_results = outcome.and_then(|bytes| {
-            let response: ShardResponse =
-                block_in_place_if(bytes.len() > MAX_INLINE_DECODE_BYTES, || ShardResponse::decode(&bytes))?;
+        let shard_results = outcome.and_then(|response| {
             self.read
-                .keep_results(node, response, &self.pending)
+                .keep_results(node, *response, &self.pending)
                 .ok_or_else(|| Error::new(ErrorKind::Internal, "a shard sent an unexpected response"))
         });
         match shard_results {
@@ -336,6 +329,9 @@ impl ScatterState<'_> {
             }
         }
 
+        if self.pending.is_empty() {
+            return;
+        }
         // Retry the shards that this call left pending, except those that a hedge is already fetching.
         if self.calls[call].is_hedged {
             let shards = self.calls[call].shards.iter().copied();

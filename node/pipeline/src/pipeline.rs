@@ -183,7 +183,10 @@ pub(crate) async fn fill_positions<B: PipelineBackend>(
                     .await?
             }
             None => {
-                let hydration = hydrate::hydrate_candidates(context, query, &mut candidates, report).await?;
+                // Caps and trials may reach any candidate, and those of the last batch decide whether the list ends.
+                let needs_all = is_last_batch || trials.has_winners() || !context.rules.caps.is_empty();
+                let needed_count = if needs_all { candidates.len() } else { page.remaining_positions() };
+                let hydration = hydrate::hydrate_needed(context, query, &mut candidates, needed_count, report).await?;
                 fetch.skipped_ids.extend(trials.place(page, &mut candidates));
                 (business_rules::place_in_rank_order(page, candidates), hydration)
             }

@@ -55,6 +55,29 @@ pub(crate) fn hydrate_candidates<B: PipelineBackend>(
     hydrate(context, query, candidates, context.partial_deadline(90), report).in_span("hydrate")
 }
 
+/// Like [`hydrate_candidates`] for a page that takes the first `needed_count` eligible candidates. The spare ones after
+/// those are discarded unread, unless a needed one turns out to be ineligible.
+pub(crate) async fn hydrate_needed<B: PipelineBackend>(
+    context: &QueryContext<'_, B>,
+    query: &PreparedQuery,
+    candidates: &mut Vec<RecommendedItem>,
+    needed_count: usize,
+    report: &mut QueryReport,
+) -> Result<Hydration<B>> {
+    let spare = candidates.split_off(needed_count.min(candidates.len()));
+    let hydration = hydrate_candidates(context, query, candidates, report).await?;
+    if hydration.dropped_ids.is_empty() || spare.is_empty() {
+        return Ok(hydration);
+    }
+
+    // All are read again under one reservation, or the query could wait for memory that it holds itself.
+    let dropped_ids = hydration.release_memory();
+    candidates.extend(spare);
+    let mut hydration = hydrate_candidates(context, query, candidates, report).await?;
+    hydration.dropped_ids.extend(dropped_ids);
+    Ok(hydration)
+}
+
 /// Adds metadata to `items` and removes the ineligible ones, keeping the order. Most exports skip this.
 pub(crate) async fn hydrate<B: PipelineBackend>(
     context: &QueryContext<'_, B>,

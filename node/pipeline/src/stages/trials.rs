@@ -80,6 +80,11 @@ impl TrialPlan {
         candidates.extend(winners);
     }
 
+    /// Returns true if [`TrialPlan::choose`] has given a position to a trial.
+    pub(crate) fn has_winners(&self) -> bool {
+        !self.chosen.is_empty()
+    }
+
     /// Moves the winners from the hydrated `candidates` to their positions, unless a cap excludes them. Returns the ids of
     /// those that it has placed.
     pub(crate) fn place(&self, page: &mut PageBuilder, candidates: &mut Vec<RecommendedItem>) -> Vec<ItemId> {

@@ -58,6 +58,17 @@ async fn the_merged_top_k_equals_brute_force_ties_included() {
 }
 
 #[tokio::test]
+async fn only_the_items_of_the_page_are_read() {
+    let fake = FakeCluster::new();
+    fake.gateway().recommendations().recommend(request_for_user("ann", 10)).await.unwrap();
+    let reads = fake.requests(|request| match request {
+        ShardRequest::ReadItems(read) => Some(read.shards.iter().map(|(_, ids)| ids.len()).sum::<usize>()),
+        _ => None,
+    });
+    assert_eq!(reads.iter().map(|(_, item_count)| *item_count).sum::<usize>(), 10);
+}
+
+#[tokio::test]
 async fn exactly_n_items_are_returned_if_enough_are_eligible() {
     let fake = FakeCluster::new();
     // Half of the items have no embedding: only popularity can find them.

@@ -7,6 +7,7 @@ use crate::bitmap::Bitmap;
 use crate::ids::{RowsByNumber, SortedIds};
 use parking_lot::Mutex;
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The numbers that the index's caller assigns to items. An item's number must never change, and all subsets used with
@@ -39,6 +40,7 @@ type SegmentBitmap = (Weak<RowsByNumber>, Arc<Bitmap>);
 /// A set of items.
 #[derive(Debug)]
 pub struct ItemSubset {
+    id: u64,
     numbering: Arc<dyn ItemNumbering>,
     members: Bitmap,
     translations: Mutex<Vec<SegmentBitmap>>,
@@ -49,7 +51,16 @@ pub struct ItemSubset {
 impl ItemSubset {
     /// Creates the subset of the items whose numbers are set in `members`.
     pub fn new(numbering: Arc<dyn ItemNumbering>, members: Bitmap) -> ItemSubset {
-        ItemSubset { numbering, members, translations: Mutex::default(), derived: Mutex::default() }
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        ItemSubset { id, numbering, members, translations: Mutex::default(), derived: Mutex::default() }
+    }
+
+    /// Returns a positive number that no other subset of this process has. A subset's members never change, so it can
+    /// stand for them in the key of a cache.
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     /// Returns the numbers of the subset's items.

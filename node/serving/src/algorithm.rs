@@ -15,6 +15,7 @@ use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::ops::Range;
 
 pub use docent_rules::boost::ScoreScale;
 
@@ -177,6 +178,12 @@ pub trait Retriever: Debug + Send + Sync {
         Ok(ScoreScale::LOGITS)
     }
 
+    /// Finds the time of the request in a query, if it has one. Queries that differ in nothing else, and by less than a
+    /// minute, may share their results.
+    fn query_time(&self, _query: &EncodedQuery) -> Option<QueryTime> {
+        None
+    }
+
     /// Returns the query for items similar to this one, or `None` if the version lacks the item or cannot judge
     /// similarity by `evidence` alone.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery>;
@@ -258,6 +265,15 @@ pub struct LikeBucket {
     /// The start of the period, in Unix milliseconds.
     pub time_ms: i64,
     pub likes: u64,
+}
+
+/// The time of the request within an encoded query.
+#[derive(Clone, Debug, Default)]
+pub struct QueryTime {
+    /// The time in Unix milliseconds.
+    pub request_ms: i64,
+    /// The bytes of the query that encode it.
+    pub byte_range: Range<usize>,
 }
 
 /// One search of a batch.

@@ -15,6 +15,7 @@ use crate::popularity::exposure_report::ExposureScan;
 use crate::popularity::{ItemStatus, PopularityFilter, PopularityIndex};
 use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::received_counts::ReceivedCounts;
+use crate::search_cache::{CachedIndex, SearchCache};
 use crate::unliked::UnlikedItems;
 use docent_index::{IndexSettings, ItemSubset, SearchEngineKind};
 use docent_placement::hash::fingerprint;
@@ -45,6 +46,7 @@ pub struct ItemTable {
     engine: SearchEngineKind,
     popularity: Arc<RwLock<PopularityIndex>>,
     filter_evaluator: FilterEvaluator,
+    search_cache: SearchCache,
     /// Follows `popularity`. To avoid deadlocks, always lock it before popularity and the facets.
     unliked: RwLock<UnlikedItems>,
     /// The items' products, for each product attribute in use.
@@ -106,6 +108,7 @@ impl ItemTable {
             engine,
             popularity: Arc::default(),
             filter_evaluator: FilterEvaluator::default(),
+            search_cache: SearchCache::new(slots),
             unliked: RwLock::default(),
             products: RwLock::default(),
             received_counts: Mutex::default(),
@@ -167,6 +170,7 @@ impl ItemTable {
         self.popularity.write().set_time(now_ms);
         drop(availability);
         self.update_unliked();
+        self.search_cache.remove_expired();
     }
 
     /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as
@@ -175,6 +179,7 @@ impl ItemTable {
         let has_changed = self.popularity.write().set_anonymity_threshold(users);
         if has_changed {
             self.publish_all_live_counts(&self.live_count_indexes());
+            self.search_cache.invalidate();
         }
     }
 
@@ -226,6 +231,10 @@ impl ItemTable {
                 self.filter_evaluator.facets_mut().remove(id);
                 self.remove_from_products(id);
             }
+        }
+
+        if effects.iter().any(|effect| changes_items(effect)) {
+            self.search_cache.invalidate();
         }
     }
 
@@ -289,10 +298,7 @@ impl ItemTable {
         let UnpublishedCounts { mut item_ids, has_changes } = std::mem::take(&mut *self.unpublished_counts.lock());
         // An index that is added after this line reads all counts anyway.
         let indexes = self.live_count_indexes();
-        if !has_changes || indexes.is_empty() {
-            return;
-        }
-        if item_ids.is_empty() {
+        if has_changes && item_ids.is_empty() {
             self.publish_live_counts(&indexes, &[]);
         }
         item_ids.sort_unstable();
@@ -300,6 +306,16 @@ impl ItemTable {
         for batch in item_ids.chunks(LIVE_COUNTS_BATCH_ITEMS) {
             self.publish_live_counts(&indexes, batch);
         }
+
+        let catalog_likes = self.popularity().catalog_live_counts().iter().map(|bucket| bucket.likes).sum();
+        self.search_cache.record_count_round(has_changes, catalog_likes);
+    }
+
+    /// Like [`ItemTable::index`], for searches whose results may be reused.
+    fn cached_index(&self, version: u64) -> Result<CachedIndex<'_>> {
+        // The generation is read first, because an index that has been replaced no longer follows the changes.
+        let generation = self.search_cache.generation();
+        Ok(CachedIndex { cache: &self.search_cache, generation, version, index: self.index(version)? })
     }
 
     /// Returns the index of a version. Fails with `Unavailable`, so that the caller tries another replica.
@@ -376,6 +392,8 @@ impl ItemTable {
         })?;
         index.retain_items(&existing_ids);
         self.load_deleted_labels(&index, &*view()?, now_ms)?;
+        // The table may have been reloaded since an earlier index of this version was searched.
+        self.search_cache.invalidate();
         let index = Arc::new(index);
         if !index.retriever().uses_live_counts() {
             self.indexes.write().insert(version, index);
@@ -439,7 +457,7 @@ impl ItemTable {
         n: usize,
         deadline: Deadline,
     ) -> Result<(Vec<Result<Vec<ScoredItem>>>, u64)> {
-        let index = self.index(version)?;
+        let index = self.cached_index(version)?;
 
         // A search with boosts becomes one request for each boost tier.
         let mut tier_requests = Vec::new();
@@ -704,14 +722,24 @@ impl ItemTable {
             received_counts.store(user_shard, chunk);
         }
 
-        if !self.live_count_indexes().is_empty() {
-            let mut unpublished = self.unpublished_counts.lock();
-            unpublished.has_changes = true;
+        let has_live_count_indexes = !self.live_count_indexes().is_empty();
+        let mut unpublished = self.unpublished_counts.lock();
+        // Any model's cached results depend on the counts, which choose among the variants of a product.
+        unpublished.has_changes = true;
+        if has_live_count_indexes {
             let changed = changes.items.into_iter().filter(|(_, change)| !change.buckets.is_empty());
             unpublished.item_ids.extend(changed.map(|(id, _)| id).chain(rescored));
         }
         Ok(())
     }
+}
+
+/// Returns true if an effect adds, changes, hides or shows an item.
+fn changes_items(effect: &ApplyEffects) -> bool {
+    !effect.items_upserted.is_empty()
+        || !effect.items_taken_down.is_empty()
+        || !effect.items_restored.is_empty()
+        || !effect.items_deleted.is_empty()
 }
 
 fn loading_counts_error() -> Error {

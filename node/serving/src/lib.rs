@@ -18,6 +18,7 @@
 //! | [`products`] | the variants of products, and models that were trained on products |
 //! | [`models`] | the model versions that this node has loaded |
 //! | [`cache`], [`change_tracker`] | bounded caches of users and items, and their invalidation |
+//! | `search_cache` | the results of recent model searches, for repeated requests |
 //! | [`scan_pool`] | threads for scans, with priorities |
 //! | [`search_batcher`] | batching of concurrent searches |
 
@@ -37,6 +38,7 @@ pub mod products;
 mod received_counts;
 pub mod scan_pool;
 pub mod search_batcher;
+mod search_cache;
 pub mod shard_popularity;
 mod tag_index;
 mod unliked;

@@ -32,6 +32,7 @@ pub(crate) fn register_counters() {
     }
     register_counter("docent_certificate_renewals_total", &[("outcome", &outcome_labels())]);
     register_counter("docent_purges_total", &[("outcome", &["rewritten", "nothing_to_remove", "failed"])]);
+    register_counter("docent_search_cache_lookups_total", &[("outcome", &["hit", "miss"])]);
     docent_gateway::counters::register_counters();
 }
 

@@ -172,6 +172,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_rpc_handshake_failures_total", Counter, "Connections to the internal port whose TLS handshake failed."),
     ("docent_rpc_peer_exits_total", Counter, "Exits of other members' processes, detected by their closed ports."),
     ("docent_rpc_raft_stream_failures_total", Counter, "Raft streams to other members that failed."),
+    ("docent_search_cache_lookups_total", Counter, "Model searches of one shard, by whether a result was reused."),
     ("docent_split_copied_bytes_total", Counter, "Bytes that this node has copied to the new shards of splits."),
     ("docent_split_write_pause_seconds", Histogram, "Time for which a completed split paused its shard's writes."),
     ("docent_store_cache_bytes", Gauge, "Memory used by the state store's block cache."),

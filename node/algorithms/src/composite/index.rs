@@ -8,7 +8,7 @@ use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
-use super::query_encoding::decode_query;
+use super::query_encoding::{decode_query, find_query_time};
 use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
 use super::user_priors::UserPriors;
@@ -26,7 +26,7 @@ use docent_model::trend::DecayedLikes;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
-    ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
+    ItemPayloadKind, LikeBucket, QueryTime, RetrievalRequest, Retriever, ScoreScale, ShardItems, excluded_item_ids,
     to_index_exclusions,
 };
 use docent_train::{SLOTS, wire};
@@ -484,6 +484,10 @@ impl Retriever for CompositeIndex {
 
     fn score_scale(&self, encoded: &EncodedQuery) -> Result<ScoreScale> {
         Ok(self.model.ranker.score_scale(&decode_query(encoded)?))
+    }
+
+    fn query_time(&self, encoded: &EncodedQuery) -> Option<QueryTime> {
+        find_query_time(encoded)
     }
 
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {

@@ -11,6 +11,7 @@
 use super::CompositeQuery;
 use crate::first_release;
 use docent_proto::internal::query::EncodedQuery;
+use docent_serving::algorithm::QueryTime;
 use docent_train::wire::ByteReader;
 use docent_types::codec::BASE_FORMAT;
 use docent_types::{Error, ErrorKind, Result};
@@ -106,6 +107,23 @@ fn read_sections(bytes: &[u8]) -> Option<CompositeQuery> {
     Some(query)
 }
 
+/// Finds [`CompositeQuery::counts_time_ms`] without decoding the other fields, which the first release's layout does not
+/// allow.
+pub(super) fn find_query_time(encoded: &EncodedQuery) -> Option<QueryTime> {
+    let [SECTIONS_FORMAT, sections @ ..] = encoded.as_bytes() else { return None };
+    let mut reader = ByteReader(sections);
+    loop {
+        let len = reader.u32()?;
+        let (name, fields) = postcard::take_from_bytes::<&str>(reader.take(len as usize)?).ok()?;
+        if name == "trending" {
+            let (request_ms, later_fields) = postcard::take_from_bytes::<Option<i64>>(fields).ok()?;
+            let section_end = encoded.size_bytes() - reader.0.len();
+            let byte_range = section_end - fields.len()..section_end - later_fields.len();
+            return Some(QueryTime { request_ms: request_ms?, byte_range });
+        }
+    }
+}
+
 /// Leaves room for a section's length and writes its name. Returns the offset from which the length counts.
 fn begin_section(name: &str, bytes: &mut Vec<u8>) -> usize {
     bytes.extend(0u32.to_le_bytes());
@@ -148,6 +166,20 @@ mod tests {
             let truncated = EncodedQuery::from_bytes(&encoded.as_bytes()[..encoded.size_bytes() - 1]);
             assert!(decode_query(&truncated).is_err(), "{layout:?}");
         }
+    }
+
+    #[test]
+    fn queries_at_different_times_differ_only_in_the_bytes_of_their_time() {
+        let [earlier, later] = [1_700_000_000_000, 1_800_000_000_001].map(|request_ms| {
+            let query = CompositeQuery { history_len: 3, counts_time_ms: Some(request_ms), ..Default::default() };
+            let encoded = QueryLayout::Sections.encode(&query);
+            let time = find_query_time(&encoded).unwrap();
+            assert_eq!((time.request_ms, time.byte_range.len()), (request_ms, 7));
+            let mut bytes = encoded.as_bytes().to_vec();
+            bytes[time.byte_range].fill(0);
+            bytes
+        });
+        assert_eq!(earlier, later);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Tests how an item table merges the counts of user shards, and passes them to the models that rank by them.
+//! Tests how an item table merges the counts of user shards, passes them to the models that rank by them, and reuses
+//! their searches.
 
 use super::*;
 use crate::algorithm::{ItemPayloadKind, LikeBucket, Retriever};
@@ -16,6 +17,8 @@ use docent_types::{Keyspace, SLOTS};
 struct ReceivedLikes {
     items: BTreeMap<String, u64>,
     catalog: u64,
+    /// The number of searches that the model has run.
+    search_count: usize,
 }
 
 #[derive(Debug)]
@@ -44,8 +47,10 @@ impl Retriever for FakeRetriever {
         self.0.lock().items.entry(item.item_id.to_string()).or_default();
     }
 
-    fn search(&self, _: &[RetrievalRequest<'_>], _: usize) -> Vec<Result<Vec<docent_index::ScoredItem>>> {
-        Vec::new()
+    fn search(&self, searches: &[RetrievalRequest<'_>], _: usize) -> Vec<Result<Vec<docent_index::ScoredItem>>> {
+        self.0.lock().search_count += searches.len();
+        let hit = docent_index::ScoredItem { id: "a".into(), score: 1.0 };
+        vec![Ok(vec![hit]); searches.len()]
     }
 
     fn similar_items_query(&self, _: &str, _: SimilarityEvidence) -> Option<EncodedQuery> {
@@ -182,4 +187,76 @@ fn a_model_follows_extensions_replacements_new_items_and_the_anonymity_threshold
     assert_eq!(received.lock().catalog, 50);
     shard.table.set_anonymity_threshold(3);
     assert_eq!(likes(), [3, 0, 4]);
+}
+
+fn plain_search(query: &EncodedQuery) -> RetrievalRequest<'_> {
+    RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: None }
+}
+
+#[test]
+fn a_search_is_reused_only_for_the_same_query_exclusions_filter_and_length() {
+    let shard = TestShard::new();
+    let received = shard.install_model();
+    let queries = [1u8, 2].map(|number| EncodedQuery::new(&number));
+    let blocked = [ItemId::new("b").unwrap()];
+    let subsets = [1, 2]
+        .map(|len| ItemSubset::new(shard.table.filter_evaluator.item_numbering(), docent_index::Bitmap::all(len)));
+    let plain = plain_search(&queries[0]);
+    let searches = [
+        plain,
+        plain_search(&queries[1]),
+        RetrievalRequest { exclude: &blocked, ..plain },
+        RetrievalRequest { seen_fingerprints: &[7], ..plain },
+        RetrievalRequest { allowed_items: Some(&subsets[0]), ..plain },
+        RetrievalRequest { allowed_items: Some(&subsets[1]), ..plain },
+    ];
+    let index = shard.table.cached_index(1).unwrap();
+    for count in 1..=searches.len() {
+        assert!(index.search(&searches[..count], 10).into_iter().all(|hits| hits.unwrap().len() == 1));
+        assert_eq!(received.lock().search_count, count, "only the last search of the batch is new");
+    }
+
+    received.lock().search_count = 0;
+    for _ in 0..2 {
+        index.search(&[plain], 11);
+        assert_eq!(index.candidate_log_odds(&plain, 10, &[]).unwrap().len(), 1);
+        assert_eq!(index.candidate_log_odds(&plain, 10, &["c"]).unwrap().len(), 2);
+        assert_eq!(received.lock().search_count, 3);
+    }
+}
+
+#[test]
+fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
+    fn scan(shard: &TestShard) {
+        let query = EncodedQuery::new(&1u8);
+        let deadline = Deadline::after(std::time::Duration::from_secs(60));
+        shard.table.scan(1, &[(plain_search(&query), None)], 10, deadline).unwrap();
+    }
+
+    let mut shard = TestShard::new();
+    let received = shard.install_model();
+    let changes: [fn(&mut TestShard); 4] = [
+        |shard| shard.create_items(&["a"]),
+        |shard| shard.receive(0, None, 1, &[("a", 2)]),
+        |shard| shard.table.set_anonymity_threshold(3),
+        |shard| {
+            let items_taken_down = vec![ItemId::new("a").unwrap()];
+            shard.table.apply_effects(&[ApplyEffects { items_taken_down, ..ApplyEffects::default() }]);
+        },
+    ];
+    scan(&shard);
+    for (number, change) in changes.into_iter().enumerate() {
+        received.lock().search_count = 0;
+        change(&mut shard);
+        for _ in 0..2 {
+            scan(&shard);
+            assert_eq!(received.lock().search_count, 1, "after change {number}");
+            shard.table.advance_to(1);
+            shard.table.publish_changed_counts();
+        }
+    }
+
+    let rebuilt = shard.install_model();
+    scan(&shard);
+    assert_eq!(rebuilt.lock().search_count, 1);
 }

@@ -5,7 +5,8 @@
 //! those variants does. Each hit is then replaced by the product's best such variant.
 
 use crate::algorithm::{
-    ItemPayloadKind, LikeBucket, PartBytes, RetrievalRequest, Retriever, ScoreScale, ServingModel, ShardItems,
+    ItemPayloadKind, LikeBucket, PartBytes, QueryTime, RetrievalRequest, Retriever, ScoreScale, ServingModel,
+    ShardItems,
 };
 use docent_index::items::ItemIndexIter;
 use docent_index::{Bitmap, ItemNumbering, ItemSubset, ScoredItem};
@@ -338,6 +339,10 @@ impl Retriever for ProductRetriever {
 
     fn score_scale(&self, query: &EncodedQuery) -> Result<ScoreScale> {
         self.products.score_scale(query)
+    }
+
+    fn query_time(&self, query: &EncodedQuery) -> Option<QueryTime> {
+        self.products.query_time(query)
     }
 
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {

@@ -364,8 +364,11 @@ impl Vocabulary {
 /// Returns a user's content profile: the weighted sum of the items' unit vectors, truncated to the `max_terms` largest
 /// terms and normalized to length 1.
 pub fn content_profile(items: &[(&SparseVector, f32)], max_terms: usize) -> SparseVector {
-    let mut entries: SparseVector =
-        items.iter().flat_map(|(item, weight)| scaled((*item).clone(), weight / norm(item))).collect();
+    let mut entries: SparseVector = Vec::with_capacity(items.iter().map(|(item, _)| item.len()).sum());
+    for (item, item_weight) in items {
+        let factor = item_weight / norm(item);
+        entries.extend(item.iter().map(|(term, weight)| (*term, weight * factor)));
+    }
     entries.sort_by_key(|(term, _)| *term);
     let sums = entries
         .chunk_by(|a, b| a.0 == b.0)

@@ -74,7 +74,9 @@ impl SessionToken {
 
     /// Encodes the session as a hex token.
     pub fn encode(self) -> String {
-        codec::encode(&self).iter().map(|byte| format!("{byte:02x}")).collect()
+        let bytes = codec::encode(&self);
+        let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+        nibbles.map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)])).collect()
     }
 }
 

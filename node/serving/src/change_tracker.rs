@@ -75,7 +75,11 @@ impl ChangeTracker {
     /// Returns true if the id may have changed after log index `index`.
     pub fn has_changed_since(&self, id: &str, index: u64) -> bool {
         let inner = self.inner.lock();
-        index < inner.floor_index || inner.changed.get(id).is_some_and(|change_index| *change_index > index)
+        if index < inner.floor_index {
+            return true;
+        }
+        // Usually nothing has changed during a read, and the map need not be searched.
+        index < inner.last_change_index && inner.changed.get(id).is_some_and(|change_index| *change_index > index)
     }
 
     /// Returns every id that changed after log index `from` and up to `to`, sorted. Ids that changed later may be

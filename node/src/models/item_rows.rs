@@ -84,7 +84,8 @@ impl ItemRowFetcher {
         read_locally: &LocalRead<'_>,
         deadline: Deadline,
     ) -> Result<RowsByItem> {
-        let mut rows = RowsByItem::new();
+        // The map is built at the end, which is faster than inserting into it, because each shard's ids are sorted.
+        let mut rows = Vec::with_capacity(ids.len());
         let mut remote: BTreeMap<ShardId, Vec<ItemId>> = BTreeMap::new();
         for (shard, ids) in self.group_by_shard(tenant, ids)? {
             match self.replicas.item_replica(shard).ok().and_then(|(_, items)| read_locally(&items.serving, &ids)) {
@@ -119,7 +120,7 @@ impl ItemRowFetcher {
             }
             attempt += 1;
         }
-        Ok(rows)
+        Ok(rows.into_iter().collect())
     }
 
     /// Returns the fingerprints of `ids`, grouped by the slots of each item shard.
@@ -199,6 +200,6 @@ impl ItemRowFetcher {
 }
 
 /// Adds the rows that exist. `payloads` has one entry for each of `ids`.
-fn insert_rows(rows: &mut RowsByItem, ids: Vec<ItemId>, payloads: Vec<Option<Vec<f32>>>) {
+fn insert_rows(rows: &mut Vec<(ItemId, Vec<f32>)>, ids: Vec<ItemId>, payloads: Vec<Option<Vec<f32>>>) {
     rows.extend(ids.into_iter().zip(payloads).filter_map(|(id, row)| Some((id, row?))));
 }

@@ -131,7 +131,7 @@ impl<'a> LikedItem<'a> {
     /// recency weights equally.
     pub(super) fn from_feedback(feedback: &'a UserFeedback, rows: &'a RowsByItem, dim: usize) -> Vec<LikedItem<'a>> {
         let weights = relative_weights(&feedback.liked);
-        let mut liked = Vec::new();
+        let mut liked = Vec::with_capacity(feedback.liked.len());
         for (index, interaction) in feedback.liked.iter().enumerate() {
             if let Some(content) = rows.get(&interaction.item_id).and_then(|packed| ContentPayload::unpack(packed, dim))
             {
@@ -251,7 +251,7 @@ impl CompositeQuery {
             has_trained_item: liked.iter().any(|like| like.content.is_trained),
             history: GraphQuery::from_feedback(feedback).unwrap_or_default(),
             recent: [SHORT_TERM, LONG_TERM].map(|span| recent_fingerprints(&liked, span)),
-            vector: model.vectors.user_vector(feedback, &ContentPayload::rows(rows, dim))?.unwrap_or_default(),
+            vector: model.vectors.user_vector(feedback, rows)?.unwrap_or_default(),
             recent_directions: [SHORT_TERM, LONG_TERM].map(|span| recent_direction(&liked, span, dim)),
             profile: content_profile(&all_terms, MAX_PROFILE_TERMS),
             recent_profile: content_profile(&last_terms, MAX_RECENT_PROFILE_TERMS),

@@ -88,7 +88,7 @@ impl VectorParameters {
         if self.encoder.uses_dislikes() { &feedback.disliked } else { &[] }
     }
 
-    /// Returns the user's vector, or `None` if no liked item has a row.
+    /// Returns the user's vector, or `None` if no liked item has a row. Other data may follow each row.
     pub(crate) fn user_vector(&self, feedback: &UserFeedback, rows: &RowsByItem) -> Result<Option<Vec<f32>>> {
         Ok(self.fold_in(feedback, rows)?.map(|(user, _)| user.vector().to_vec()))
     }
@@ -98,8 +98,8 @@ impl VectorParameters {
         feedback: &'r UserFeedback,
         rows: &'r RowsByItem,
     ) -> Result<Option<(EncodedUser, WeightedHistory<'r>)>> {
-        let liked = weighted_history(&feedback.liked, rows);
-        let disliked = weighted_history(self.disliked(feedback), rows);
+        let liked = weighted_history(&feedback.liked, rows, self.encoder.dim());
+        let disliked = weighted_history(self.disliked(feedback), rows, self.encoder.dim());
         if liked.is_empty() {
             return Ok(None);
         }
@@ -136,13 +136,13 @@ impl VectorParameters {
     }
 }
 
-/// Pairs each interaction with its item's row, skipping items that have none.
-fn weighted_history<'r>(interactions: &'r [Interaction], rows: &'r RowsByItem) -> WeightedHistory<'r> {
+/// Pairs each interaction with the first `dim` values of its item's row, skipping items that have none.
+fn weighted_history<'r>(interactions: &'r [Interaction], rows: &'r RowsByItem, dim: usize) -> WeightedHistory<'r> {
     interactions
         .iter()
         .filter_map(|interaction| {
             let row = rows.get(&interaction.item_id)?;
-            Some((&interaction.item_id, &**row, interaction.confidence))
+            Some((&interaction.item_id, &row[..dim.min(row.len())], interaction.confidence))
         })
         .collect()
 }

@@ -449,6 +449,21 @@ impl ItemTable {
         self.filter_evaluator.get_cached(scan_filter, &self.popularity)
     }
 
+    /// Returns true if [`ItemTable::scan`] would now serve a search from cached results alone.
+    pub fn is_search_cached(
+        &self,
+        version: u64,
+        search: RetrievalRequest<'_>,
+        scan_filter: Option<&EncodedQuery>,
+        n: usize,
+    ) -> bool {
+        let Ok(index) = self.cached_index(version) else { return false };
+        let Some(scan_filter) = scan_filter else { return index.has_result(&search, n) };
+        let Some(evaluated) = self.cached_filter(scan_filter) else { return false };
+        let mut subsets = tier_subsets(Some(&*evaluated));
+        subsets.all(|allowed_items| index.has_result(&RetrievalRequest { allowed_items, ..search }, n))
+    }
+
     /// Returns the best `n` items under `version` for each search, and the number of searchable items.
     pub fn scan(
         &self,

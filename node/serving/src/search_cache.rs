@@ -122,15 +122,18 @@ impl SearchCache {
         }
     }
 
-    fn get(&self, key: SearchKey) -> Option<Vec<ScoredItem>> {
+    fn find(&self, key: SearchKey) -> Option<Arc<[ScoredItem]>> {
         let state = self.state.lock();
         let entry = state.entries.get(&key.digest)?;
         // A request may state any time, so its time is compared as well as the clock.
         if entry.expiry.has_passed() || entry.request_ms.abs_diff(key.request_ms) >= MAX_AGE_MS {
             return None;
         }
-        let hits = entry.hits.clone();
-        drop(state);
+        Some(entry.hits.clone())
+    }
+
+    fn get(&self, key: SearchKey) -> Option<Vec<ScoredItem>> {
+        let hits = self.find(key)?;
         metrics::counter!("docent_search_cache_lookups_total", "outcome" => "hit").increment(1);
         Some(hits.to_vec())
     }
@@ -163,6 +166,11 @@ pub(crate) struct CachedIndex<'a> {
 impl CachedIndex<'_> {
     pub(crate) fn retriever(&self) -> &dyn Retriever {
         self.index.retriever()
+    }
+
+    /// Returns true if [`Self::search`] would reuse a result now.
+    pub(crate) fn has_result(&self, search: &RetrievalRequest<'_>, n: usize) -> bool {
+        self.cache.find(self.key(search, n, None)).is_some()
     }
 
     /// Like [`Retriever::search`]. The searches that are not cached still run as one batch.

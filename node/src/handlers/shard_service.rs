@@ -79,6 +79,8 @@ const MIN_WORK_PER_ITEM: usize = 128;
 const MAX_SHORT_LIST_HITS: u32 = 64;
 /// A search that needs more passes over the items than this, one for each tier of boosts, runs at low priority.
 const MAX_SCAN_PASSES: usize = 8;
+/// The number of a shard's excluded items up to which the serving thread looks for a cached result, which hashes them.
+const MAX_INLINE_DIGESTED_ITEMS: usize = 256;
 
 /// Serves requests about this node's shards.
 #[derive(Clone)]
@@ -517,7 +519,10 @@ impl ShardService {
     /// Runs a search on this node's shards: inline if it is cheap, and otherwise on the scan pool.
     async fn search(&self, search: SearchRequest, deadline: Deadline) -> Result<PerShard<ShardHits>> {
         let service = self.clone();
-        let priority = self.search_priority(&search);
+        let priority = match self.search_priority(&search) {
+            ScanPriority::Normal if self.is_search_cached(&search) => ScanPriority::Inline,
+            priority => priority,
+        };
         match search.source.clone() {
             RetrievalSource::Clicks(clicks) => {
                 let base = SearchRequest { source: clicks.base_source(), ..search };
@@ -545,6 +550,21 @@ impl ShardService {
                     .await
             }
         }
+    }
+
+    /// Returns true for a short model search whose result every shard has cached, so that it needs no other thread.
+    fn is_search_cached(&self, search: &SearchRequest) -> bool {
+        let RetrievalSource::Model { version, query } = &search.source else { return false };
+        if search.n > MAX_SHORT_LIST_HITS {
+            return false;
+        }
+        search.shards.iter().all(|ShardExclusions { shard, exclude, seen }| {
+            let Ok((_, items)) = self.replicas.item_replica(*shard) else { return false };
+            let seen_fingerprints = seen.as_slice();
+            let request = algorithm::RetrievalRequest { query, exclude, seen_fingerprints, allowed_items: None };
+            exclude.len() + seen_fingerprints.len() <= MAX_INLINE_DIGESTED_ITEMS
+                && items.serving.is_search_cached(*version, request, search.scan_filter.as_ref(), search.n as usize)
+        })
     }
 
     /// Chooses where a search runs from its estimated cost, so that expensive searches do not delay ordinary ones.

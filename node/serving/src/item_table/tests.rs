@@ -248,7 +248,8 @@ fn a_search_is_reused_until_the_items_the_counts_or_the_index_change() {
     for (number, change) in changes.into_iter().enumerate() {
         received.lock().search_count = 0;
         change(&mut shard);
-        for _ in 0..2 {
+        for is_repeated in [false, true] {
+            assert_eq!(shard.table.is_search_cached(1, plain_search(&EncodedQuery::new(&1u8)), None, 10), is_repeated);
             scan(&shard);
             assert_eq!(received.lock().search_count, 1, "after change {number}");
             shard.table.advance_to(1);

@@ -888,6 +888,9 @@ impl NodeDependencies {
     /// Returns the gateway's settings, with the defaults that depend on the machine filled in.
     fn gateway_settings(&self) -> GatewaySettings {
         let mut settings = self.settings.gateway.clone();
+        if settings.active_queries_max == 0 {
+            settings.active_queries_max = 16 * self.platform.threads.parallelism().max(2);
+        }
         if settings.large_queries_in_flight_max == 0 {
             // Allow at least two, so that one query that waits for a slow node does not block all others.
             settings.large_queries_in_flight_max = (self.platform.threads.parallelism() / 2).max(2);

@@ -5,3 +5,4 @@ pub mod decoding_queue;
 pub mod large_body_queue;
 pub mod memory_budget;
 pub mod request_count;
+pub(crate) mod slot_queue;

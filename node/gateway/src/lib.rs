@@ -10,7 +10,7 @@
 //! | `id_generator` | event ids, recommendation ids and idempotency keys |
 //! | `routing` | finds leaders and replicas, with retries and hedging |
 //! | `identity`, `audit` | keys, roles and pseudonyms, and the audit log |
-//! | `admission`, `counters` | the memory budget for clients, and the counts of requests |
+//! | `admission`, `counters` | the slots and the memory budget for clients, and the counts of requests |
 //! | `state` | the caches, queues and statistics that requests share |
 //! | `gateway` | the [`Gateway`] handle, which holds all of the above and acts for one caller |
 //! | `data` | reads and writes that several groups of handlers or the node need |

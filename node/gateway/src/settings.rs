@@ -23,14 +23,17 @@ pub struct GatewaySettings {
     pub write_deadline_ms: u64,
     /// Maximum total duration of an export.
     pub export_deadline_ms: u64,
-    /// Maximum number of concurrent queries. Further queries are rejected with a retry hint. Browsers have as many
-    /// again, here and in the next two settings.
+    /// Maximum number of concurrent queries. Further queries wait for up to a second, and are then rejected with a
+    /// retry hint. Browsers have as many again, here and in the next three settings.
     pub in_flight_max: usize,
+    /// Maximum number of concurrent queries that started within the last 200 ms. It keeps running queries fast under
+    /// overload. Raise it if queries wait while processors are idle. 0 means 16 for each processor, and at least 32.
+    pub active_queries_max: usize,
     /// Maximum number of lists of more than 64 items that are computed concurrently. Further long lists wait, so that
     /// they do not delay short ones. 0 means one for every two processors, and at least two.
     pub large_queries_in_flight_max: usize,
-    /// Maximum number of concurrent writes, counted separately from queries. Further writes are rejected with a retry
-    /// hint.
+    /// Maximum number of concurrent writes, counted separately from queries. Further writes wait for up to a second,
+    /// and are then rejected with a retry hint.
     pub writes_in_flight_max: usize,
     /// Maximum number of concurrent exports and scans for audiences.
     pub exports_max: usize,
@@ -100,6 +103,7 @@ impl Default for GatewaySettings {
             write_deadline_ms: 10_000,
             export_deadline_ms: 3_600_000,
             in_flight_max: 256,
+            active_queries_max: 0,
             large_queries_in_flight_max: 0,
             writes_in_flight_max: 256,
             exports_max: 4,

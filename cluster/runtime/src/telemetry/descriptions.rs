@@ -17,6 +17,7 @@ use MetricKind::{Counter, Gauge, Histogram};
 
 /// The name, type and help text of every metric, sorted by name.
 pub const METRICS: &[(&str, MetricKind, &str)] = &[
+    ("docent_admission_wait_seconds", Histogram, "Wait of the queries and writes that got a slot, but not at once."),
     (
         "docent_audit_records_dropped_total",
         Counter,

@@ -73,7 +73,7 @@ impl<'a> CollectorHandlers<'a> {
         let view = self.gateway.metadata_view()?;
         let schema = &view.cluster_metadata.collection.schema;
         let caller = self.collector_caller();
-        let now_ms = self.gateway.clock().now_ms();
+        let now_ms = self.gateway.arrival_ms();
         let is_long = body.len() > MAX_INLINE_DECODE_BYTES;
         let plan = block_in_place_if(is_long, || translate(body, kind, caller, schema, now_ms))?;
 

@@ -90,7 +90,7 @@ impl<'a> RecommendHandlers<'a> {
                 let result = docent_pipeline::recommend(&context).await;
                 self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
             };
-            let mut response = self.redact_for_browser(self.gateway.admit(operation, work).await)?;
+            let mut response = self.redact_for_browser(self.gateway.admit_within(operation, deadline, work).await)?;
             ids.present_recommended_items(&mut response.items);
             count_list(operation, &response);
             traces::record(Attribute::ModelVersion(response.model.version));
@@ -143,7 +143,7 @@ impl<'a> RecommendHandlers<'a> {
                 Ok(results.into_values().map(|result| self.redact_for_browser(result)).collect())
             };
             let mut results: Vec<Result<RecommendResponse>> =
-                self.gateway.admit(Operation::RecommendBatch, work).await?;
+                self.gateway.admit_within(Operation::RecommendBatch, deadline, work).await?;
             for response in results.iter_mut().flatten() {
                 ids.present_recommended_items(&mut response.items);
                 count_list(Operation::RecommendBatch, response);

@@ -62,7 +62,7 @@ impl<'a> RecommendHandlers<'a> {
                 }
                 Ok(results)
             };
-            let mut results = self.gateway.admit(Operation::RecommendRows, work).await?;
+            let mut results = self.gateway.admit_within(Operation::RecommendRows, deadline, work).await?;
             for response in results.iter_mut().flatten() {
                 ids.present_recommended_items(&mut response.items);
                 count_list(Operation::RecommendRows, response);

@@ -379,7 +379,7 @@ impl<'a> EventIngester<'a> {
         let view = self.gateway.metadata_view()?;
         let schema = &view.cluster_metadata.collection.schema;
         let deadline = self.gateway.write_deadline();
-        let now_ms = self.gateway.clock().now_ms();
+        let now_ms = self.gateway.arrival_ms();
 
         let mut results: Vec<Option<EventResult>> = vec![None; inputs.len()];
         let mut valid_events = IndexedEvents::with_capacity(inputs.len());

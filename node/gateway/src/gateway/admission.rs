@@ -3,6 +3,7 @@
 use super::Gateway;
 use super::pool::PUBLIC_LIMIT_NAME;
 use crate::admission::request_count::count_request;
+use crate::admission::slot_queue::RequestSlot;
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Result};
@@ -13,11 +14,22 @@ use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 
 /// Lists of up to this many items are cheap enough to be computed without waiting for a permit.
 const MAX_SHORT_LIST_ITEMS: u32 = 64;
+/// The longest wait for a slot. A request also keeps half of its time for its work.
+const MAX_SLOT_WAIT: Duration = Duration::from_secs(1);
 
-/// An operation that is running.
-struct AdmittedOperation<'a> {
-    permit: SemaphorePermit<'a>,
-    started_at: Duration,
+tokio::task_local! {
+    /// How long the current operation has waited for its slot.
+    static SLOT_WAIT: Duration;
+}
+
+/// Returns how long the current operation has waited for its slot, or zero outside of an operation.
+pub(super) fn slot_wait() -> Duration {
+    SLOT_WAIT.try_with(|waited| *waited).unwrap_or_default()
+}
+
+/// Returns the deadline for a timeout that includes the current operation's wait for its slot.
+fn deadline_after_ms(timeout_ms: u64) -> Deadline {
+    Deadline::after(Duration::from_millis(timeout_ms).saturating_sub(slot_wait()))
 }
 
 impl Gateway {
@@ -36,14 +48,14 @@ impl Gateway {
     /// such as those of an export, are held to the same maximum as a client's.
     pub fn query_deadline(&self, deadline_ms: u32) -> Deadline {
         let timeout_ms = if deadline_ms == 0 { self.settings().deadline_ms_default } else { u64::from(deadline_ms) };
-        Deadline::after(Duration::from_millis(timeout_ms.min(self.settings().deadline_ms_max)))
+        deadline_after_ms(timeout_ms.min(self.settings().deadline_ms_max))
     }
 
     pub fn write_deadline(&self) -> Deadline {
-        Deadline::after(Duration::from_millis(self.settings().write_deadline_ms))
+        deadline_after_ms(self.settings().write_deadline_ms)
     }
 
-    /// Runs `work` as `operation`, if the caller has the operation's permission and the node has capacity. Records the
+    /// Runs `work` as `operation`, if the caller has the operation's permission and gets a slot in time. Records the
     /// request metrics under the operation's name.
     ///
     /// Writes have their own concurrency limit. Otherwise writes that wait for a lost quorum until their deadline would
@@ -51,45 +63,83 @@ impl Gateway {
     ///
     /// # Errors
     /// `PermissionDenied` without the permission, `Unauthenticated` if the caller's key is no longer active,
-    /// `Overloaded` at the concurrency limit, or the error of `work`.
+    /// `Overloaded` without a slot, or the error of `work`.
     pub fn admit<'a, T: 'a>(
         &'a self,
         operation: Operation,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T>> {
-        self.admit_boxed(operation, Box::pin(work))
+        self.admit_boxed(operation, None, Box::pin(work))
+    }
+
+    /// Works like [`Gateway::admit`], for a request that has a deadline of its own.
+    pub fn admit_within<'a, T: 'a>(
+        &'a self,
+        operation: Operation,
+        deadline: Deadline,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T>> {
+        self.admit_boxed(operation, Some(deadline), Box::pin(work))
     }
 
     fn admit_boxed<'a, T: 'a>(
         &'a self,
         operation: Operation,
+        deadline: Option<Deadline>,
         work: BoxFuture<'a, Result<T>>,
     ) -> BoxFuture<'a, Result<T>> {
         Box::pin(async move {
-            let admitted = self.start_operation(operation)?;
-            let result = work.await;
-            drop(admitted.permit);
-            self.record_request_metrics(operation, admitted.started_at, result.as_ref().err());
+            let started_at = self.inner.clock.monotonic();
+            let slot = self.acquire_slot(operation, deadline, started_at).await?;
+            let result = SLOT_WAIT.scope(slot.waited, slot.run(work)).await;
+            self.record_request_metrics(operation, started_at, result.as_ref().err());
             result
         })
     }
 
-    /// Checks the caller's permission, and takes one of the permits for this kind of operation.
-    fn start_operation(&self, operation: Operation) -> Result<AdmittedOperation<'_>> {
+    /// Checks the caller's permission, and waits for one of the slots for this kind of operation.
+    async fn acquire_slot(
+        &self,
+        operation: Operation,
+        deadline: Option<Deadline>,
+        started_at: Duration,
+    ) -> Result<RequestSlot<'_>> {
         self.principal.authorize(operation)?;
-        self.reject_late_administration(operation)?;
-        let (permits, limit_setting) = match operation.permission().kind {
-            AccessKind::Write => (&self.caller_pool().write_permits, "gateway.writes_in_flight_max"),
-            _ => (&self.caller_pool().query_permits, "gateway.in_flight_max"),
+        let is_write = operation.permission().kind == AccessKind::Write;
+        let slots = if is_write { &self.caller_pool().write_slots } else { &self.caller_pool().query_slots };
+        let deadline = match deadline {
+            Some(deadline) => deadline,
+            None if is_write => self.write_deadline(),
+            None => self.query_deadline(0),
         };
+        let max_wait = (deadline.remaining() / 2).min(MAX_SLOT_WAIT);
+        let key_id = self.principal.key().map(|key| key.id);
 
-        let started_at = self.inner.clock.monotonic();
-        let Ok(permit) = permits.try_acquire() else {
+        let Some(slot) = slots.acquire(key_id, max_wait).await else {
+            let limit_setting = if is_write {
+                "gateway.writes_in_flight_max"
+            } else if slots.is_limited_by_active_requests() {
+                "gateway.active_queries_max"
+            } else {
+                "gateway.in_flight_max"
+            };
             let error = self.overloaded_error(limit_setting);
             self.record_request_metrics(operation, started_at, Some(&error));
             return Err(error);
         };
-        Ok(AdmittedOperation { permit, started_at })
+        if !is_write {
+            // A query of local replicas may never wait. Without this, the excess would pile up in the runtime's queue,
+            // which knows neither keys nor deadlines, and ahead of Raft's messages.
+            tokio::task::yield_now().await;
+        }
+        if !slot.waited.is_zero() {
+            let kind = if is_write { "write" } else { "query" };
+            metrics::histogram!("docent_admission_wait_seconds", "kind" => kind).record(slot.waited);
+            // The key may have been revoked meanwhile.
+            self.principal.authorize(operation)?;
+        }
+        self.reject_late_administration(operation)?;
+        Ok(slot)
     }
 
     /// Waits for a permit to compute a list of `n` items. Short lists need none.

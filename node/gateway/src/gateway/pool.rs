@@ -6,6 +6,7 @@ use super::Gateway;
 use crate::admission::decoding_queue::DecodingQueue;
 use crate::admission::large_body_queue::LargeBodyQueue;
 use crate::admission::memory_budget::MemoryBudget;
+use crate::admission::slot_queue::{SlotLimits, SlotQueue};
 use crate::settings::GatewaySettings;
 use crate::state::held_lists::HeldLists;
 use crate::state::outbox::OutboxDestination;
@@ -25,6 +26,8 @@ pub(super) const PUBLIC_LIMIT_NAME: &str = "the limits for callers without a sec
 const MIN_PUBLIC_MEMORY_BYTES: usize = 2 * MAX_REQUEST_BYTES;
 /// The most events from browsers that are being written. At their largest they fill a sixth of a shard's log queue.
 const MAX_PUBLIC_EVENTS_IN_FLIGHT: usize = 1_000;
+/// The most queries, and the most writes, that wait for a slot: one for each connection of a default port.
+const MAX_WAITING_REQUESTS: usize = 4_096;
 
 /// The callers who share an [`AdmissionPool`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,9 +45,9 @@ pub struct AdmissionPool {
     /// The backend has none, and may decode on all processors.
     pub decoding_queue: Option<DecodingQueue>,
     pub(crate) held_lists: HeldLists,
-    pub(super) query_permits: Semaphore,
+    pub(super) query_slots: SlotQueue,
     pub(super) long_list_permits: Semaphore,
-    pub(super) write_permits: Semaphore,
+    pub(super) write_slots: SlotQueue,
 }
 
 impl AdmissionPool {
@@ -60,9 +63,10 @@ impl AdmissionPool {
             large_body_queue: LargeBodyQueue::default(),
             decoding_queue: (class == CallerClass::Public).then_some(decoding_queue),
             held_lists: HeldLists::default(),
-            query_permits: new_semaphore(settings.in_flight_max),
+            query_slots: new_slot_queue(settings.in_flight_max, settings.active_queries_max),
             long_list_permits: new_semaphore(settings.large_queries_in_flight_max),
-            write_permits: new_semaphore(settings.writes_in_flight_max),
+            // Concurrent writes share messages and syncs, so all of them may be active.
+            write_slots: new_slot_queue(settings.writes_in_flight_max, settings.writes_in_flight_max),
         }
     }
 }
@@ -172,6 +176,13 @@ impl Gateway {
 /// Returns the number from which the limits on processor time derive. By default it is half of the processors.
 fn parallelism(settings: &GatewaySettings) -> usize {
     settings.large_queries_in_flight_max.clamp(2, 1_024)
+}
+
+/// Creates a queue. With a `max_active` of 0, which a node replaces by its default, only `max_running` applies.
+fn new_slot_queue(max_running: usize, max_active: usize) -> SlotQueue {
+    let max_running = max_running.max(1);
+    let max_active = if max_active == 0 { max_running } else { max_active };
+    SlotQueue::new(SlotLimits { max_running, max_active, max_waiting: MAX_WAITING_REQUESTS })
 }
 
 pub(super) fn new_semaphore(max: usize) -> Semaphore {

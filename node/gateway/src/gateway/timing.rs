@@ -1,6 +1,7 @@
 //! Tells how long a request may have waited for this node (decision 0111).
 
 use super::Gateway;
+use super::admission::slot_wait;
 use crate::identity::principal::Principal;
 use docent_api::operations::{AccessKind, AuditCategory, Operation};
 use docent_types::Result;
@@ -32,14 +33,28 @@ impl Gateway {
         self.router().cluster_metadata.borrow().format() >= LATE_WRITES_FORMAT
     }
 
-    /// Returns how long this handle's request may have waited. The node's own work has not.
+    /// Returns the present time less the current operation's wait for its slot, in milliseconds since 1970. Requests
+    /// can overtake each other during that wait, so this is the time by which to order their writes.
+    pub fn arrival_ms(&self) -> i64 {
+        self.clock().now_ms() - slot_wait().as_millis() as i64
+    }
+
+    /// Returns how long this handle's request may have waited through a pause. The node's own work has not.
     pub(crate) fn request_timing(&self) -> WriteTiming {
         self.inner.pause_detector.lock().timing(self.clock(), self.received_at.unwrap_or(Duration::MAX))
     }
 
     /// Returns the timing for a shard's command, or `None` until the upgrade is finalized.
     pub(crate) fn write_timing(&self) -> Option<WriteTiming> {
-        self.can_track_late_writes().then(|| self.request_timing())
+        if !self.can_track_late_writes() {
+            return None;
+        }
+        let after_pause = self.request_timing();
+        let slot_wait_ms = slot_wait().as_millis() as i64;
+        if slot_wait_ms > after_pause.delay_ms {
+            return Some(WriteTiming { sent_ms: self.arrival_ms(), delay_ms: slot_wait_ms });
+        }
+        Some(after_pause)
     }
 
     /// Rejects an administrative write after a long pause. The coordinators cannot tell whether it would replace a

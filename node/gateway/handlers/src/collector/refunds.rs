@@ -46,7 +46,7 @@ impl CollectorHandlers<'_> {
             return Ok(());
         }
         let Some((user_id, order_id)) = self.identify_order(refund) else { return Ok(()) };
-        let timestamp_ms = refund.timestamp_ms().unwrap_or_else(|| self.gateway.clock().now_ms());
+        let timestamp_ms = refund.timestamp_ms().unwrap_or_else(|| self.gateway.arrival_ms());
         let command_for = |target: &UserId| {
             let session_id = order_id.to_string();
             Ok(UserCommand::RefundOrder {

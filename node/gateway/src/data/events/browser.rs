@@ -44,7 +44,7 @@ impl EventIngester<'_> {
         refuse_server_field("replace", mode != IngestMode::Append)?;
         check_browser_limit("events", inputs.len(), MAX_BROWSER_EVENTS)?;
         let view = self.gateway.metadata_view().map_err(redact_error)?;
-        let now_ms = self.gateway.clock().now_ms();
+        let now_ms = self.gateway.arrival_ms();
 
         let mut converter = EventConverter::new(self.gateway, now_ms);
         let schema = &view.cluster_metadata.collection.schema;

@@ -46,7 +46,7 @@ impl<'a> EventIngester<'a> {
         let view = self.gateway.metadata_view()?;
         let schema = &view.cluster_metadata.collection.schema;
         let retention = EventRetention::from_schema(schema);
-        let now_ms = self.gateway.clock().now_ms();
+        let now_ms = self.gateway.arrival_ms();
 
         // A valid event that gets no result below was about an unknown item.
         let mut outcomes = vec![CollectedOutcome::Unused(UnusedReason::UnknownItem); inputs.len()];

@@ -321,7 +321,7 @@ async fn before_the_cluster_is_placed_everything_is_unavailable() {
     assert_eq!(send(&gateway, "GET", "/v1/cluster", "").await.0, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn load_beyond_the_limit_is_shed_with_a_hint() {
     let fake = FakeCluster::new();
     fake.state().hanging.extend((1..=5).map(NodeId));

@@ -16,6 +16,7 @@ mod items;
 mod leaderless;
 mod listing;
 mod operations;
+mod overload;
 mod pseudonyms;
 mod queries;
 mod routing;

@@ -1,0 +1,346 @@
+//! Limits the number of running requests, and makes the others wait briefly (decision 0118).
+//!
+//! A free slot goes to the key that holds the fewest. A key's requests start in order, or newest first once the oldest
+//! has used half of its wait: "adaptive LIFO" in Maurer, "Fail at Scale", ACM Queue 2015. A request is refused only at
+//! the end of its wait, so clients that retry at once cannot keep the node busy with refusals.
+
+use docent_types::api_key::ApiKeyId;
+use futures::future::{BoxFuture, Either, select};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// A request is *active* for this long after its start. One that takes longer is probably waiting for another node, and
+/// must not keep the processors idle.
+const ACTIVE_PERIOD: Duration = Duration::from_millis(200);
+
+/// Callers without a key share `None`.
+type CallerKey = Option<ApiKeyId>;
+
+/// The sizes of a [`SlotQueue`], in requests.
+#[derive(Clone, Copy)]
+pub(crate) struct SlotLimits {
+    pub(crate) max_running: usize,
+    /// The most running requests that started within the last [`ACTIVE_PERIOD`].
+    pub(crate) max_active: usize,
+    pub(crate) max_waiting: usize,
+}
+
+/// The slots for one kind of request, and the requests that wait for them.
+pub(crate) struct SlotQueue {
+    limits: SlotLimits,
+    state: Mutex<QueueState>,
+}
+
+/// Whenever the lock is released, either no slot is free or no request waits.
+#[derive(Default)]
+struct QueueState {
+    running_count: usize,
+    active_count: usize,
+    waiting_count: usize,
+    /// Orders all arrivals and starts.
+    sequence: u64,
+    /// The callers that have a running or a waiting request.
+    callers: BTreeMap<CallerKey, CallerState>,
+}
+
+#[derive(Default)]
+struct CallerState {
+    running_count: usize,
+    /// The sequence number of the caller's last start, or else of its arrival. It breaks ties in rotation.
+    last_turn: u64,
+    /// The waiting requests by their sequence numbers.
+    waiters: BTreeMap<u64, SlotWaiter>,
+}
+
+struct SlotWaiter {
+    /// The time at which half of the wait has passed.
+    overdue_at: Instant,
+    /// Dropping this refuses the request.
+    grant: oneshot::Sender<()>,
+}
+
+/// The right to run one request. Dropping it starts the next.
+pub(crate) struct RequestSlot<'a> {
+    queue: &'a SlotQueue,
+    key: CallerKey,
+    is_active: bool,
+    /// Zero if a slot was free.
+    pub(crate) waited: Duration,
+}
+
+/// A place in the queue. Dropping it gives up the place, or the slot that was granted but not yet received.
+struct QueuePlace<'a> {
+    queue: &'a SlotQueue,
+    key: CallerKey,
+    sequence: u64,
+    granted: oneshot::Receiver<()>,
+}
+
+impl SlotQueue {
+    pub(crate) fn new(limits: SlotLimits) -> SlotQueue {
+        SlotQueue { limits, state: Mutex::default() }
+    }
+
+    /// Returns a slot, or `None` if the request gets none within `max_wait` or is displaced from a full queue.
+    pub(crate) async fn acquire(&self, key: CallerKey, max_wait: Duration) -> Option<RequestSlot<'_>> {
+        let mut waited = Duration::ZERO;
+        if let Some(mut place) = self.start_or_enqueue(key, max_wait) {
+            let enqueued_at = Instant::now();
+            tokio::time::timeout(max_wait, &mut place.granted).await.ok()?.ok()?;
+            waited = enqueued_at.elapsed();
+        }
+        Some(RequestSlot { queue: self, key, is_active: true, waited })
+    }
+
+    /// Returns true if requests wait for `max_active` alone, so that a higher `max_running` would not help.
+    pub(crate) fn is_limited_by_active_requests(&self) -> bool {
+        let state = self.state.lock();
+        state.active_count >= self.limits.max_active && state.running_count < self.limits.max_running
+    }
+
+    /// Returns `None` if the request has taken a free slot.
+    fn start_or_enqueue(&self, key: CallerKey, max_wait: Duration) -> Option<QueuePlace<'_>> {
+        let mut state = self.state.lock();
+        if state.has_free_slot(self.limits) {
+            state.record_start(key);
+            return None;
+        }
+        let (grant, granted) = oneshot::channel();
+        let sequence = state.insert_waiter(key, SlotWaiter { overdue_at: Instant::now() + max_wait / 2, grant });
+        if state.waiting_count > self.limits.max_waiting {
+            state.refuse_oldest_of_longest_queue();
+        }
+        Some(QueuePlace { queue: self, key, sequence, granted })
+    }
+
+    fn release(&self, key: CallerKey, is_active: bool) {
+        let mut state = self.state.lock();
+        state.running_count -= 1;
+        state.active_count -= usize::from(is_active);
+        if let Some(caller) = state.callers.get_mut(&key) {
+            caller.running_count -= 1;
+        }
+        state.remove_if_idle(key);
+        state.grant_free_slots(self.limits);
+    }
+}
+
+impl QueueState {
+    fn has_free_slot(&self, limits: SlotLimits) -> bool {
+        self.running_count < limits.max_running && self.active_count < limits.max_active
+    }
+
+    fn record_start(&mut self, key: CallerKey) {
+        self.sequence += 1;
+        self.running_count += 1;
+        self.active_count += 1;
+        let caller = self.callers.entry(key).or_default();
+        caller.running_count += 1;
+        caller.last_turn = self.sequence;
+    }
+
+    /// Returns the waiter's sequence number.
+    fn insert_waiter(&mut self, key: CallerKey, waiter: SlotWaiter) -> u64 {
+        self.sequence += 1;
+        self.waiting_count += 1;
+        let new_caller = CallerState { last_turn: self.sequence, ..CallerState::default() };
+        self.callers.entry(key).or_insert(new_caller).waiters.insert(self.sequence, waiter);
+        self.sequence
+    }
+
+    fn remove_waiter(&mut self, key: CallerKey, sequence: u64) -> Option<SlotWaiter> {
+        let waiter = self.callers.get_mut(&key)?.waiters.remove(&sequence)?;
+        self.waiting_count -= 1;
+        self.remove_if_idle(key);
+        Some(waiter)
+    }
+
+    fn remove_if_idle(&mut self, key: CallerKey) {
+        if self.callers.get(&key).is_some_and(|caller| caller.running_count == 0 && caller.waiters.is_empty()) {
+            self.callers.remove(&key);
+        }
+    }
+
+    fn refuse_oldest_of_longest_queue(&mut self) {
+        if let Some((&key, caller)) = self.callers.iter().max_by_key(|(_, caller)| caller.waiters.len())
+            && let Some((&oldest, _)) = caller.waiters.first_key_value()
+        {
+            self.remove_waiter(key, oldest);
+        }
+    }
+
+    fn grant_free_slots(&mut self, limits: SlotLimits) {
+        while self.has_free_slot(limits)
+            && let Some((key, waiter)) = self.take_next_waiter()
+        {
+            if waiter.grant.send(()).is_ok() {
+                self.record_start(key);
+            }
+        }
+    }
+
+    fn take_next_waiter(&mut self) -> Option<(CallerKey, SlotWaiter)> {
+        let waiting_callers = self.callers.iter().filter(|(_, caller)| !caller.waiters.is_empty());
+        let (&key, caller) = waiting_callers.min_by_key(|(_, caller)| (caller.running_count, caller.last_turn))?;
+        let (&oldest, oldest_waiter) = caller.waiters.first_key_value()?;
+        let (&newest, _) = caller.waiters.last_key_value()?;
+        let next = if oldest_waiter.overdue_at <= Instant::now() { newest } else { oldest };
+        Some((key, self.remove_waiter(key, next)?))
+    }
+}
+
+impl RequestSlot<'_> {
+    /// Runs a request, and then releases the slot.
+    pub(crate) async fn run<T>(mut self, work: BoxFuture<'_, T>) -> T {
+        let timer = pin!(self.end_active_period());
+        let Either::Left((output, _)) = select(work, timer).await;
+        output
+    }
+
+    async fn end_active_period(&mut self) -> Infallible {
+        tokio::time::sleep(ACTIVE_PERIOD).await; // Only its age shows that a request is waiting for something.
+        self.deactivate();
+        std::future::pending().await
+    }
+
+    fn deactivate(&mut self) {
+        self.is_active = false;
+        let mut state = self.queue.state.lock();
+        state.active_count -= 1;
+        state.grant_free_slots(self.queue.limits);
+    }
+}
+
+impl Drop for RequestSlot<'_> {
+    fn drop(&mut self) {
+        self.queue.release(self.key, self.is_active);
+    }
+}
+
+impl Drop for QueuePlace<'_> {
+    fn drop(&mut self) {
+        // Slots are granted under the lock, so none can arrive after this line.
+        self.queue.state.lock().remove_waiter(self.key, self.sequence);
+        if self.granted.try_recv().is_ok() {
+            self.queue.release(self.key, true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use futures::future::join_all;
+
+    const WAIT: Duration = Duration::from_secs(1);
+    const NOISY_KEY: CallerKey = Some(ApiKeyId(1));
+    const QUIET_KEY: CallerKey = Some(ApiKeyId(2));
+
+    fn queue(max_running: usize, max_waiting: usize) -> SlotQueue {
+        SlotQueue::new(SlotLimits { max_running, max_active: max_running, max_waiting })
+    }
+
+    fn enqueue(queue: &SlotQueue, key: CallerKey) -> BoxFuture<'_, Option<RequestSlot<'_>>> {
+        let mut waiting = queue.acquire(key, WAIT).boxed();
+        assert!((&mut waiting).now_or_never().is_none(), "the request should wait");
+        waiting
+    }
+
+    fn assert_idle(queue: &SlotQueue) {
+        let state = queue.state.lock();
+        assert_eq!((state.running_count, state.active_count, state.waiting_count, state.callers.len()), (0, 0, 0, 0));
+    }
+
+    /// Lets each client send requests of 20 ms without a pause for three seconds. Returns the numbers of served and of
+    /// refused requests.
+    async fn run_clients(queue: &SlotQueue, key: CallerKey, client_count: usize) -> (usize, usize) {
+        let end = Instant::now() + Duration::from_secs(3);
+        let clients = (0..client_count).map(|_| async move {
+            let mut outcomes = Vec::new();
+            while let Ok(slot) = tokio::time::timeout_at(end, queue.acquire(key, WAIT)).await
+                && Instant::now() < end
+            {
+                outcomes.push(slot.is_some());
+                tokio::time::sleep(Duration::from_millis(20)).await; // the request, on a paused clock
+            }
+            outcomes
+        });
+        let outcomes = join_all(clients).await.concat();
+        let served_count = outcomes.iter().filter(|is_served| **is_served).count();
+        (served_count, outcomes.len() - served_count)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn goodput_stays_level_and_a_client_is_refused_at_most_once_in_each_wait() {
+        let queue = queue(4, 1_000);
+        assert_eq!(run_clients(&queue, None, 16).await, (600, 0));
+        let (served_count, refused_count) = run_clients(&queue, None, 1_000).await;
+        assert_eq!(served_count, 600);
+        assert!((1..=3_000).contains(&refused_count), "{refused_count}");
+        assert_idle(&queue);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_noisy_key_takes_neither_the_slots_nor_the_queue_of_another() {
+        let queue = queue(4, 100);
+        let (_, (served_count, refused_count)) =
+            tokio::join!(run_clients(&queue, NOISY_KEY, 150), run_clients(&queue, QUIET_KEY, 8));
+        assert!((290..=310).contains(&served_count), "{served_count} of 600");
+        assert_eq!(refused_count, 0);
+        assert_idle(&queue);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_start_in_order_until_the_oldest_is_overdue() {
+        let queue = queue(1, 9);
+        let running = queue.acquire(None, WAIT).await;
+        let [first, second, third] = [(); 3].map(|()| enqueue(&queue, None));
+        drop(running);
+        let running = first.await.unwrap();
+        tokio::time::advance(WAIT / 2).await;
+        drop(running);
+        let running = third.await.unwrap();
+        assert_eq!(running.waited, WAIT / 2);
+        assert!(second.await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_refuses_its_oldest_request_at_once() {
+        let queue = queue(1, 2);
+        let _running = queue.acquire(None, WAIT).await;
+        let [oldest, _second, _third] = [(); 3].map(|()| enqueue(&queue, None));
+        assert!(matches!(oldest.now_or_never(), Some(None)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancelled_request_passes_on_its_place_or_its_slot() {
+        let queue = queue(1, 9);
+        let running = queue.acquire(None, WAIT).await;
+        let [granted, waiting, last] = [(); 3].map(|()| enqueue(&queue, None));
+        drop(running);
+        drop(waiting);
+        drop(granted);
+        assert!(last.await.is_some());
+        assert_idle(&queue);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stuck_requests_let_others_start_up_to_the_limit_on_running_ones() {
+        let queue = &SlotQueue::new(SlotLimits { max_running: 3, max_active: 1, max_waiting: 9 });
+        let requests = (0..4).map(|_| async move {
+            let slot = queue.acquire(None, WAIT).await?;
+            let waited = slot.waited;
+            slot.run(tokio::time::sleep(2 * WAIT).boxed()).await; // an election, on a paused clock
+            Some(waited)
+        });
+        let waits = join_all(requests).await;
+        assert_eq!(waits, [Some(Duration::ZERO), Some(ACTIVE_PERIOD), Some(2 * ACTIVE_PERIOD), None]);
+        assert_idle(queue);
+    }
+}

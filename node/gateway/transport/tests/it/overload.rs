@@ -1,0 +1,99 @@
+//! Tests what holds for a request that has to wait for a slot.
+
+use crate::fake_cluster::*;
+use docent_api::operations::Operation;
+use docent_gateway::data::events::EventInput;
+use docent_gateway::{Gateway, GatewaySettings};
+use docent_proto::internal::shard::ShardRequest;
+use docent_security::api_key::ApiKeySecret;
+use docent_transport::HandlerGroups;
+use docent_types::ErrorKind;
+use docent_types::api_key::{ApiKeySpec, Role, RoleSet};
+use docent_types::command::UserCommand;
+use docent_types::query::RecommendRequest;
+use docent_types::user::Consent;
+use docent_types::write_timing::LATE_WRITES_FORMAT;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const BUSY_MS: i64 = 800;
+
+fn one_slot() -> GatewaySettings {
+    GatewaySettings { in_flight_max: 1, writes_in_flight_max: 1, ..GatewaySettings::default() }
+}
+
+/// Runs `request` while another `operation` holds the only slot for [`BUSY_MS`].
+async fn run_behind<T>(gateway: &Gateway, operation: Operation, request: impl Future<Output = T>) -> T {
+    let busy = gateway.admit(operation, async {
+        tokio::time::sleep(Duration::from_millis(BUSY_MS as u64)).await; // the other request, on a paused clock
+        Ok(())
+    });
+    let (result, output) = futures::future::join(busy, request).await;
+    result.unwrap();
+    output
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_waits_for_a_slot_for_at_most_half_of_its_deadline() {
+    let gateway = FakeCluster::new().gateway_with(one_slot());
+    for (deadline_ms, expected_error) in [(2_000, None), (1_000, Some(ErrorKind::Overloaded))] {
+        let request = RecommendRequest { deadline_ms, ..request_for_user("ann", 3) };
+        let result = run_behind(&gateway, Operation::Recommend, gateway.recommendations().recommend(request)).await;
+        assert_eq!(result.err().map(|error| error.kind), expected_error);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_has_waited_for_a_slot_tells_the_shard_that_it_is_late() {
+    let fake = FakeCluster::new();
+    fake.state().metadata.upgrade.finalized_format = Some(LATE_WRITES_FORMAT);
+    let gateway = fake.gateway_with(one_slot());
+    let write = gateway.users().set_consent(user_id("ann"), Consent::default());
+    run_behind(&gateway, Operation::IngestEvents, write).await.unwrap();
+    let timings = fake.requests(|request| match request {
+        ShardRequest::WriteUsers { command: UserCommand::Idempotent { timing, .. }, .. } => *timing,
+        _ => None,
+    });
+    assert!(timings[0].1.is_late(), "{timings:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_has_waited_for_a_slot_gets_the_time_of_its_arrival() {
+    let fake = FakeCluster::new();
+    let gateway = fake.gateway_with(one_slot());
+    let event = EventInput { user_id: "ann".to_owned(), item_id: "i1".to_owned(), ..EventInput::default() };
+    run_behind(&gateway, Operation::IngestEvents, gateway.events().ingest_events(vec![event], false)).await.unwrap();
+    let times = fake.requests(|request| match request {
+        ShardRequest::WriteUsers { command: UserCommand::Append { events, .. }, .. } => Some(events[0].timestamp_ms),
+        _ => None,
+    });
+    assert!(times[0].1 <= gateway.clock().now_ms() - BUSY_MS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_revoked_during_the_wait_is_not_served() {
+    let fake = FakeCluster::new();
+    let secret = ApiKeySecret::generate().unwrap();
+    let spec = ApiKeySpec { roles: RoleSet::of(&[Role::Query]), ..ApiKeySpec::default() };
+    let key = spec.into_key(secret.id(), secret.hash(), 0).unwrap();
+    fake.state().metadata.api_keys.insert(key.id, Arc::new(key));
+    let (metadata, receiver) = watch::channel(Arc::new(fake.state().metadata.clone()));
+    let gateway = fake.gateway_watching(one_slot(), receiver);
+    let authorization = format!("Bearer {}", secret.reveal());
+    let principal = gateway.authenticator().authenticate(gateway.tenant(), Some(authorization.as_bytes()));
+    let caller = gateway.with_principal(principal.unwrap());
+
+    let query = async {
+        let mut waiting = caller.recommendations().recommend(request_for_user("ann", 3));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        metadata.send_modify(|metadata| {
+            for key in Arc::make_mut(metadata).api_keys.values_mut() {
+                Arc::make_mut(key).revoked_ms = Some(0);
+            }
+        });
+        waiting.await
+    };
+    let error = run_behind(&gateway, Operation::Recommend, query).await.unwrap_err();
+    assert_eq!(error.kind, ErrorKind::Unauthenticated);
+}

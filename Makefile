@@ -214,8 +214,10 @@ quality: programs ## The default model on the questions of a shop, beside simple
 bench: programs ## Import, idle and query figures of a three-node cluster
 	target/release/docent-bench queries $(ARGS)
 
-bench-scale: programs ## CPU time and memory of the default model on generated data. ARGS="--size 1000000 --against BINARY"
-	target/release/docent-bench scale $(ARGS)
+bench-scale: programs ## CPU time and memory of the default model on generated data. ARGS="--nodes 3 --rows uncached,overload --against BINARY"
+	command -v etcd >/dev/null || .ci/etcd target/etcd || true
+	ulimit -Sn hard
+	PATH="$$PATH:$(CURDIR)/target/etcd/usr/bin" target/release/docent-bench scale $(ARGS)
 
 bench-training: programs ## Gowalla trained on one node, on three, and with implicit from PyPI, side by side
 	.ci/implicit target/implicit

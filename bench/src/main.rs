@@ -15,6 +15,7 @@ mod quality;
 mod queries;
 mod scale;
 mod soak;
+mod traffic;
 mod training;
 mod tuned_settings;
 

@@ -1,16 +1,20 @@
 //! `docent-bench scale`: the cost of the default model on generated data of a given size.
 //!
-//! Each round starts a new cluster, imports the data, trains, and then sends queries on persistent connections. With
+//! Each round starts a new cluster, imports the data, trains, and then sends each kind of traffic in turn. With
 //! `--against`, two builds take turns, and the ratios of their costs are printed.
 
 use crate::cpu_usage::{CpuUsage, load_average, median, min_and_max};
+use crate::failover::etcd;
 use crate::memory_usage;
 use crate::queries::compare_builds::{measure_cpu_ms, run_cli};
 use crate::queries::query_and_validate;
+use crate::traffic::{self, FILTER_ATTRIBUTE, RowFigures, TrafficRow};
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::jobs;
 use docent_chaos::load::{LoadResult, open_loop, open_loop_while};
+use docent_chaos::test_cluster::host_tools::path_str;
 use docent_chaos::test_cluster::{self, TestCluster, TestClusterOptions};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -20,12 +24,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The duration of each kind of query load.
-const QUERY_DURATION: Duration = Duration::from_secs(8);
 /// The time after which the item shards have fetched the popularity counts of an import.
 const POPULARITY_DELAY: Duration = Duration::from_secs(5);
-/// One event in this many names a user to query, so active users are queried more often.
-const EVENTS_PER_QUERIED_USER: usize = 97;
+/// One event in this many names an item for new events, so popular items get more of them.
+const EVENTS_PER_SAMPLED_ITEM: usize = 97;
 /// The maximum number of queries in progress while a job trains.
 const MAX_QUERIES_DURING_TRAINING: usize = 16;
 /// The metrics of the trained model that are printed, if it has them.
@@ -42,10 +44,20 @@ pub(crate) struct ScaleArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 1)]
     nodes: usize,
-    /// Replicas of each shard
-    #[arg(long, default_value_t = 1)]
-    replication: usize,
-    /// Run this build with TLS and API keys for clients. The build of --against runs without them
+    /// Replicas of each shard. By default one on each node, and at most three
+    #[arg(long)]
+    replication: Option<usize>,
+    /// The kinds of traffic to measure, separated by commas. By default all
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "secure")]
+    rows: Vec<TrafficRow>,
+    /// Duration of each kind of traffic
+    #[arg(long, default_value_t = 8)]
+    seconds: u64,
+    /// Passed on to `docent train`. With 0, the model has no sequence channel and trains much sooner
+    #[arg(long)]
+    sequence_budget: Option<u64>,
+    /// Run this build with TLS and API keys for clients, and measure only the row `light`. The build of --against
+    /// runs without them
     #[arg(long)]
     secure: bool,
     /// Number of training jobs in a row. With 0, the queries return popular items
@@ -68,23 +80,49 @@ pub(crate) struct ScaleArgs {
     data: Option<PathBuf>,
 }
 
+impl ScaleArgs {
+    fn replication(&self) -> usize {
+        self.replication.unwrap_or(self.nodes.min(3))
+    }
+
+    /// Returns the rows to measure. Lists come before events, which change the data.
+    fn selected_rows(&self) -> Vec<TrafficRow> {
+        if self.secure {
+            return vec![TrafficRow::Light];
+        }
+        let mut rows = TrafficRow::value_variants().to_vec();
+        rows.retain(|row| self.rows.is_empty() || self.rows.contains(row));
+        if rows.contains(&TrafficRow::Etcd) && etcd::version().is_err() {
+            println!("etcd is not installed, so its row is left out; `make bench-scale` fetches it");
+            rows.retain(|row| *row != TrafficRow::Etcd);
+        }
+        rows
+    }
+}
+
 /// The generated files, and the users to query.
 struct GeneratedData {
     dir: PathBuf,
     event_count: usize,
+    /// Each user with an event, once, in a pseudo-random order.
     users: Vec<String>,
+    sampled_items: Vec<String>,
 }
 
 /// The figures of one build in one round, each with its name and unit.
 type RoundFigures = Vec<(String, f64)>;
 
-pub(crate) fn run_command(args: ScaleArgs) -> Result<()> {
+pub(crate) fn run_command(mut args: ScaleArgs) -> Result<()> {
+    args.rows = args.selected_rows();
     let ours = test_cluster::docent_binary()?;
     let temporary = tempfile::tempdir()?;
     let data = generate(&args, &ours, args.data.clone().unwrap_or_else(|| temporary.path().join("data")))?;
     println!(
         "{} users and items, {} events, {} node(s), {} replica(s) per shard",
-        args.size, data.event_count, args.nodes, args.replication
+        args.size,
+        data.event_count,
+        args.nodes,
+        args.replication()
     );
 
     let mut our_rounds = Vec::new();
@@ -118,15 +156,30 @@ fn generate(args: &ScaleArgs, program: &Path, dir: PathBuf) -> Result<GeneratedD
         ensure!(output.status.success(), "cannot generate the data: {}", String::from_utf8_lossy(&output.stderr));
     }
     let mut event_count = 0;
-    let mut users = Vec::new();
-    for line in BufReader::new(File::open(dir.join("events.csv"))?).lines().skip(1) {
-        if event_count % EVENTS_PER_QUERIED_USER == 0 {
-            users.push(line?.split(',').nth(1).context("an event has no user id")?.to_owned());
+    let mut users: Vec<String> = Vec::new();
+    let mut sampled_items = Vec::new();
+    let mut reader = csv::Reader::from_path(dir.join("events.csv"))?;
+    let mut event = csv::StringRecord::new();
+    while reader.read_record(&mut event)? {
+        let user = event.get(1).context("an event has no user id")?;
+        if users.last().is_none_or(|last| last != user) {
+            users.push(user.to_owned());
+        }
+        if event_count % EVENTS_PER_SAMPLED_ITEM == 0 {
+            sampled_items.push(event.get(2).context("an event has no item id")?.to_owned());
         }
         event_count += 1;
     }
-    ensure!(!users.is_empty(), "{} has no events", dir.display());
-    Ok(GeneratedData { dir, event_count, users })
+    users.sort_by_cached_key(|user| hash_id(user));
+    users.dedup();
+    ensure!(users.len() >= 100, "{} has events of fewer than 100 users", dir.display());
+    Ok(GeneratedData { dir, event_count, users, sampled_items })
+}
+
+fn hash_id(id: &str) -> u64 {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..8]);
+    u64::from_le_bytes(bytes)
 }
 
 /// Runs `work` and waits until the nodes are idle again. Returns the CPU seconds that the members spent.
@@ -142,17 +195,19 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
     let cluster = TestCluster::start(&TestClusterOptions {
         nodes: args.nodes,
         coordinators: 1,
-        replication: args.replication,
+        replication: args.replication(),
         is_secure,
         binary: Some(program.to_owned()),
+        cli_binary: Some(program.to_owned()),
         ..TestClusterOptions::default()
     })?;
     let clients: Vec<_> = (0..args.nodes).map(|node| cluster.client(node)).collect();
-    let user_for = |number: usize| &data.users[number * 7_919 % data.users.len()];
+    let user_for = |number: usize| &data.users[number % data.users.len()];
     let mut figures = RoundFigures::new();
 
     let import_seconds = measure_cpu_seconds(&cluster, || import(&cluster, program, data))?;
     record(&mut figures, "import, CPU-us per event", import_seconds / data.event_count as f64 * 1e6);
+    add_filter_attribute(&cluster, data)?;
 
     for job in 1..=args.jobs {
         let mib_before = memory_usage::reset_peaks(&cluster)?;
@@ -164,7 +219,7 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
                 ensure!(problems == 0, "degraded: {}", response["coverage"]);
                 Ok(())
             };
-            load = Some(train_under_load(&cluster, program, args.rate_during_training, send_query)?);
+            load = Some(train_under_load(&cluster, program, args, send_query)?);
             Ok(())
         })?;
         let mib_at_peak = memory_usage::node_peaks(&cluster)?;
@@ -182,17 +237,78 @@ fn measure_round(args: &ScaleArgs, program: &Path, is_secure: bool, data: &Gener
     if args.jobs == 0 {
         std::thread::sleep(POPULARITY_DELAY);
     }
+    measure_rows(args, &cluster, data, &mut figures)?;
+    Ok(figures)
+}
+
+fn measure_rows(
+    args: &ScaleArgs,
+    cluster: &TestCluster,
+    data: &GeneratedData,
+    figures: &mut RoundFigures,
+) -> Result<()> {
+    let duration = Duration::from_secs(args.seconds);
+    // The other rows, and the queries during training, start with the first users. A tenth is left to them.
+    let new_users = &data.users[data.users.len() / 10..];
+    let share_count = args.rows.iter().filter(|row| row.needs_new_users()).count();
+    let mut shares = new_users.chunks(new_users.len() / share_count.max(1));
+
+    let mut measured_rows = Vec::new();
+    for &row in &args.rows {
+        let users = if row.needs_new_users() { shares.next().context("too few users")? } else { &data.users };
+        let measured = match row {
+            TrafficRow::Light => {
+                measure_light_load(args, cluster, users, figures)?;
+                continue;
+            }
+            TrafficRow::Etcd => traffic::measure_etcd(duration)?,
+            _ => traffic::measure_docent(cluster, row, users, &data.sampled_items, duration)?,
+        };
+        record(figures, &format!("{}, CPU-ms", row.name()), measured.cpu_ms);
+        record(figures, &format!("{}, good/s", row.name()), measured.good_per_second);
+        record(figures, &format!("{}, p99 ms", row.name()), measured.p99_ms);
+        measured_rows.push((row, measured));
+        jobs::wait_until_idle(cluster)?;
+    }
+    record_row_ratios(figures, &measured_rows);
+    Ok(())
+}
+
+/// Records the ratio of each row to its baseline, if both were measured.
+fn record_row_ratios(figures: &mut RoundFigures, rows: &[(TrafficRow, RowFigures)]) {
+    for (row, measured) in rows {
+        let Some((baseline_row, baseline)) = rows.iter().find(|(other, _)| Some(*other) == row.baseline()) else {
+            continue;
+        };
+        let names = format!("{} / {}", row.name(), baseline_row.name());
+        if row.is_overload() {
+            record(figures, &format!("{names}, good/s"), measured.good_per_second / baseline.good_per_second);
+        } else {
+            record(figures, &format!("{names}, CPU"), measured.cpu_ms / baseline.cpu_ms);
+        }
+    }
+}
+
+fn measure_light_load(
+    args: &ScaleArgs,
+    cluster: &TestCluster,
+    users: &[String],
+    figures: &mut RoundFigures,
+) -> Result<()> {
+    let duration = Duration::from_secs(args.seconds);
+    let clients: Vec<_> = (0..args.nodes).map(|node| cluster.client(node)).collect();
     let query = if args.jobs == 0 { query_without_model } else { query_and_validate };
-    let send_query = |number: usize| query(&clients[number % clients.len()], user_for(number));
-    record(&mut figures, "query, CPU-ms", measure_cpu_ms(&cluster, QUERY_DURATION, send_query)?);
-    // These users were not queried before, so their model queries are not cached.
-    let load = open_loop(args.rate, QUERY_DURATION, |number| send_query(data.users.len() / 2 + number))?;
-    record(&mut figures, "query, p50 ms", load.percentile_ms(0.5));
-    record(&mut figures, "query, p99 ms", load.percentile_ms(0.99));
+    let send_query = |number: usize| query(&clients[number % clients.len()], &users[number % users.len()]);
+
+    let load = open_loop(args.rate, duration, send_query)?;
+    record(figures, "light, p50 ms", load.percentile_ms(0.5));
+    record(figures, "light, p99 ms", load.percentile_ms(0.99));
     if let Some(failure) = load.failures.first() {
         println!("  {} queries failed at {} per second, for example: {failure}", load.failures.len(), args.rate);
     }
-    Ok(figures)
+    let sent_count = load.latencies.len() + load.failures.len();
+    record(figures, "light, CPU-ms", measure_cpu_ms(cluster, duration, |number| send_query(sent_count + number))?);
+    Ok(())
 }
 
 fn query_without_model(client: &NodeClient, user: &str) -> Result<()> {
@@ -214,20 +330,46 @@ fn import(cluster: &TestCluster, program: &Path, data: &GeneratedData) -> Result
     Ok(())
 }
 
-/// Trains the default model and makes it live, while `send_query` is called `rate` times per second.
+/// Declares the attribute for filters, and gives each item a value that does not depend on its popularity.
+fn add_filter_attribute(cluster: &TestCluster, data: &GeneratedData) -> Result<()> {
+    let table = "\n[item_attributes]\n";
+    let schema = cluster.run_cli(&["schema", "show"])?;
+    ensure!(schema.contains(table), "the schema has no table of item attributes");
+    let schema_path = cluster.dir().join("schema.toml");
+    std::fs::write(&schema_path, schema.replace(table, &format!("{table}{FILTER_ATTRIBUTE} = \"number\"\n")))?;
+    cluster.run_cli(&["schema", "apply", path_str(&schema_path)?])?;
+
+    let mut values = format!("item_id,{FILTER_ATTRIBUTE}\n");
+    for line in BufReader::new(File::open(data.dir.join("items.jsonl"))?).lines() {
+        let item: serde_json::Value = serde_json::from_str(&line?)?;
+        let id = item["item_id"].as_str().context("an item has no id")?;
+        values += &format!("{id},{}\n", hash_id(id) % 100);
+    }
+    let values_path = cluster.dir().join("filter-values.csv");
+    std::fs::write(&values_path, values)?;
+    cluster.run_cli(&["import", "items", path_str(&values_path)?])?;
+    jobs::wait_until_idle(cluster)
+}
+
+/// Trains the default model and makes it live, while `send_query` is called at `--rate-during-training`.
 fn train_under_load(
     cluster: &TestCluster,
     program: &Path,
-    rate: f64,
+    args: &ScaleArgs,
     send_query: impl Fn(usize) -> Result<()> + Sync,
 ) -> Result<LoadResult> {
+    let budget_flag = args.sequence_budget.map(|seconds| format!("--sequence-budget={seconds}"));
+    let mut command = vec!["train", "--wait", "--force"];
+    command.extend(budget_flag.as_deref());
+
+    let rate = args.rate_during_training;
     let is_training = AtomicBool::new(rate > 0.0);
     std::thread::scope(|scope| {
         let should_send = |_| is_training.load(Ordering::Relaxed);
         let send_query = &send_query;
         let load =
             scope.spawn(move || open_loop_while(rate.max(1.0), MAX_QUERIES_DURING_TRAINING, should_send, send_query));
-        let trained = run_cli(cluster, program, &["train", "--wait", "--force"]);
+        let trained = run_cli(cluster, program, &command);
         is_training.store(false, Ordering::Relaxed);
         let load = load.join().ok().context("the query load panicked")?;
         trained.and(load)

@@ -1,8 +1,9 @@
-//! Runs a three-member etcd cluster (Debian's `etcd-server`) on loopback, as the baseline for the failover benchmark.
+//! Runs a three-member etcd cluster (Debian's `etcd-server`) on loopback, as the baseline for failovers and writes.
 
 use crate::failover::election_timers::EtcdTimers as Timers;
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::NodeClient;
+use docent_chaos::test_cluster::cpu_seconds;
 use docent_chaos::test_cluster::ports::PortReservations;
 use serde_json::json;
 use std::fs::File;
@@ -110,6 +111,12 @@ impl EtcdCluster {
     /// Returns the client address of each member.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_addr.clone()).collect()
+    }
+
+    /// Returns the CPU seconds that the running members have used.
+    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
+        let processes = self.members.iter().filter_map(|member| member.child.as_ref());
+        processes.map(|process| cpu_seconds(process.id() as i32)).sum()
     }
 
     /// Sends SIGKILL to a member.

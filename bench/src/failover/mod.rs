@@ -9,8 +9,8 @@
 //! leader or without an acknowledged write is too long.
 
 mod drain;
-mod election_timers;
-mod etcd;
+pub(crate) mod election_timers;
+pub(crate) mod etcd;
 mod leader_kills;
 
 use crate::cpu_usage::load_average;

@@ -18,6 +18,7 @@
 //! | `compaction`, `lagging_replicas` | when to build snapshots, and how far to purge the log |
 //! | `snapshot_store` | snapshot files |
 //! | `record`, `wire` | the encoding of stored records and of messages |
+//! | `append_pacer`, `standby` | delaying the replication messages that no proposal waits for |
 //! | `append_sizer` | the size of replication messages |
 //! | `log_store`, `state_machine_adapter`, `network` | implementations of openraft's storage and network traits |
 //! | `type_config`, `runtime` | openraft's type parameters, configuration and async runtime |
@@ -25,6 +26,7 @@
 //! Most asynchronous methods return boxed futures. The body of an `async fn` is compiled in the crates that await it,
 //! and would take openraft's generic code with it.
 
+mod append_pacer;
 mod append_sizer;
 mod compaction;
 #[cfg(test)]
@@ -47,6 +49,7 @@ mod record;
 mod recovery;
 mod runtime;
 mod snapshot_store;
+mod standby;
 mod state_machine;
 mod state_machine_adapter;
 mod status;

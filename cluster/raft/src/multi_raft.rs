@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::append_pacer::AppendPacing;
 use crate::compaction::LogCompactor;
 use crate::disk_space::{self, SharedDiskReserve};
 use crate::fast_failover::LeaderTerm;
@@ -30,6 +31,7 @@ use crate::options::MAX_APPEND_BYTES;
 use crate::raft_metrics::RaftMetrics;
 use crate::read_leases::{ReadLeases, lease_holder};
 use crate::snapshot_store::{self, RaftSnapshotFile, RaftSnapshotStore};
+use crate::standby::choose_standbys;
 use crate::state_machine_adapter::StateMachineAdapter;
 use crate::type_config::{Raft, RaftSnapshot, openraft_config};
 use crate::wire::{SnapshotStreamHeader, dispatch, encode_snapshot_response};
@@ -65,6 +67,8 @@ struct MultiRaftInner {
     /// Shared by the [`JournalSpace`] of all groups.
     last_full_probe_at: Arc<Mutex<Option<Instant>>>,
     disk_reserve: SharedDiskReserve,
+    /// See [`AppendPacing::origin`].
+    pacing_origin: Instant,
 }
 
 enum GroupEntry {
@@ -111,6 +115,7 @@ impl MultiRaft {
             options: Arc::new(options),
             last_full_probe_at: Arc::default(),
             disk_reserve: Arc::new(OnceLock::new()),
+            pacing_origin: Instant::now(),
         };
         Ok(MultiRaft { inner: Arc::new(inner) })
     }
@@ -179,6 +184,16 @@ impl MultiRaft {
         let applied_bytes = adapter.applied_bytes();
         let disk_full_replicas = DiskFullReplicas::default();
         let outgoing_snapshots = OutgoingSnapshots::default();
+        let senders = StatusSenders {
+            status: watch::Sender::new(GroupStatus { group, replica, ..GroupStatus::default() }),
+            leader: watch::Sender::default(),
+            standbys: watch::Sender::default(),
+        };
+        let pacing = state_machine.can_followers_lag().then(|| AppendPacing {
+            origin: inner.pacing_origin,
+            window: options.pacing_window(),
+            standbys: senders.standbys.subscribe(),
+        });
         let network = ReplicaLinkFactory {
             group,
             replica,
@@ -189,6 +204,7 @@ impl MultiRaft {
             disk_full_replicas: disk_full_replicas.clone(),
             outgoing_snapshots: outgoing_snapshots.clone(),
             leases: Arc::clone(&leases),
+            pacing,
         };
         let raft = Raft::new(replica, openraft_config(group, &options)?, network, log, adapter).await;
         let raft = raft.map_err(|error| GroupError::Fatal { group, message: error.to_string() })?;
@@ -210,12 +226,11 @@ impl MultiRaft {
             disk_reserve: Arc::clone(&inner.disk_reserve),
         });
 
-        let (status_sender, status) = watch::channel(GroupStatus { group, replica, ..GroupStatus::default() });
         let group_inner = RaftGroupInner {
             group_id: group,
             replica_id: replica,
             raft,
-            status,
+            status: senders.status.subscribe(),
             metrics,
             compactor,
             proposal_permits: Arc::new(Semaphore::new(options.proposals_in_flight_max)),
@@ -230,7 +245,7 @@ impl MultiRaft {
             closed: watch::channel(false).0,
         };
         let group = RaftGroup::new(group_inner);
-        self.start_tasks(&group, status_sender);
+        self.start_tasks(&group, senders);
         Ok(OpenGroup { group, snapshots })
     }
 
@@ -282,14 +297,14 @@ impl MultiRaft {
     }
 
     /// Spawns a group's three background tasks: status publishing, fast failover and compaction.
-    fn start_tasks(&self, group: &RaftGroup, status_sender: watch::Sender<GroupStatus>) {
+    fn start_tasks(&self, group: &RaftGroup, senders: StatusSenders) {
         let supervisor = &self.inner.supervisor;
-        let (leader_sender, leader_watch) = watch::channel(LeaderTerm::default());
+        let leader_watch = senders.leader.subscribe();
 
         let status_group = group.clone();
         let status_supervisor = supervisor.clone();
         supervisor.spawn("raft status", OnExit::FatalIfFailed, async move {
-            publish_status(&status_group, &status_sender, &leader_sender, &status_supervisor).await;
+            publish_status(&status_group, &senders, &status_supervisor).await;
             Ok(())
         });
 
@@ -593,18 +608,20 @@ impl Drop for GroupOpenGuard<'_> {
     }
 }
 
+/// The channels for a group's status, and for the parts of it that change less often than with every entry.
+struct StatusSenders {
+    status: watch::Sender<GroupStatus>,
+    leader: watch::Sender<LeaderTerm>,
+    standbys: watch::Sender<Vec<u64>>,
+}
+
 /// Publishes a new [`GroupStatus`] whenever openraft's metrics change, until the group stops. If it stops with an
 /// error, that is reported to `supervisor` as fatal.
-async fn publish_status(
-    group: &RaftGroup,
-    status_sender: &watch::Sender<GroupStatus>,
-    leader_sender: &watch::Sender<LeaderTerm>,
-    supervisor: &Supervisor,
-) {
+async fn publish_status(group: &RaftGroup, senders: &StatusSenders, supervisor: &Supervisor) {
     let metrics = &group.inner().metrics;
     let mut openraft_metrics = group.raft().metrics();
     loop {
-        let previous = status_sender.borrow().clone();
+        let previous = senders.status.borrow().clone();
         group.record_own_leader_contact();
         let current = status::from_metrics(group.id(), &openraft_metrics.borrow_watched(), &previous);
         status::report_log_regressions(&previous, &current);
@@ -620,16 +637,23 @@ async fn publish_status(
         metrics.term.set(current.term as f64);
         metrics.applied_index.set(current.applied_index.map_or(0.0, |index| index as f64));
 
-        leader_sender.send_if_modified(|published| {
+        senders.leader.send_if_modified(|published| {
             let has_changed = published.term != current.term || published.leader != current.leader;
             if has_changed {
                 *published = LeaderTerm { term: current.term, leader: current.leader.clone() };
             }
             has_changed
         });
+        // The target of a leadership transfer cannot campaign until it has the whole log.
+        let standbys = if group.is_transferring(current.term) { Vec::new() } else { choose_standbys(&current) };
+        senders.standbys.send_if_modified(|published| {
+            let has_changed = *published != standbys;
+            *published = standbys;
+            has_changed
+        });
         let fatal_error = current.fatal_error.clone();
         let is_closed = current.is_closed;
-        status_sender.send_if_modified(|published| {
+        senders.status.send_if_modified(|published| {
             let has_changed = *published != current;
             *published = current;
             has_changed
@@ -640,7 +664,7 @@ async fn publish_status(
             return;
         }
         if is_closed || openraft_metrics.changed().await.is_err() {
-            status_sender.send_if_modified(|published| !std::mem::replace(&mut published.is_closed, true));
+            senders.status.send_if_modified(|published| !std::mem::replace(&mut published.is_closed, true));
             return;
         }
     }

@@ -14,13 +14,17 @@ use futures::future::{Either, select};
 use futures::stream::BoxStream;
 use openraft::OptionalSend;
 use openraft::RaftNetworkFactory;
+use openraft::base::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RPCTypes, RaftNetworkV2};
-use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkV2, stream_append_sequential};
+use openraft::raft::{
+    SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use crate::append_pacer::AppendPacing;
 use crate::append_sizer::{self, AppendSizer};
 use crate::group::DiskFullReplicas;
 use crate::lagging_replicas::OutgoingSnapshots;
@@ -38,6 +42,8 @@ use crate::{GroupTransport, RaftMember, RaftMessageKind, RaftOptions, TransportE
 /// report if the replica completes the majority.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
+type AppendResponseStream<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
 /// Creates the links from one local replica to its peers.
 pub(crate) struct ReplicaLinkFactory {
     pub(crate) group: u64,
@@ -49,6 +55,8 @@ pub(crate) struct ReplicaLinkFactory {
     pub(crate) disk_full_replicas: DiskFullReplicas,
     pub(crate) outgoing_snapshots: OutgoingSnapshots,
     pub(crate) leases: Arc<ReadLeases>,
+    /// `None` if the group's followers must not lag.
+    pub(crate) pacing: Option<AppendPacing>,
 }
 
 impl ReplicaLinkFactory {
@@ -66,6 +74,7 @@ impl ReplicaLinkFactory {
             outgoing_snapshots: self.outgoing_snapshots.clone(),
             append_sizer: AppendSizer::new(MAX_APPEND_BYTES),
             leases: Arc::clone(&self.leases),
+            pacing: self.pacing.clone(),
         }
     }
 }
@@ -97,6 +106,7 @@ pub(crate) struct ReplicaLink {
     outgoing_snapshots: OutgoingSnapshots,
     append_sizer: AppendSizer,
     leases: Arc<ReadLeases>,
+    pacing: Option<AppendPacing>,
 }
 
 impl ReplicaLink {
@@ -233,6 +243,23 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
             RaftMessageKind::Append => self.send_append_in_batches(request).await,
             _ => self.send_append(&request, option.soft_ttl()).await,
         }
+    }
+
+    /// One response may acknowledge several requests, because openraft matches responses to them by log id.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResponseStream<'s>, RPCError<TypeConfig>>>
+    where
+        S: futures::Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
+    {
+        let requests = input.boxed();
+        let messages = match &self.pacing {
+            Some(pacing) if self.append_kind == RaftMessageKind::Append => pacing.pace(self.target.replica, requests),
+            _ => requests,
+        };
+        stream_append_sequential::<TypeConfig, _, _>(self, messages, option)
     }
 
     async fn vote(

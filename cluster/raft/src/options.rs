@@ -1,5 +1,7 @@
 //! The settings that all Raft groups of a process share.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::GroupError;
@@ -97,6 +99,11 @@ impl RaftOptions {
             compaction_interval_ms: 100,
             ..Self::default()
         }
+    }
+
+    /// Returns the longest delay of a message to a follower that may lag, which is 100 ms by default.
+    pub(crate) fn pacing_window(&self) -> Duration {
+        Duration::from_millis(self.heartbeat_interval_ms) * 2 / 5
     }
 
     /// Checks that the settings are in range and consistent with each other.

@@ -161,6 +161,12 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Makes everything applied so far durable. It is called before a purge and may take long.
     fn flush(&self) -> Result<(), StateMachineError>;
+
+    /// Returns true if clients do not wait for the state of followers. While the group is busy, followers then lag by
+    /// up to two fifths of a heartbeat interval, which makes small writes cheaper. It is called when the group opens.
+    fn can_followers_lag(&self) -> bool {
+        false
+    }
 }
 
 /// A consistent view of a state machine's state, read in chunks. See [`StateMachine`] for an example.

@@ -242,6 +242,11 @@ impl StateMachine for ShardStateMachine {
         self.reload_split_record()
     }
 
+    /// Users are read at the leader, or from the logs of a majority. Items are served by every replica.
+    fn can_followers_lag(&self) -> bool {
+        matches!(self.replica_state, ReplicaState::Users(_))
+    }
+
     fn flushed_index(&self) -> StateMachineResult<Option<u64>> {
         Ok(decode_applied_state(self.store.flushed_mark())?.last_entry.map(|entry| entry.index))
     }

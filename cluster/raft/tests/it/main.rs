@@ -11,6 +11,7 @@ mod leadership;
 mod limits;
 mod membership;
 mod network;
+mod pacing;
 mod replication;
 mod snapshots;
 mod state_machine;

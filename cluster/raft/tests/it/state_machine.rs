@@ -25,6 +25,7 @@ pub(crate) struct RecordingStateMachine {
     pub(crate) never_flush: AtomicBool,
     /// While set, `apply` fails.
     pub(crate) fail: AtomicBool,
+    pub(crate) can_followers_lag: AtomicBool,
     /// The number of snapshots installed.
     pub(crate) installs: AtomicU64,
     /// Becomes true when the first chunk of a snapshot is requested.
@@ -100,6 +101,10 @@ impl StateMachine for RecordingStateMachine {
         *self.durable.lock() = state.clone();
         *self.live.lock() = state;
         Ok(())
+    }
+
+    fn can_followers_lag(&self) -> bool {
+        self.can_followers_lag.load(Ordering::SeqCst)
     }
 
     fn flushed_index(&self) -> Result<Option<u64>, StateMachineError> {

@@ -17,6 +17,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
+use tokio::time::{Duration, Instant};
 
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 use crate::{GroupError, LogEntryId, record};
@@ -40,6 +41,10 @@ pub(crate) struct JournalLogStore {
     synced_index: watch::Sender<Option<u64>>,
     /// The approximate maximum size of a size-limited read.
     max_read_bytes: u64,
+    /// The shortest time between two records of the commit index, each of which wakes the journal's writer. After a
+    /// power loss, the entries beyond the recorded index are applied only once there is a leader.
+    pub(crate) commit_record_interval: Duration,
+    commit_recorded_at: Option<Instant>,
 }
 
 impl JournalLogStore {
@@ -68,7 +73,15 @@ impl JournalLogStore {
         let purged_index = state.purged.map(|purged| purged.index);
         let last_index = state.last_entry.map(|(index, _)| index).max(purged_index);
         let synced_index = watch::Sender::new(Some(last_index.unwrap_or(0)));
-        Ok(JournalLogStore { replica, journal, vote: Arc::new(Mutex::new(vote)), synced_index, max_read_bytes })
+        Ok(JournalLogStore {
+            replica,
+            journal,
+            vote: Arc::new(Mutex::new(vote)),
+            synced_index,
+            max_read_bytes,
+            commit_record_interval: Duration::ZERO,
+            commit_recorded_at: None,
+        })
     }
 
     /// Subscribes to the index up to which the log is durable.
@@ -273,6 +286,10 @@ impl RaftLogStorage<TypeConfig> for JournalLogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        if self.commit_recorded_at.is_some_and(|time| time.elapsed() < self.commit_record_interval) {
+            return Ok(());
+        }
+        self.commit_recorded_at = Some(Instant::now());
         // This needs no sync of its own. An outdated value is safe, because the next leader supplies the current one.
         self.journal.save_committed(record::encode(&committed), None);
         Ok(())

@@ -167,7 +167,10 @@ impl MultiRaft {
         let metrics = RaftMetrics::for_group(group);
 
         let group_log = inner.journal.group(group);
-        let log = JournalLogStore::open(group, replica, group_log.clone(), MAX_APPEND_BYTES)?;
+        let mut log = JournalLogStore::open(group, replica, group_log.clone(), MAX_APPEND_BYTES)?;
+        if state_machine.can_followers_lag() {
+            log.commit_record_interval = options.pacing_window();
+        }
         let leases = Arc::new(ReadLeases::new(&options, log.has_vote().then(Instant::now)));
         let snapshots = self.open_snapshot_store(group, replica).await?;
         let adapter = StateMachineAdapter::open(

@@ -1,11 +1,12 @@
 //! Tests a busy group whose followers may lag.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use docent_raft::{RaftMessageKind, RaftOptions};
 
-use crate::cluster::{RaftTestCluster, TEST_TIMEOUT, member, options, wait_for_agreed_leader};
+use crate::cluster::{GROUP, RaftTestCluster, TEST_TIMEOUT, member, options, wait_for_agreed_leader};
 use crate::state_machine::recorder;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,12 +32,15 @@ async fn a_busy_group_sends_less_than_a_message_for_each_follower_and_still_need
     let propose_until_paced = async {
         loop {
             let sent_before = cluster.net.count(leader.id, RaftMessageKind::Append);
+            let mut commit_records = BTreeSet::new();
             for _ in 0..40 {
                 let index = leader.propose("event").await.unwrap().index;
                 let last_entries = nodes.iter().filter_map(|node| node.group.last_entry_id());
                 assert!(last_entries.filter(|last| last.index >= index).count() >= 2);
+                commit_records.extend(leader.journal.group(GROUP).state().committed.map(|record| record.to_vec()));
             }
             if cluster.net.count(leader.id, RaftMessageKind::Append) - sent_before < 46 {
+                assert!(commit_records.len() < 20, "most commits should cost no record in the journal");
                 break;
             }
         }

@@ -63,6 +63,7 @@ pub(crate) struct RaftGroupInner {
     pub(crate) raft: Raft,
     pub(crate) options: Arc<RaftOptions>,
     pub(crate) status: watch::Receiver<GroupStatus>,
+    pub(crate) role_changes: watch::Receiver<()>,
     pub(crate) metrics: RaftMetrics,
     pub(crate) compactor: Arc<LogCompactor>,
     pub(crate) proposal_permits: Arc<Semaphore>,
@@ -254,6 +255,12 @@ impl RaftGroup {
     /// Subscribes to the status. A slow receiver sees only the latest value. The channel closes when the group stops.
     pub fn watch_status(&self) -> watch::Receiver<GroupStatus> {
         self.inner.status.clone()
+    }
+
+    /// Returns a receiver that is notified after the status shows a new role, leader, term or membership, or the commit
+    /// of a membership. Ordinary entries do not wake it. The channel closes when the group stops.
+    pub fn watch_role_changes(&self) -> watch::Receiver<()> {
+        self.inner.role_changes.clone()
     }
 
     /// Sets the initial voters of a new group. Each of them must call this with the same members. On a group that

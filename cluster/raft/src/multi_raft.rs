@@ -191,6 +191,7 @@ impl MultiRaft {
             status: watch::Sender::new(GroupStatus { group, replica, ..GroupStatus::default() }),
             leader: watch::Sender::default(),
             standbys: watch::Sender::default(),
+            role_changes: watch::Sender::default(),
         };
         let pacing = state_machine.can_followers_lag().then(|| AppendPacing {
             origin: inner.pacing_origin,
@@ -234,6 +235,7 @@ impl MultiRaft {
             replica_id: replica,
             raft,
             status: senders.status.subscribe(),
+            role_changes: senders.role_changes.subscribe(),
             metrics,
             compactor,
             proposal_permits: Arc::new(Semaphore::new(options.proposals_in_flight_max)),
@@ -616,6 +618,7 @@ struct StatusSenders {
     status: watch::Sender<GroupStatus>,
     leader: watch::Sender<LeaderTerm>,
     standbys: watch::Sender<Vec<u64>>,
+    role_changes: watch::Sender<()>,
 }
 
 /// Publishes a new [`GroupStatus`] whenever openraft's metrics change, until the group stops. If it stops with an
@@ -656,11 +659,15 @@ async fn publish_status(group: &RaftGroup, senders: &StatusSenders, supervisor: 
         });
         let fatal_error = current.fatal_error.clone();
         let is_closed = current.is_closed;
+        let has_new_roles = current.has_other_roles_than(&previous);
         senders.status.send_if_modified(|published| {
             let has_changed = *published != current;
             *published = current;
             has_changed
         });
+        if has_new_roles {
+            senders.role_changes.send_replace(());
+        }
 
         if let Some(message) = fatal_error {
             supervisor.fatal(format!("raft group {} has stopped: {message}", group.id()));

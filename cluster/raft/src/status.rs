@@ -82,6 +82,15 @@ impl GroupStatus {
         self.role == RaftRole::Leader
     }
 
+    /// Returns true if the two statuses differ in role, leader, term or membership, or in whether that is committed.
+    pub(crate) fn has_other_roles_than(&self, other: &GroupStatus) -> bool {
+        self.role != other.role
+            || self.leader != other.leader
+            || self.term != other.term
+            || self.membership_index != other.membership_index
+            || (self.membership_index <= self.commit_index) != (other.membership_index <= other.commit_index)
+    }
+
     /// Returns each replica's id, including the leader's, with the highest committed index that it has acknowledged. It
     /// is empty unless this replica is the leader.
     ///

@@ -213,6 +213,7 @@ impl MembershipReconciler {
     /// Reacts to changes of the group and of the cluster metadata until the group is closed.
     pub(crate) async fn run(mut self, supervisor: Supervisor) -> Result<()> {
         let mut status_watch = self.local_replica.group.watch_status();
+        let mut role_changes = self.local_replica.group.watch_role_changes();
         let mut last_reported = None;
         let mut leader_since = None;
         let mut has_recorded_log = false;
@@ -245,13 +246,27 @@ impl MembershipReconciler {
 
             leader_since = if status.is_leader() { Some(leader_since.unwrap_or_else(Instant::now)) } else { None };
             let pause = self.execute_next_step(&status, leader_since).await;
+            // The status changes several times with every write.
+            let should_follow_log = !has_recorded_log || self.may_wait_for_catch_up(&status);
             tokio::select! {
                 () = supervisor.cancelled() => return Ok(()),
-                changed = status_watch.changed() => if changed.is_err() { return Ok(()) },
+                changed = role_changes.changed() => if changed.is_err() { return Ok(()) },
+                changed = status_watch.changed(), if should_follow_log => if changed.is_err() { return Ok(()) },
                 changed = self.cluster_metadata.changed() => if changed.is_err() { return Ok(()) },
                 () = sleep_or_wait_forever(pause) => {}
             }
         }
+    }
+
+    /// Returns true if the next step may depend on how far another replica has caught up.
+    fn may_wait_for_catch_up(&self, status: &GroupStatus) -> bool {
+        if !status.is_leader() {
+            return false;
+        }
+        let cluster_metadata = self.cluster_metadata.borrow().clone();
+        let Some(shard) = cluster_metadata.collection.shards.get(&self.local_replica.shard_id) else { return false };
+        let preferred_leader = self.preferred_leaders.for_metadata(&cluster_metadata).get(&shard.id).copied();
+        shard.active_move.is_some() || preferred_leader.is_some_and(|node| node != self.node)
     }
 
     /// Executes the next step. Returns the time after which to run again even if nothing changes, or `None` to wait for

@@ -168,3 +168,20 @@ async fn a_follower_on_a_slow_link_catches_up() {
     returned.wait_applied(last).await;
     assert_eq!(returned.state_machine.payloads(), nodes[0].state_machine.payloads());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_membership_is_a_role_change_and_an_ordinary_entry_is_not() {
+    let cluster = RaftTestCluster::new(options());
+    let nodes = cluster.start_all(1).await;
+    let node = &nodes[0];
+    let mut role_changes = node.group.watch_role_changes();
+    // The notification of the election follows its status, so it is certain to be over only after the second entry.
+    for _ in 0..3 {
+        role_changes.mark_unchanged();
+        node.wait_applied(propose(&nodes, "event").await.index).await;
+    }
+    assert!(!role_changes.has_changed().unwrap());
+
+    node.group.add_learner(crate::cluster::member(2), TEST_TIMEOUT).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, role_changes.changed()).await.unwrap().unwrap();
+}

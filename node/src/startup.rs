@@ -475,6 +475,7 @@ impl NodeDependencies {
         self.spawn_training_tasks(&shared, &gateway, worker);
         self.spawn_readiness_monitor(&shared, &gateway, staged, purge);
         self.spawn_periodic_tasks(&shared, &gateway);
+        gateway.router().spawn_append_rounds(&self.supervisor);
 
         Ok(Node {
             query_server: self.query_server.clone(),

@@ -28,6 +28,30 @@ fn a_write_acknowledged_by_one_node_applies_to_the_next_response_of_every_other(
     check_take_down(&clients, &users[21]);
     check_opt_out(&clients, &users[22]);
     check_erasure(&clients, &users[23]);
+    check_concurrent_events(&clients, &users[30..54]);
+}
+
+/// Sends single events from so many clients that the gateway batches them. Each client must get its own outcomes, and
+/// see its event in the next response.
+fn check_concurrent_events(clients: &[NodeClient], users: &[String]) {
+    std::thread::scope(|scope| {
+        for user in users {
+            scope.spawn(move || {
+                let top_items = item_ids(&clients[1].recommend(user, 4).unwrap());
+                for item in &top_items {
+                    let event = json!({ "event_id": format!("busy-{item}"), "user_id": user, "item_id": item });
+                    let events = [event];
+                    // A write that the gateway had to repeat is a duplicate too.
+                    let outcomes = clients[0].ingest(&events).unwrap();
+                    assert!(outcomes == ["accepted"] || outcomes == ["duplicate"], "{outcomes:?}");
+                    assert_eq!(clients[0].ingest(&events).unwrap(), ["duplicate"]);
+                }
+                let request = json!({ "user_id": user, "n": 4, "deadline_ms": 10_000 });
+                let next_items = item_ids(&clients[1].recommend_with(request).unwrap());
+                assert!(next_items.iter().all(|item| !top_items.contains(item)), "{next_items:?} after {top_items:?}");
+            });
+        }
+    });
 }
 
 /// Makes every event type hide its item, even a view. Any recommended item is then new to its user, so liking it moves

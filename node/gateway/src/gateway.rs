@@ -14,6 +14,7 @@ use crate::id_generator::IdGenerator;
 use crate::identity::authenticator::KeyAuthenticator;
 use crate::identity::principal::Principal;
 use crate::routing::router::ShardRouter;
+use crate::routing::router::append_rounds::AppendRounds;
 use crate::routing::router::leader_cache::LeaderCache;
 use crate::routing::router::peer_health::PeerHealth;
 use crate::routing::splits::RetiredShards;
@@ -168,6 +169,7 @@ impl Gateway {
                 leaders: LeaderCache::default(),
                 peer_health: PeerHealth::default(),
                 retired_shards: RetiredShards::default(),
+                append_rounds: AppendRounds::default(),
             },
             coordinators,
             algorithms,

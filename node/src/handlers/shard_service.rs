@@ -1,6 +1,7 @@
 //! Handles the requests that gateways send to the shards on this node. They are defined in
 //! `docent_proto::internal::shard`.
 
+mod append_batch;
 mod click_search;
 mod exposure_summary;
 mod history_items;
@@ -141,6 +142,7 @@ impl ShardService {
             ShardRequest::WriteUsers { shard, command } => {
                 self.write_users(shard, command.into(), body, deadline).await
             }
+            ShardRequest::AppendBatch(bodies) => self.append_batch(&bodies, deadline).await,
             ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
             ShardRequest::GetUser { shard, tenant, user_id } => self.get_user(shard, tenant, user_id, deadline).await,
             ShardRequest::GetReceipt { shard, tenant, id } => {

@@ -36,6 +36,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The first format with [`ShardRequest::AppendBatch`].
+pub const APPEND_BATCH_FORMAT: u8 = codec::NUMBERED_FIELDS_FORMAT;
+/// The most requests in a [`ShardRequest::AppendBatch`].
+pub const MAX_BATCHED_APPENDS: usize = 64;
+
 /// A request to a node about shards that it hosts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ShardRequest {
@@ -199,6 +204,8 @@ pub enum ShardRequest {
     ReadHistoryItems(HistoryItemsRequest),
     /// Measures which likes raised the rows of a list. Requires `MEASURED_REASONS_FORMAT`.
     MeasureReasons(MeasureReasonsRequest),
+    /// Encoded `WriteUsers` requests that each append events; leader only. Requires [`APPEND_BATCH_FORMAT`].
+    AppendBatch(Vec<Vec<u8>>),
 }
 
 impl ShardRequest {
@@ -488,6 +495,8 @@ pub enum ShardResponse {
     HistoryItems(Vec<HistoryItems>),
     /// Reply to `MeasureReasons`.
     MeasuredReasons(PerShard<MeasuredReasons>),
+    /// Reply to `AppendBatch`, with one result for each of its requests.
+    Appended(Vec<Result<(LogPosition, UserOutcome), Error>>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

@@ -1,0 +1,36 @@
+//! Handles the appends that a busy gateway sends in one call (decision 0117).
+
+use super::{AppendRequest, ShardService};
+use docent_proto::internal::shard::{MAX_BATCHED_APPENDS, ShardResponse};
+use docent_runtime::Deadline;
+use docent_shard::event_view::UserCommandView;
+use docent_shard::record::try_decode;
+use docent_types::command::UserOutcome;
+use docent_types::{Error, ErrorKind, LogPosition, Result};
+use futures::future::join_all;
+
+impl ShardService {
+    /// Checks and proposes each append as if it had come alone. They reach Raft together, which replicates them in one
+    /// message.
+    pub(super) async fn append_batch(&self, bodies: &[Vec<u8>], deadline: Deadline) -> Result<ShardResponse> {
+        if bodies.len() > MAX_BATCHED_APPENDS {
+            let message = format!("a batch of {} appends is over the limit of {MAX_BATCHED_APPENDS}", bodies.len());
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        let mut appends = Vec::with_capacity(bodies.len());
+        for body in bodies {
+            appends.push(self.append_from_batch(body, deadline));
+        }
+        Ok(ShardResponse::Appended(join_all(appends).await))
+    }
+
+    async fn append_from_batch(&self, body: &[u8], deadline: Deadline) -> Result<(LogPosition, UserOutcome)> {
+        let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(body) else {
+            return Err(Error::new(ErrorKind::Invalid, "a request in a batch is not a valid append of events"));
+        };
+        match self.write_users(shard, UserCommandView::Append(command), body, deadline).await? {
+            ShardResponse::WroteUsers { position, outcome } => Ok((position, outcome)),
+            _ => Err(Error::new(ErrorKind::Unknown, format!("a write to shard {shard} has no outcome"))),
+        }
+    }
+}

@@ -64,6 +64,7 @@ impl Bitmap {
         }
     }
 
+    #[inline]
     #[must_use]
     pub fn contains(&self, position: u32) -> bool {
         self.locate(position).is_some_and(|(word, bit)| self.words[word] & bit != 0)

@@ -68,8 +68,13 @@ impl ItemSubset {
         &self.members
     }
 
+    /// Returns the number by which [`Self::members`] lists an item, or `None` if it has none yet.
+    pub fn number(&self, id: &str) -> Option<u32> {
+        self.numbering.number(id)
+    }
+
     pub fn contains(&self, id: &str) -> bool {
-        self.numbering.number(id).is_some_and(|number| self.members.contains(number))
+        self.number(id).is_some_and(|number| self.members.contains(number))
     }
 
     /// Returns a subset that `build` computes from this one, such as that of the groups to which its items belong. The

@@ -57,8 +57,13 @@ impl CandidateList {
 
     /// Adds a candidate if it is among the best.
     pub fn offer(&mut self, candidate: Candidate) {
-        let rank = self.candidates.partition_point(|other| other.best_first(&candidate).is_lt());
-        self.candidates.insert(rank, candidate);
+        // Most channels offer their candidates best first.
+        if self.candidates.last().is_none_or(|worst| worst.score > candidate.score) {
+            self.candidates.push(candidate);
+        } else {
+            let rank = self.candidates.partition_point(|other| other.best_first(&candidate).is_lt());
+            self.candidates.insert(rank, candidate);
+        }
         self.candidates.truncate(self.capacity);
     }
 
@@ -91,22 +96,29 @@ pub struct CandidateRequest<'a> {
     /// Whether to search all vectors, even if that is slow.
     pub is_exhaustive: bool,
     pub exclusions: Exclusions<'a>,
+    /// The exclusions without the filter, which is tested by item number.
     excluded: ExclusionSet<'a>,
     items: &'a IndexedItems,
 }
 
 impl<'a> CandidateRequest<'a> {
     pub fn new(items: &'a IndexedItems, exclusions: Exclusions<'a>, depth: usize, limit: usize) -> Self {
-        let excluded = ExclusionSet::new(exclusions);
+        let excluded = ExclusionSet::new(Exclusions { allowed_items: None, ..exclusions });
         CandidateRequest { depth, limit, is_exhaustive: false, exclusions, excluded, items }
     }
 
     /// Returns true if the item is visible and the request does not exclude it.
     pub fn is_allowed(&self, number: u32) -> bool {
-        self.items.entry(number).is_visible && !self.is_excluded(number)
+        self.passes_filter(number) && self.items.entry(number).is_visible && !self.is_excluded(number)
     }
 
-    /// Returns true if the request excludes the item.
+    /// Tests the request's filter, which is much cheaper than reading the item's entry.
+    #[inline]
+    fn passes_filter(&self, number: u32) -> bool {
+        self.exclusions.allowed_items.is_none_or(|subset| self.items.is_in_subset(number, subset))
+    }
+
+    /// Returns true if the request excludes the item by its id or fingerprint.
     pub(crate) fn is_excluded(&self, number: u32) -> bool {
         let entry = self.items.entry(number);
         self.excluded.contains(&entry.id, entry.fingerprint)
@@ -124,8 +136,8 @@ impl<'a> CandidateRequest<'a> {
     pub fn top_candidates(&self, count: usize, scores: &SparseScores) -> CandidateList {
         // Testing whether an item is allowed costs a cache miss, so the items with the largest scores are tried first.
         // They nearly always fill the list.
-        let likely = scores.largest(2 * count);
-        for (number, _) in &likely {
+        let likely = scores.largest(2 * count, |number| self.passes_filter(number));
+        for (number, _) in likely.iter().take(count + count / 4) {
             self.items.prefetch(*number);
         }
         let mut list = CandidateList::new(count);
@@ -133,6 +145,7 @@ impl<'a> CandidateRequest<'a> {
             self.offer(&mut list, *number, *score);
         }
         if list.candidates.len() < count
+            && likely.len() >= 2 * count
             && let Some(&(_, min_tried)) = likely.last()
         {
             for (number, score) in scores.iter().filter(|(_, score)| 0.0 < *score && *score < min_tried) {
@@ -140,5 +153,45 @@ impl<'a> CandidateRequest<'a> {
             }
         }
         list
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_index::{Bitmap, ItemNumbering, ItemSubset};
+    use parking_lot::Mutex;
+    use std::sync::Arc;
+
+    /// Numbers an item by its id, and counts the lookups.
+    #[derive(Debug, Default)]
+    struct CountingNumbering(Mutex<usize>);
+
+    impl ItemNumbering for CountingNumbering {
+        fn number(&self, id: &str) -> Option<u32> {
+            *self.0.lock() += 1;
+            id.parse().ok()
+        }
+    }
+
+    #[test]
+    fn filters_give_the_best_allowed_items_and_look_up_each_id_at_most_once() {
+        let mut items = IndexedItems::default();
+        let mut scores = SparseScores::new(500, 500);
+        for id in (0..500u32).rev() {
+            let number = items.push(id.to_string().into(), 1, Vec::new());
+            items.entry_mut(number).is_visible = id >= 30;
+            scores.add(number, 500.0 - id as f32);
+        }
+        let numbering = Arc::new(CountingNumbering::default());
+        for step in [2, 10, 200] {
+            let members = (0..500u32).step_by(step);
+            let subset = ItemSubset::new(numbering.clone(), Bitmap::from_positions(500, members.clone()));
+            let exclusions = Exclusions { ids: &["30"], fingerprints: &[], allowed_items: Some(&subset) };
+            let found = CandidateRequest::new(&items, exclusions, 4, 4).top_candidates(4, &scores);
+            let expected = members.filter(|id| *id > 30).take(4).map(|id| 499 - id);
+            assert_eq!(Vec::from_iter(found.numbers()), Vec::from_iter(expected));
+        }
+        assert!(*numbering.0.lock() <= 500);
     }
 }

@@ -3,13 +3,18 @@
 use super::like_counts::LikeCounts;
 use crate::part::ItemActivity;
 use crate::ranker::features::windows::GroupHash;
+use docent_index::ItemSubset;
 use docent_model::content::SparseVector;
 use docent_placement::hash::fingerprint;
+use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 const DAY_MS: f32 = 86_400_000.0;
+/// Stands for a number in subsets that has not been looked up yet.
+const UNKNOWN_SUBSET_NUMBER: u32 = u32::MAX;
 
 /// What a composite model knows about one item.
 #[derive(Debug)]
@@ -66,7 +71,9 @@ impl ItemEntry {
 pub struct IndexedItems {
     entries: Vec<ItemEntry>,
     numbers: HashMap<Arc<str>, u32>,
-    numbers_by_fingerprint: HashMap<u64, u32>,
+    numbers_by_fingerprint: HashMap<u64, u32, RandomState>,
+    /// Each item's number in the subsets that filters produce. It never changes, so it is looked up only once.
+    subset_numbers: Vec<AtomicU32>,
     pub(crate) like_counts: LikeCounts,
     /// True in a training job's index, where all untrained items are hidden.
     pub(crate) is_in_training: bool,
@@ -77,7 +84,8 @@ impl IndexedItems {
         IndexedItems {
             entries: Vec::with_capacity(capacity),
             numbers: HashMap::with_capacity(capacity),
-            numbers_by_fingerprint: HashMap::with_capacity(capacity),
+            numbers_by_fingerprint: HashMap::with_capacity_and_hasher(capacity, RandomState::default()),
+            subset_numbers: Vec::with_capacity(capacity),
             like_counts: LikeCounts::default(),
             is_in_training: false,
         }
@@ -109,6 +117,28 @@ impl IndexedItems {
         &self.entries[number as usize]
     }
 
+    /// Returns true if the item with this number is in `subset`. For a hidden item it may return false regardless.
+    #[inline]
+    pub(crate) fn is_in_subset(&self, number: u32, subset: &ItemSubset) -> bool {
+        let mut subset_number = self.subset_numbers[number as usize].load(Ordering::Relaxed);
+        if subset_number == UNKNOWN_SUBSET_NUMBER {
+            subset_number = self.look_up_subset_number(number, subset);
+        }
+        subset.members().contains(subset_number)
+    }
+
+    #[cold]
+    fn look_up_subset_number(&self, number: u32, subset: &ItemSubset) -> u32 {
+        let entry = self.entry(number);
+        // A deleted item may never get a number, and would be looked up by every search.
+        if !entry.is_visible {
+            return UNKNOWN_SUBSET_NUMBER;
+        }
+        let subset_number = subset.number(&entry.id).unwrap_or(UNKNOWN_SUBSET_NUMBER);
+        self.subset_numbers[number as usize].store(subset_number, Ordering::Relaxed);
+        subset_number
+    }
+
     /// Hints that the [`Self::entry`] with this number will be read soon.
     pub fn prefetch(&self, number: u32) {
         docent_index::prefetch(self.entry(number));
@@ -134,6 +164,7 @@ impl IndexedItems {
         self.numbers.insert(id.clone(), number);
         let fingerprint = fingerprint(&id);
         self.numbers_by_fingerprint.insert(fingerprint, number);
+        self.subset_numbers.push(AtomicU32::new(UNKNOWN_SUBSET_NUMBER));
         self.entries.push(ItemEntry {
             fingerprint,
             id,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// The number of popular items that are tested against a filter. If it rejects them all, other channels and backfill
 /// take over.
-const MAX_FILTERED_ITEMS: usize = 1_024;
+const MAX_FILTERED_ITEMS: usize = 4_096;
 
 /// Proposes popular items, and measures their lift for the user's attributes and the request's context.
 pub struct PopularChannel;

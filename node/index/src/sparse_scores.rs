@@ -44,8 +44,8 @@ impl SparseScores {
     fn slot_index(&self, number: u32) -> usize {
         let mask = self.slots.len() - 1;
         let mut index = number as usize & mask;
-        // The two tests are combined without a branch, because their individual outcomes are unpredictable.
-        while (self.slots[index].0 != number) & (self.slots[index].0 != EMPTY) {
+        // Each of the two tests is unpredictable. A product keeps the compiler from giving each a branch of its own.
+        while u64::from(self.slots[index].0 ^ number) * u64::from(self.slots[index].0 ^ EMPTY) != 0 {
             index = (index + 1) & mask;
         }
         index
@@ -81,12 +81,6 @@ impl SparseScores {
     #[must_use]
     pub fn get(&self, number: u32) -> f32 {
         self.slots[self.slot_index(number)].1
-    }
-
-    /// Returns the dot product of these scores with a sparse vector of (number, weight) pairs.
-    #[must_use]
-    pub fn dot(&self, vector: &[(u32, f32)]) -> f32 {
-        vector.iter().fold(0.0, |sum, (number, weight)| sum + weight * self.get(*number))
     }
 
     /// Iterates over the (number, sum) pairs in no particular order.

@@ -8,7 +8,7 @@ use super::like_counts::{CountHistory, LikeCounts, decay_buckets};
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::{CompositeQuery, ContentPayload};
-use super::query_encoding::{decode_query, find_query_time};
+use super::query_encoding::{decode_shared_query, find_query_time};
 use super::serving_model::CONTENT_UNIT;
 use super::similarity::{SimilarityScore, complement_discount};
 use super::user_priors::UserPriors;
@@ -223,7 +223,7 @@ impl CompositeIndex {
     }
 
     fn top_items(&self, encoded: &EncodedQuery, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
-        let query = decode_query(encoded)?;
+        let query = decode_shared_query(encoded)?;
         let locked = self.lock();
         let search = locked.search(&query);
         let numbers = search.candidates(exclusions, limit)?;
@@ -348,10 +348,9 @@ impl IndexSearch<'_> {
 
     /// Returns the ascending numbers of the candidates for a response of `limit` items.
     fn candidates(&self, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<u32>> {
+        let lists: Vec<CandidateList> = self.propose(exclusions, limit, false)?.into_iter().flatten().collect();
         let mut numbers = Vec::new();
-        for lists in self.propose(exclusions, limit, false)? {
-            add_candidates(&mut numbers, &lists);
-        }
+        add_candidates(&mut numbers, &lists);
         if numbers.len() >= limit || self.query.is_bought_together {
             return Ok(numbers);
         }
@@ -443,6 +442,7 @@ fn anonymous_similarity(scores: &ChannelScores) -> f32 {
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
 pub(super) fn add_candidates(numbers: &mut Vec<u32>, lists: &[CandidateList]) {
+    numbers.reserve(lists.iter().map(|list| list.numbers().count()).sum());
     numbers.extend(lists.iter().flat_map(CandidateList::numbers));
     numbers.sort_unstable();
     numbers.dedup();
@@ -464,7 +464,7 @@ impl Retriever for CompositeIndex {
     ) -> Result<Vec<ScoredItem>> {
         let requests = [*request];
         let excluded_ids = excluded_item_ids(&requests);
-        let query = decode_query(request.query)?;
+        let query = decode_shared_query(request.query)?;
         let locked = self.lock();
         let search = locked.search(&query);
         let mut numbers = search.candidates(to_index_exclusions(&requests, &excluded_ids)[0], limit)?;
@@ -483,7 +483,7 @@ impl Retriever for CompositeIndex {
     }
 
     fn score_scale(&self, encoded: &EncodedQuery) -> Result<ScoreScale> {
-        Ok(self.model.ranker.score_scale(&decode_query(encoded)?))
+        Ok(self.model.ranker.score_scale(&*decode_shared_query(encoded)?))
     }
 
     fn query_time(&self, encoded: &EncodedQuery) -> Option<QueryTime> {
@@ -501,13 +501,13 @@ impl Retriever for CompositeIndex {
             ItemPayloadKind::Row => ids.iter().map(|id| self.vectors.row(id)).collect(),
             ItemPayloadKind::Content => self.lock().look_up(ids).into_iter().map(|found| Some(found?.1)).collect(),
             ItemPayloadKind::Weights(sources) => ids.iter().map(|id| self.edge_weights(id, sources)).collect(),
-            ItemPayloadKind::Score(encoded) => self.score_payloads(ids, &decode_query(encoded)?),
+            ItemPayloadKind::Score(encoded) => self.score_payloads(ids, &*decode_shared_query(encoded)?),
             ItemPayloadKind::OrderStrengths(sources) => self.order_strengths(ids, sources),
         })
     }
 
     fn feature_contributions(&self, encoded: &EncodedQuery, id: &str) -> Result<Vec<FeatureContribution>> {
-        let query = decode_query(encoded)?;
+        let query = decode_shared_query(encoded)?;
         let Some((number, _)) = self.lock().look_up(&[id]).pop().flatten() else { return Ok(Vec::new()) };
         let locked = self.lock();
         let search = locked.search(&query);

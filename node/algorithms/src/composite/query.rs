@@ -4,6 +4,7 @@ use super::items::ItemEntry;
 use super::own_history::{OwnHistory, PastLikes, idle_hours};
 use super::parameters::ModelParameters;
 use super::user_priors::PreferredTerms;
+use crate::channels::content::ProfileLookup;
 use crate::channels::graph::GraphQuery;
 use crate::ranker::RankerKind;
 use crate::ranker::features::windows::{GroupHash, MAX_WINDOW_LIKES, TimedLike, WindowValues};
@@ -21,6 +22,7 @@ use docent_types::schema::attribute::AttributeType;
 use docent_types::{ItemId, Result};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::sync::OnceLock;
 
 /// The index of the short recency span, about two or three likes, in the arrays that have a value per span.
 pub(crate) const SHORT_TERM: usize = 0;
@@ -208,6 +210,9 @@ pub struct CompositeQuery {
     pub(crate) profile: SparseVector,
     /// The TF-IDF profile of the last likes.
     pub(crate) recent_profile: SparseVector,
+    /// Derived from the two profiles by the first search, after which they must not change.
+    #[serde(skip)]
+    pub(crate) profile_lookup: OnceLock<ProfileLookup>,
     /// The latitude and longitude of the most recent items that have a location.
     pub(crate) history_locations: Vec<[f32; 2]>,
     /// The number of likes in the latest visit.
@@ -302,6 +307,11 @@ impl CompositeQuery {
     /// Returns the ascending fingerprints of the items that only the repeats channel may propose.
     pub(crate) fn own_fingerprints(&self) -> &[u64] {
         if self.past_likes.is_empty() { &[] } else { self.history.sources().liked }
+    }
+
+    /// Returns the content profiles, prepared for searching.
+    pub(crate) fn profile_lookup(&self) -> &ProfileLookup {
+        self.profile_lookup.get_or_init(|| ProfileLookup::new(&self.profile, &self.recent_profile))
     }
 
     /// Returns true if the user's last visit ended before the request.

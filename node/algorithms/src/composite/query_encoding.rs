@@ -17,6 +17,8 @@ use docent_types::codec::BASE_FORMAT;
 use docent_types::{Error, ErrorKind, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::cell::RefCell;
+use std::rc::Rc;
 
 /// The first byte of a query with named sections, which is the format that introduced them.
 const SECTIONS_FORMAT: u8 = 34;
@@ -27,7 +29,7 @@ const INITIAL_BUFFER_BYTES: usize = 2_048;
 macro_rules! query_sections {
     ($($name:literal => [$($field:ident),*],)*) => {
         fn write_sections(query: &CompositeQuery, bytes: &mut Vec<u8>) {
-            let CompositeQuery { $($($field,)*)* } = query;
+            let CompositeQuery { $($($field,)*)* profile_lookup: _ } = query;
             $(
                 let start = begin_section($name, bytes);
                 $(write_field($field, bytes);)*
@@ -84,6 +86,26 @@ impl QueryLayout {
         }
         EncodedQuery::from_bytes(&bytes)
     }
+}
+
+thread_local! {
+    /// The latest result of [`decode_shared_query`] on this thread.
+    static LAST_QUERY: RefCell<Option<(EncodedQuery, Rc<CompositeQuery>)>> = const { RefCell::new(None) };
+}
+
+/// Decodes a query for a search. One thread searches a node's shards and boost tiers in turn, so they share the result
+/// and what is derived from it.
+pub(super) fn decode_shared_query(encoded: &EncodedQuery) -> Result<Rc<CompositeQuery>> {
+    LAST_QUERY.with_borrow_mut(|last| {
+        if let Some((last_encoded, query)) = last.as_ref()
+            && last_encoded == encoded
+        {
+            return Ok(query.clone());
+        }
+        let query = Rc::new(decode_query(encoded)?);
+        *last = Some((encoded.clone(), query.clone()));
+        Ok(query)
+    })
 }
 
 /// Decodes a query of either layout. Fails with `Corrupt` if it is malformed.
@@ -195,5 +217,15 @@ mod tests {
         let decoded = decode_query(&EncodedQuery::from_bytes(&bytes)).unwrap();
         let expected = CompositeQuery { sequence_vector: vec![1.5], vector: vec![1.5], ..Default::default() };
         assert_eq!(format!("{decoded:?}"), format!("{expected:?}"));
+    }
+
+    #[test]
+    fn consecutive_searches_share_a_decoded_query_only_if_it_is_the_same() {
+        let [first, same, other] = [1, 1, 2].map(|history_len| {
+            let encoded = QueryLayout::Sections.encode(&CompositeQuery { history_len, ..Default::default() });
+            decode_shared_query(&encoded).unwrap()
+        });
+        assert!(Rc::ptr_eq(&first, &same));
+        assert_eq!(other.history_len, 2);
     }
 }

@@ -4,19 +4,25 @@
 //! term. Retrieval reads a bounded number of postings: those of the profile's strongest terms, and of a common term
 //! only its champions. The scores that the ranker sees are always exact.
 
+mod cold_start_list;
+mod profile_lookup;
 mod term_extraction;
 mod text;
 mod unknown_terms;
 
+pub(crate) use profile_lookup::ProfileLookup;
 pub(crate) use term_extraction::{ItemAttributeTypes, extract_terms, own_id_term};
 pub(crate) use text::TextAnalysis;
 
 use super::{CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch};
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
+use cold_start_list::ColdStartList;
 use docent_index::{SparseScores, prefetch};
 use docent_model::content::{SparseVector, is_unknown_term, popularity_factor};
 use docent_types::Result;
-use std::collections::{BTreeSet, HashMap};
+use foldhash::fast::RandomState;
+use profile_lookup::strongest_first;
+use std::collections::HashMap;
 use std::sync::Arc;
 use unknown_terms::UnknownTermPostings;
 
@@ -41,8 +47,8 @@ impl Channel for ContentChannel {
         let max_postings = if limits.is_pruned { limits.max_postings() } else { MAX_POSTINGS_OF_SMALL_CATALOG };
         Ok(Box::new(ContentIndex {
             model: input.model.clone(),
-            champions: HashMap::new(),
-            cold_start_postings: HashMap::new(),
+            champions: HashMap::default(),
+            cold_start_postings: HashMap::default(),
             trained_unknown_terms: UnknownTermPostings::default(),
             cold_start_unknown_terms: UnknownTermPostings::default(),
             max_postings,
@@ -80,9 +86,9 @@ impl ColdStartPosting {
 struct ContentIndex {
     model: Arc<ModelParameters>,
     /// The trained champions of each term, as (number, weight) pairs in any order.
-    champions: HashMap<u32, Vec<(u32, f32)>>,
+    champions: HashMap<u32, Vec<(u32, f32)>, RandomState>,
     /// The cold-start items of each term.
-    cold_start_postings: HashMap<u32, BTreeSet<ColdStartPosting>>,
+    cold_start_postings: HashMap<u32, ColdStartList, RandomState>,
     trained_unknown_terms: UnknownTermPostings,
     cold_start_unknown_terms: UnknownTermPostings,
     /// The number of champions that a query reads across all shards.
@@ -95,25 +101,19 @@ struct ContentIndex {
     lists_cold_start_items: bool,
 }
 
-/// Sorts a profile's terms by descending strength.
-fn strongest_first(mut profile: SparseVector) -> SparseVector {
-    profile.sort_unstable_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then(a.0.cmp(&b.0)));
-    profile
-}
-
 /// Iterates over those of an item's terms that are in the vocabulary, with their weights.
 fn known_terms(entry: &ItemEntry) -> impl Iterator<Item = (u32, f32)> {
     entry.terms.iter().copied().filter(|(term, _)| !is_unknown_term(*term))
 }
 
 impl ContentIndex {
-    /// Scores the champions of the strongest terms of `profile`. The choice of terms uses the vocabulary's counts and
+    /// Scores the champions of the first terms of `profile`. The choice of terms uses the vocabulary's counts and
     /// not this shard's, so that every shard uses the same terms.
-    fn score_champions(&self, profile: SparseVector, item_count: usize) -> SparseScores {
-        let unknown_products = self.trained_unknown_terms.products(&profile);
-        let mut lists = Vec::new();
+    fn score_champions(&self, profile: &[(u32, f32)], item_count: usize) -> SparseScores {
+        let unknown_products = self.trained_unknown_terms.products(profile);
+        let mut lists = Vec::with_capacity(profile.len());
         let mut catalog_postings = 0;
-        for (term, factor) in strongest_first(profile) {
+        for &(term, factor) in profile {
             if catalog_postings >= self.max_postings {
                 break;
             }
@@ -133,17 +133,16 @@ impl ContentIndex {
         scores
     }
 
-    /// Scores the cold-start items that contribute most to each of the strongest terms of `profile`.
+    /// Scores the cold-start items that contribute most to each of the first terms of `profile`.
     fn score_cold_start_items(
         &self,
-        profile: &SparseVector,
+        mut profile: &[(u32, f32)],
         request: &CandidateRequest<'_>,
         item_count: usize,
     ) -> SparseScores {
         let is_pruned = self.model.search_limits.is_pruned;
-        let mut profile = strongest_first(profile.clone());
         if is_pruned {
-            profile.truncate(MAX_COLD_START_TERMS);
+            profile = &profile[..profile.len().min(MAX_COLD_START_TERMS)];
         }
         let mut per_term = self.max_cold_start_postings / profile.len().max(1);
         // Without a filter, a term's postings beyond twice the length of the list hardly ever enter it.
@@ -151,19 +150,21 @@ impl ContentIndex {
             per_term = per_term.min(2 * self.cold_start_depth(request));
         }
         let per_term = per_term.max(MIN_COLD_START_POSTINGS);
-        let mut products = self.cold_start_unknown_terms.products(&profile);
-        for (term, factor) in profile {
-            let Some(postings) = self.cold_start_postings.get(&term) else { continue };
-            let postings = postings.iter().map(|posting| (posting.number, factor * posting.weight()));
-            // The terms of an embedding are signed, so the most negative weights can be the best ones.
-            if factor > 0.0 {
-                products.extend(postings.rev().take(per_term));
-            } else {
-                products.extend(postings.take(per_term));
-            }
+        let mut lists = Vec::with_capacity(profile.len());
+        for &(term, factor) in profile {
+            let Some(list) = self.cold_start_postings.get(&term) else { continue };
+            let postings = list.best(factor, per_term);
+            prefetch(&postings[..]);
+            lists.push((postings, factor));
         }
-        let mut scores = SparseScores::new(products.len(), item_count);
-        scores.add_all(&products, 1.0);
+
+        let unknown_products = self.cold_start_unknown_terms.products(profile);
+        let posting_count: usize = lists.iter().map(|(postings, _)| postings.len()).sum();
+        let mut scores = SparseScores::new(posting_count + unknown_products.len(), item_count);
+        scores.add_all(&unknown_products, 1.0);
+        for (postings, factor) in lists {
+            scores.add_all(&postings, factor);
+        }
         scores
     }
 
@@ -184,13 +185,7 @@ impl ContentIndex {
 
 impl ChannelIndex for ContentIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        Box::new(ContentSearch {
-            index: self,
-            query,
-            items,
-            profile: term_table(&query.profile),
-            recent_profile: term_table(&query.recent_profile),
-        })
+        Box::new(ContentSearch { index: self, query, items, profiles: query.profile_lookup() })
     }
 
     fn insert(&mut self, number: u32, entry: &ItemEntry) {
@@ -226,51 +221,41 @@ impl ChannelIndex for ContentIndex {
     }
 }
 
-/// Converts a profile into a table in which a term's weight can be looked up.
-fn term_table(profile: &SparseVector) -> SparseScores {
-    let mut table = SparseScores::new(profile.len(), usize::MAX);
-    table.add_all(profile, 1.0);
-    table
-}
-
 struct ContentSearch<'a> {
     index: &'a ContentIndex,
     query: &'a CompositeQuery,
     items: &'a IndexedItems,
-    profile: SparseScores,
-    recent_profile: SparseScores,
+    profiles: &'a ProfileLookup,
 }
 
 impl ContentSearch<'_> {
-    /// Returns the sum of the two profiles, by which trained items are retrieved.
+    /// Returns the sum of the two profiles, by which trained items are retrieved, strongest term first.
     fn combined_profile(&self) -> SparseVector {
-        let mut terms: Vec<u32> =
-            self.query.profile.iter().chain(&self.query.recent_profile).map(|(term, _)| *term).collect();
+        let mut terms = self.profiles.strongest_of_sum.clone();
         // Fragments have long lists, and other channels find the trained items that go with a user's trained items.
         if self.query.has_trained_item && self.query.similarity_evidence.is_none() {
             let whole_term_count = self.index.model.statistics.vocabulary.whole_term_count();
-            terms.retain(|term| *term < whole_term_count || is_unknown_term(*term));
+            terms.retain(|(term, _)| *term < whole_term_count || is_unknown_term(*term));
         }
-        terms.sort_unstable();
-        terms.dedup();
-        terms.into_iter().map(|term| (term, self.profile.get(term) + self.recent_profile.get(term))).collect()
+        terms
     }
 }
 
 impl ChannelSearch for ContentSearch<'_> {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        let trained = self.index.score_champions(self.combined_profile(), self.items.len());
+        let trained = self.index.score_champions(&self.combined_profile(), self.items.len());
         // Cold-start items get a list of their own, because few other channels can find them.
-        let cold_start = self.index.score_cold_start_items(&self.query.profile, request, self.items.len());
+        let cold_start =
+            self.index.score_cold_start_items(&self.profiles.strongest_of_history, request, self.items.len());
         let mut lists = vec![
             request.top_candidates(request.depth, &trained),
             request.top_candidates(self.index.cold_start_depth(request), &cold_start),
         ];
-        let attribute_profile = self.query.preferred_terms.attribute_profile();
+        let attribute_profile = strongest_first(self.query.preferred_terms.attribute_profile());
         if self.query.uses_priors && !attribute_profile.is_empty() {
             let cold_start = self.index.score_cold_start_items(&attribute_profile, request, self.items.len());
             lists.push(request.top_candidates(self.index.cold_start_depth(request), &cold_start));
-            let trained = self.index.score_champions(attribute_profile, self.items.len());
+            let trained = self.index.score_champions(&attribute_profile, self.items.len());
             lists.push(request.top_candidates(request.depth, &trained));
         }
         Ok(lists)
@@ -281,8 +266,8 @@ impl ChannelSearch for ContentSearch<'_> {
     }
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {
-        let terms = &self.items.entry(number).terms;
-        scores.content = self.profile.dot(terms);
-        scores.recent_content = self.recent_profile.dot(terms);
+        let similarities = self.profiles.similarities(&self.items.entry(number).terms);
+        scores.content = similarities.history;
+        scores.recent_content = similarities.recent;
     }
 }

@@ -1,9 +1,10 @@
 //! The postings of the terms that are not in the vocabulary.
 
-use super::{ColdStartPosting, strongest_first};
+use super::ColdStartPosting;
 use crate::composite::ItemEntry;
-use docent_model::content::{SparseVector, is_unknown_term};
-use std::collections::BTreeSet;
+use docent_model::content::is_unknown_term;
+use foldhash::fast::RandomState;
+use std::collections::{BTreeSet, HashSet};
 
 /// The number of a profile's unknown terms by which items are retrieved.
 const MAX_QUERY_TERMS: usize = 64;
@@ -12,33 +13,48 @@ const MAX_POSTINGS_PER_TERM: usize = 256;
 
 /// Pairs of a term and an item. Most unknown terms have one item, so a list for each would waste memory.
 #[derive(Debug, Default)]
-pub(super) struct UnknownTermPostings(BTreeSet<(u32, ColdStartPosting)>);
+pub(super) struct UnknownTermPostings {
+    postings: BTreeSet<(u32, ColdStartPosting)>,
+    /// The terms that have postings. Most of a query's terms have none, and this saves their search in the tree.
+    terms: HashSet<u32, RandomState>,
+}
 
-fn unknown_terms(vector: &SparseVector) -> impl Iterator<Item = (u32, f32)> {
+fn unknown_terms(vector: &[(u32, f32)]) -> impl Iterator<Item = (u32, f32)> {
     vector.iter().copied().filter(|(term, _)| is_unknown_term(*term))
 }
 
 impl UnknownTermPostings {
     pub(super) fn insert(&mut self, number: u32, entry: &ItemEntry) {
         for (term, weight) in unknown_terms(&entry.terms) {
-            self.0.insert((term, ColdStartPosting::new(number, entry, weight)));
+            self.terms.insert(term);
+            self.postings.insert((term, ColdStartPosting::new(number, entry, weight)));
         }
     }
 
     pub(super) fn remove(&mut self, number: u32, entry: &ItemEntry) {
         for (term, weight) in unknown_terms(&entry.terms) {
-            self.0.remove(&(term, ColdStartPosting::new(number, entry, weight)));
+            self.postings.remove(&(term, ColdStartPosting::new(number, entry, weight)));
+            if self.strongest_postings(term).next().is_none() {
+                self.terms.remove(&term);
+            }
         }
     }
 
-    /// Returns an item's number and a part of its score for each of the strongest matches with `profile`.
-    pub(super) fn products(&self, profile: &SparseVector) -> Vec<(u32, f32)> {
-        let lowest = ColdStartPosting { scaled_weight: i32::MIN, fingerprint: 0, number: 0 };
+    fn strongest_postings(&self, term: u32) -> impl Iterator<Item = &ColdStartPosting> {
         let highest = ColdStartPosting { scaled_weight: i32::MAX, fingerprint: u64::MAX, number: u32::MAX };
+        let descending = self.postings.range(..=(term, highest)).rev();
+        descending.take_while(move |(other, _)| *other == term).map(|(_, posting)| posting)
+    }
+
+    /// Returns an item's number and a part of its score for each of the strongest matches with `profile`, which must
+    /// have its strongest terms first.
+    pub(super) fn products(&self, profile: &[(u32, f32)]) -> Vec<(u32, f32)> {
         let mut products = Vec::new();
-        for (term, factor) in strongest_first(unknown_terms(profile).collect()).into_iter().take(MAX_QUERY_TERMS) {
-            let postings = self.0.range((term, lowest)..=(term, highest)).rev().take(MAX_POSTINGS_PER_TERM);
-            products.extend(postings.map(|(_, posting)| (posting.number, factor * posting.weight())));
+        for (term, factor) in unknown_terms(profile).take(MAX_QUERY_TERMS) {
+            if self.terms.contains(&term) {
+                let postings = self.strongest_postings(term).take(MAX_POSTINGS_PER_TERM);
+                products.extend(postings.map(|posting| (posting.number, factor * posting.weight())));
+            }
         }
         products
     }

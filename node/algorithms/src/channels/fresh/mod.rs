@@ -2,11 +2,11 @@
 //!
 //! Its section of the global part holds the weights with which the ranker values an item's age.
 
+use super::content::ProfileLookup;
 use super::{
     Candidate, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
 };
 use crate::composite::{CompositeQuery, IndexedItems, ItemEntry, ModelParameters};
-use docent_index::SparseScores;
 use docent_model::arithmetic::{dot, inverse_norm};
 use docent_types::Result;
 use std::collections::BTreeMap;
@@ -51,10 +51,8 @@ struct FreshIndex {
 
 impl ChannelIndex for FreshIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        let mut profile = SparseScores::new(query.profile.len(), usize::MAX);
-        profile.add_all(&query.profile, 1.0);
         let max_profile_weight = query.profile.iter().map(|(_, weight)| *weight).fold(f32::MIN_POSITIVE, f32::max);
-        Box::new(FreshSearch { index: self, query, items, profile, max_profile_weight })
+        Box::new(FreshSearch { index: self, query, items, profiles: query.profile_lookup(), max_profile_weight })
     }
 
     fn insert(&mut self, number: u32, entry: &ItemEntry) {
@@ -77,7 +75,7 @@ struct FreshSearch<'a> {
     index: &'a FreshIndex,
     query: &'a CompositeQuery,
     items: &'a IndexedItems,
-    profile: SparseScores,
+    profiles: &'a ProfileLookup,
     max_profile_weight: f32,
 }
 
@@ -107,7 +105,8 @@ impl ChannelSearch for FreshSearch<'_> {
         for number in self.newest_items(request, now_ms) {
             let entry = self.items.entry(number);
             let Some(age_days) = entry.age_days(now_ms).filter(|_| !entry.is_unavailable(now_ms)) else { continue };
-            let score = (BASE_SIMILARITY + self.profile.dot(&entry.terms).max(0.0)) / (1.0 + age_days).sqrt();
+            let similarity = self.profiles.similarities(&entry.terms).history;
+            let score = (BASE_SIMILARITY + similarity.max(0.0)) / (1.0 + age_days).sqrt();
             if score >= list.min_score() {
                 list.offer(Candidate::new(self.items, number, score));
             }
@@ -122,7 +121,7 @@ impl ChannelSearch for FreshSearch<'_> {
         }
         if entry.availability.is_some() {
             let terms = entry.terms.iter().filter(|(_, weight)| *weight > 0.0);
-            let strongest = terms.map(|(term, _)| self.profile.get(*term)).fold(0.0, f32::max);
+            let strongest = terms.map(|(term, _)| self.profiles.weights(*term).history).fold(0.0, f32::max);
             scores.strongest_term = strongest / self.max_profile_weight;
         }
         if entry.is_trained()

@@ -58,19 +58,32 @@ const LN_SERIES_COEFFICIENTS: [f64; 11] = {
 /// With the mantissa `m` scaled into [sqrt(1/2), sqrt(2)], `ln(m) = 2 artanh((m - 1) / (m + 1))`. The series of artanh
 /// is summed to an accuracy of 10^-16.
 pub fn ln(x: f64) -> f64 {
-    let mut exponent = (x.to_bits() >> 52) as i64 - 1023;
-    let mut mantissa = f64::from_bits(x.to_bits() << 12 >> 12 | 1023 << 52);
-    if mantissa > std::f64::consts::SQRT_2 {
-        mantissa /= 2.0;
-        exponent += 1;
+    let [result] = logarithms([x]);
+    result
+}
+
+/// Returns the [`ln`] of each value. Per value, it is several times faster, because the series overlap.
+#[inline]
+pub fn logarithms<const N: usize>(values: [f64; N]) -> [f64; N] {
+    const FRACTION_MASK: u64 = (1 << 52) - 1;
+    let mut exponents = [0.0; N];
+    let mut t = [0.0; N];
+    for (lane, value) in values.into_iter().enumerate() {
+        let fraction = value.to_bits() & FRACTION_MASK;
+        // Half of all mantissas are halved, so a branch would be mispredicted often.
+        let halvings = u64::from(fraction > (std::f64::consts::SQRT_2.to_bits() & FRACTION_MASK));
+        let mantissa = f64::from_bits(fraction | ((1023 - halvings) << 52));
+        exponents[lane] = (((value.to_bits() >> 52) + halvings) as i64 - 1023) as f64;
+        t[lane] = (mantissa - 1.0) / (mantissa + 1.0);
     }
 
-    let t = (mantissa - 1.0) / (mantissa + 1.0);
-    let mut series = 0.0;
-    for coefficient in LN_SERIES_COEFFICIENTS {
-        series = series * t * t + coefficient;
+    let mut series = [LN_SERIES_COEFFICIENTS[0]; N];
+    for coefficient in &LN_SERIES_COEFFICIENTS[1..] {
+        for (sum, t) in series.iter_mut().zip(&t) {
+            *sum = *sum * t * t + coefficient;
+        }
     }
-    exponent as f64 * std::f64::consts::LN_2 + 2.0 * t * series
+    std::array::from_fn(|lane| exponents[lane] * std::f64::consts::LN_2 + 2.0 * t[lane] * series[lane])
 }
 
 /// Returns `e^x` for `x <= 0` to seven digits. Arguments below -40 are treated as -40.

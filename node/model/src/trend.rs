@@ -4,7 +4,7 @@
 //! does not change with the overall volume of traffic, and is 0 where nothing has happened. Ages are measured from the
 //! newest like in the catalog instead of from the clock, so that a dataset keeps its trends when it gets old.
 
-use crate::arithmetic::{exp, ln};
+use crate::arithmetic::{exp, ln, logarithms};
 
 const HOUR_MS: f64 = 3_600_000.0;
 
@@ -105,17 +105,22 @@ impl ItemLikeTrend {
         let smoothing = EARLIER_SHARE_SMOOTHING * catalog.total;
 
         let mut trend = ItemLikeTrend::default();
+        let mut lifts = [1.0; HORIZON_COUNT];
         for (horizon, recent) in recent_likes.into_iter().enumerate() {
             let earlier = (item.total - recent).max(0.0) + smoothing * overall_share;
             let all_earlier = (catalog.total - catalog.decayed[horizon]).max(0.0) + smoothing;
             let expected = catalog.decayed[horizon] * earlier / all_earlier;
-            trend.log_lifts[horizon] = ln((recent + 1.0) / (expected + 1.0)) as f32;
+            lifts[horizon] = (recent + 1.0) / (expected + 1.0);
+            if horizon > Horizon::Day as usize || recent <= MIN_SURGE_LIKES {
+                continue;
+            }
 
             let excess = recent - expected - SURGE_STANDARD_DEVIATIONS * expected.sqrt() - MIN_SURGE_LIKES;
-            if horizon <= Horizon::Day as usize && excess > 0.0 {
+            if excess > 0.0 {
                 trend.surge = trend.surge.max(ln(1.0 + excess / (expected + 1.0)) as f32);
             }
         }
+        trend.log_lifts = logarithms(lifts).map(|log_lift| log_lift as f32);
         let week = Horizon::Week as usize;
         let weekly_likes = recent_likes[week] + WEEKLY_SHARE_SMOOTHING * overall_share;
         let weekly_share = weekly_likes / (catalog.decayed[week] + WEEKLY_SHARE_SMOOTHING);

@@ -19,6 +19,7 @@ mod generic;
 mod lanes;
 mod positive_group;
 mod tile;
+pub(crate) mod trees;
 
 pub use conjugate_gradient::RowObjective;
 pub(crate) use conjugate_gradient::SolverTile;

@@ -13,6 +13,7 @@ pub use feature_list::{BUILT_IN_FEATURE_COUNT, BuiltInFeature};
 pub use linear::{LinearRanker, WeightPrior};
 
 use crate::arithmetic::{dot, exp};
+use crate::kernel::trees::add_tree_values;
 use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
 
@@ -235,9 +236,7 @@ impl Ranker {
     }
 
     fn add_trees(&self, mut scores: Vec<f32>, candidates: &[FeatureVector]) -> Vec<f32> {
-        for tree in &self.trees {
-            tree.add_to(&mut scores, candidates);
-        }
+        add_tree_values(&self.trees, candidates, &mut scores);
         scores
     }
 

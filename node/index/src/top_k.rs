@@ -10,9 +10,19 @@ pub struct SearchHit {
     pub score: f32,
 }
 
+impl SearchHit {
+    /// Returns an integer that orders hits without a branch: by [`f32::total_cmp`] in reverse, and then by row.
+    #[inline]
+    fn sort_key(self) -> u64 {
+        let bits = self.score.to_bits();
+        let descending_score = if self.score.is_sign_negative() { bits } else { bits ^ (u32::MAX >> 1) };
+        (u64::from(descending_score) << 32) | u64::from(self.row_index)
+    }
+}
+
 impl Ord for SearchHit {
     fn cmp(&self, other: &Self) -> Ordering {
-        other.score.total_cmp(&self.score).then(self.row_index.cmp(&other.row_index))
+        self.sort_key().cmp(&other.sort_key())
     }
 }
 
@@ -68,7 +78,9 @@ impl TopK {
     /// Returns the hits, best first.
     #[must_use]
     pub fn into_hits(self) -> Vec<SearchHit> {
-        self.heap.into_sorted_vec()
+        let mut hits = self.heap.into_vec();
+        hits.sort_unstable();
+        hits
     }
 }
 
@@ -106,5 +118,11 @@ mod tests {
     fn equal_scores_are_ordered_by_row_index() {
         assert!(SearchHit { row_index: 1, score: 2.0 } < SearchHit { row_index: 2, score: 2.0 });
         assert!(SearchHit { row_index: 9, score: 3.0 } < SearchHit { row_index: 2, score: 2.0 });
+    }
+
+    #[test]
+    fn higher_scores_come_first_whatever_their_signs() {
+        let scores = [f32::INFINITY, 2.0, 1e-40, 0.0, -0.0, -1e-40, -2.0, f32::NEG_INFINITY];
+        assert!(scores.map(|score| SearchHit { row_index: 0, score }).is_sorted_by(|a, b| a < b));
     }
 }

@@ -534,7 +534,8 @@ impl Retriever for CompositeIndex {
 
     fn unfiltered_work(&self) -> Option<usize> {
         let sequence_row_len = self.model.sequence.as_ref().map_or(0, SequenceModel::row_len);
-        Some(self.vectors.scanned_count() * (self.model.vectors.encoder.dim() + sequence_row_len) * size_of::<f32>())
+        // A scan reads one byte for each component. The rest of the search is counted as two more.
+        Some(3 * self.vectors.scanned_count() * (self.model.vectors.encoder.dim() + sequence_row_len))
     }
 
     fn needs_rebuild(&self) -> bool {

@@ -9,16 +9,18 @@ use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// The number of subsets whose use is tracked.
-const MAX_CACHED_SUBSETS: usize = 8;
-/// A subset gets a copy only if it has at most one row in this many. All copies together are therefore at most twice
-/// the size of the full one.
+const MAX_CACHED_SUBSETS: usize = 128;
+/// A subset gets a copy only if it has at most one row in this many.
 const MIN_SELECTIVITY_RATIO: usize = 4;
+/// All copies together have at most this many times the rows of the segment.
+const MAX_TOTAL_ROWS_RATIO: usize = 2;
 /// A subset gets its copy after this many searches, which together cost about as much as building it.
-const MIN_USES_BEFORE_COPY: u32 = 32;
+const MIN_USES_BEFORE_COPY: u32 = 8;
 
 #[derive(Debug)]
 struct FilteredCopy {
     subset: Weak<Bitmap>,
+    row_count: usize,
     use_count: u32,
     quantized: Arc<OnceLock<Arc<QuantizedRows>>>,
 }
@@ -32,15 +34,17 @@ impl FilteredCopies {
     /// to have one.
     pub(super) fn get(&self, all_rows: &QuantizedRows, subset: &Arc<Bitmap>) -> Option<Arc<QuantizedRows>> {
         let mut entries = self.0.lock();
-        entries.retain(|entry| entry.subset.strong_count() > 0);
         let entry = match entries.iter().position(|entry| entry.subset.as_ptr() == Arc::as_ptr(subset)) {
             Some(index) => entries.remove(index),
-            None if subset.count() > subset.len() / MIN_SELECTIVITY_RATIO => return None,
-            None => FilteredCopy { subset: Arc::downgrade(subset), use_count: 0, quantized: Arc::default() },
+            None => {
+                let row_count = subset.count();
+                if row_count > subset.len() / MIN_SELECTIVITY_RATIO {
+                    return None;
+                }
+                make_room(&mut entries, MAX_TOTAL_ROWS_RATIO * subset.len() - row_count);
+                FilteredCopy { subset: Arc::downgrade(subset), row_count, use_count: 0, quantized: Arc::default() }
+            }
         };
-        if entries.len() == MAX_CACHED_SUBSETS {
-            entries.remove(0);
-        }
         let use_count = entry.use_count.saturating_add(1);
         let copy = entry.quantized.clone();
         entries.push(FilteredCopy { use_count, ..entry });
@@ -51,6 +55,16 @@ impl FilteredCopies {
             copy.get_or_init(|| Arc::new(all_rows.filtered_copy(subset)));
         }
         copy.get().cloned()
+    }
+}
+
+/// Drops the entries of subsets that no longer exist. It then drops the least recently used ones, until there is room
+/// for another entry and at most `max_rows` rows are left.
+fn make_room(entries: &mut Vec<FilteredCopy>, max_rows: usize) {
+    entries.retain(|entry| entry.subset.strong_count() > 0);
+    let mut total_rows: usize = entries.iter().map(|entry| entry.row_count).sum();
+    while entries.len() >= MAX_CACHED_SUBSETS || total_rows > max_rows {
+        total_rows -= entries.remove(0).row_count;
     }
 }
 
@@ -73,5 +87,18 @@ mod tests {
         }
         let blocks = exact.filtered_copies.get(&exact.quantized, &subset).map(|copy| copy.block_count());
         assert_eq!(blocks, exact.kernel.has_bounds().then_some(9));
+    }
+
+    #[test]
+    fn many_narrow_subsets_are_tracked_but_few_wide_ones() {
+        let exact = ExactSegment::build(1, (0..400u16).map(|row| [f32::from(row)])).unwrap();
+        for (row_count, expected) in [(4, MAX_CACHED_SUBSETS), (100, 8)] {
+            let subsets: Vec<_> = (0..200).map(|_| Arc::new(Bitmap::from_positions(400, 0..row_count))).collect();
+            for subset in &subsets {
+                let query = SegmentQuery { query: &[1.0], allowed: subset, shared_subset: Some(subset) };
+                exact.search_batch(&[query], 1).unwrap();
+            }
+            assert_eq!(exact.filtered_copies.0.lock().len(), if exact.kernel.has_bounds() { expected } else { 0 });
+        }
     }
 }

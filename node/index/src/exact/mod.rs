@@ -27,7 +27,7 @@ const ROWS_PER_GROUP: usize = 8;
 const MAX_PREFETCHED_ROWS: usize = 256;
 
 /// If fewer than one row in this many is allowed, the allowed rows are scored directly. That is cheaper than scanning
-/// the quantized copy of every row.
+/// the quantized copy of every row, but not than scanning a [copy for the filter](filtered_copies).
 const SPARSE_FILTER_RATIO: usize = 32;
 
 /// A segment that returns the true top k. It needs five bytes per component: four for the row and one for its quantized
@@ -134,7 +134,11 @@ impl ExactSegment {
 
 /// Returns the [`dot`] product of the query with each of the rows.
 #[allow(clippy::needless_range_loop, reason = "zip is not always inlined across codegen units without LTO")]
-fn dot_group(query: &[f32], rows: [&[f32]; ROWS_PER_GROUP]) -> [f32; ROWS_PER_GROUP] {
+fn dot_group(query: &[f32], mut rows: [&[f32]; ROWS_PER_GROUP]) -> [f32; ROWS_PER_GROUP] {
+    // With equal lengths, the loop needs no bounds checks.
+    for row in &mut rows {
+        *row = &row[..query.len()];
+    }
     let mut sums = [0.0; ROWS_PER_GROUP];
     for d in 0..query.len() {
         for row in 0..ROWS_PER_GROUP {
@@ -184,10 +188,12 @@ impl VectorSegment for ExactSegment {
         for &query in queries {
             check_search(self, query.query, query.allowed)?;
             let allowed_count = query.allowed.count();
-            let should_scan =
-                self.kernel.has_bounds() && allowed_count > k && allowed_count >= self.len / SPARSE_FILTER_RATIO;
+            let can_prune = self.kernel.has_bounds() && allowed_count > k;
+            let subset = query.shared_subset.filter(|_| can_prune);
+            let filtered_copy = subset.and_then(|subset| self.filtered_copies.get(&self.quantized, subset));
+            let should_scan = can_prune && (filtered_copy.is_some() || allowed_count >= self.len / SPARSE_FILTER_RATIO);
             let scan = should_scan.then(|| QuantizedScan {
-                filtered_copy: query.shared_subset.and_then(|subset| self.filtered_copies.get(&self.quantized, subset)),
+                filtered_copy,
                 query: self.quantized.quantize_query(query.query),
                 candidates: ScanCandidates::new(k),
             });

@@ -101,7 +101,7 @@ impl QuantizedRows {
                 *max_magnitude = max_magnitude.max(value.abs());
             }
         }
-        let component_scales = max_magnitudes.into_iter().map(power_of_two_above).collect();
+        let component_scales = component_scales(max_magnitudes);
         let mut quantized = Self { component_scales, codes: Vec::new(), block_stats: Vec::new() };
 
         let row_count = (rows.len() / dim) as u32;
@@ -234,7 +234,7 @@ impl QuantizedRows {
 impl ScanCandidates {
     /// Creates an empty set of candidates for the top `k`.
     pub(super) fn new(k: usize) -> Self {
-        Self { lower_bounds: TopK::new(k), upper_bounds: Vec::new(), is_complete: false }
+        Self { lower_bounds: TopK::new(k), upper_bounds: Vec::with_capacity(4 * LANES), is_complete: false }
     }
 
     /// Returns the rows whose upper bound reaches the final k-th best lower bound.
@@ -286,6 +286,17 @@ fn pack_query_codes(codes: &[i32]) -> i32 {
 
 fn norm(values: impl IntoIterator<Item = f64>) -> f64 {
     values.into_iter().map(|value| value * value).sum::<f64>().sqrt()
+}
+
+/// Returns the divisor of each component. Components of similar magnitude share one, because unequal divisors stretch
+/// the norms, and the scan then stops later.
+fn component_scales(max_magnitudes: Vec<f32>) -> Vec<f32> {
+    let scales: Vec<f32> = max_magnitudes.into_iter().map(power_of_two_above).collect();
+    let mut sorted = scales.clone();
+    sorted.sort_unstable_by(f32::total_cmp);
+    let median = sorted[sorted.len() / 2];
+    let similar = median / 2.0..=median * 2.0;
+    scales.into_iter().map(|scale| if similar.contains(&scale) { median } else { scale }).collect()
 }
 
 /// Returns the smallest power of two above `largest`, or 1 if that is zero or subnormal.

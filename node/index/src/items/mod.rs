@@ -288,7 +288,9 @@ impl ItemIndex {
         let overlay = self.overlay_snapshot();
         let allowed =
             ExclusionSet::new(exclusions).allowed_rows(&self.base.ids, &self.fingerprints, overlay.live_rows());
-        self.base.segment.search(query, k, &allowed)
+        let subset = exclusions.allowed_items.map(|subset| subset.segment_rows(&self.base.ids));
+        let query = SegmentQuery { query, allowed: &allowed, shared_subset: subset.as_ref() };
+        Ok(self.base.segment.search_batch(&[query], k)?.swap_remove(0))
     }
 
     /// Iterates over a snapshot of the visible items and their vectors, in ascending order of id.

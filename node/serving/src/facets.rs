@@ -22,6 +22,7 @@ pub(crate) struct FacetIndex {
     /// The items, by item number.
     items: Vec<IndexedItem>,
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
+    /// Increases whenever the values of an item change.
     revision: u64,
 }
 
@@ -48,6 +49,8 @@ struct FacetColumn {
     tags: TagIndex,
     /// The number of terms of each [`ValueKind`], by its discriminant.
     terms_by_kind: [usize; ValueKind::ALL.len()],
+    /// The revision of the index in which an item last gained or lost a value of this field.
+    revision: u64,
 }
 
 #[derive(Debug)]
@@ -159,7 +162,6 @@ impl FacetIndex {
     pub(crate) fn upsert_item(&mut self, item: &Item) {
         let item_number = *self.item_numbers.entry(item.item_id.as_arc().clone()).or_insert_with(|| {
             self.items.push(IndexedItem { id: item.item_id.clone(), values: Box::default() });
-            self.revision += 1;
             self.items.len() as u32 - 1
         });
 
@@ -191,7 +193,6 @@ impl FacetIndex {
             item.values = Box::default();
         }
         self.columns.clear();
-        self.revision += 1;
     }
 
     /// Stores an item's new values, updates its tags, and takes it out of the postings of the values that it no longer
@@ -218,8 +219,15 @@ impl FacetIndex {
             }
         }
 
+        self.revision += 1;
+        for added in new_values.iter().filter(|value| !old_values.contains(value)) {
+            if let Some(column) = self.columns.get_mut(&added.field) {
+                column.revision = self.revision;
+            }
+        }
         for FacetValue { field, text } in old_values.iter().filter(|value| !new_values.contains(value)) {
             let Some(column) = self.columns.get_mut(field) else { continue };
+            column.revision = self.revision;
             column.remove(text, item_number);
             if column.terms.is_empty() {
                 self.columns.remove(field);
@@ -227,12 +235,11 @@ impl FacetIndex {
         }
 
         *old_values = new_values;
-        self.revision += 1;
     }
 
-    /// Returns a number that increases with every change.
-    pub(crate) fn revision(&self) -> u64 {
-        self.revision
+    /// Returns a number that increases with every change of the field's values, or `None` if no item has the field.
+    pub(crate) fn field_revision(&self, field: &ItemField) -> Option<u64> {
+        self.columns.get(field).map(|column| column.revision)
     }
 
     /// Returns the number of item numbers in use, including those of deleted items.

@@ -64,9 +64,11 @@ pub struct EvaluatedFilter {
 }
 
 /// The revisions of the data from which a filter was evaluated. The result is valid while they stay the same.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct SourceRevisions {
-    facets: u64,
+    item_count: usize,
+    /// The [`FacetIndex::field_revision`] of each field that the filter reads.
+    fields: Vec<(ItemField, Option<u64>)>,
     /// The revision of the popularity index, or `None` if no clause reads popularity.
     popularity: Option<u64>,
 }
@@ -124,8 +126,8 @@ impl ItemNumbering for SharedFacetIndex {
     }
 }
 
-/// Evaluates filters and caches the results until an item changes. To avoid deadlocks, always lock popularity before
-/// the facets.
+/// Evaluates filters, and caches each result until an item is added or a field that the filter reads changes. To avoid
+/// deadlocks, always lock popularity before the facets.
 #[derive(Debug)]
 pub(crate) struct FilterEvaluator {
     facets: Arc<SharedFacetIndex>,
@@ -160,9 +162,14 @@ impl FilterEvaluator {
         popularity: &RwLock<PopularityIndex>,
     ) -> Option<Arc<EvaluatedFilter>> {
         let evaluated = self.cache.lock().get(scan_filter)?.clone();
-        let popularity_revision = evaluated.source_revisions.popularity.map(|_| popularity.read().revision());
-        let current_revisions = SourceRevisions { facets: self.facets().revision(), popularity: popularity_revision };
-        (evaluated.source_revisions == current_revisions).then_some(evaluated)
+        let sources = &evaluated.source_revisions;
+        if sources.popularity.is_some_and(|revision| revision != popularity.read().revision()) {
+            return None;
+        }
+        let facets = self.facets();
+        let is_current = sources.item_count == facets.len()
+            && sources.fields.iter().all(|(field, revision)| facets.field_revision(field) == *revision);
+        is_current.then_some(evaluated)
     }
 
     /// Evaluates an encoded [`ScanFilter`]. Locks are held for one clause at a time, so that applying writes is not
@@ -215,8 +222,12 @@ impl FilterEvaluator {
         let popularity_revision = fields.contains(&ItemField::Popularity).then(|| popularity.read().revision());
 
         let facets = self.facets();
-        let source_revisions = SourceRevisions { facets: facets.revision(), popularity: popularity_revision };
         let item_count = facets.len();
+        let source_revisions = SourceRevisions {
+            item_count,
+            fields: fields.iter().map(|&field| (field.clone(), facets.field_revision(field))).collect(),
+            popularity: popularity_revision,
+        };
         let mut absent_attributes = Vec::new();
         let mut value_kinds = Vec::new();
         for field in fields {

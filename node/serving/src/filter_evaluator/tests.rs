@@ -3,6 +3,8 @@
 
 use super::*;
 use docent_index::{Exclusions, IndexSettings, ItemIndex, SearchEngineKind};
+use docent_rules::field::FieldOperand;
+use docent_rules::filter::Predicate;
 use docent_rules::grammar::{ParseContext, combine_conjuncts, parse};
 use docent_shard::popularity_counts::{BucketCounts, PopularityCounts};
 use docent_types::ItemId;
@@ -196,4 +198,24 @@ proptest! {
             prop_assert_eq!(evaluated.merge_tiers(tier_lists.collect(), ScoreScale::LOGITS, n), expected);
         }
     }
+}
+
+#[test]
+fn a_filter_stays_cached_until_its_field_changes_or_an_item_is_added() {
+    let evaluator = FilterEvaluator::default();
+    let popularity = RwLock::default();
+    let operand = FieldOperand { field: ItemField::from_name("price"), is_tags: false };
+    let filter = ScanFilter::default().with_additional_filter(ItemFilter::new(operand, Predicate::Exists));
+    let encoded = EncodedQuery::new(&filter);
+    let stays_cached = |id, price, colour| {
+        evaluator.get_or_evaluate(&encoded, &popularity, far_deadline()).unwrap();
+        evaluator.facets_mut().upsert_item(&TestProduct { id, price, colours: vec![colour] }.item());
+        evaluator.get_cached(&encoded, &popularity).is_some()
+    };
+    assert!(!stays_cached(1, Some(5), 0));
+    assert!(stays_cached(1, Some(5), 1), "only the colour has changed");
+    assert!(!stays_cached(2, None, 0), "the item is new");
+    assert!(!stays_cached(2, Some(5), 0), "the item has gained a price");
+    assert!(!stays_cached(2, None, 0), "the item has lost its price");
+    assert!(!stays_cached(1, None, 1), "no item has a price any more");
 }

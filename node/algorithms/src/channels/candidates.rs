@@ -7,6 +7,8 @@ use std::cmp::Ordering;
 
 /// A list reserves memory for at most this many candidates before it has any.
 const MAX_RESERVED_CANDIDATES: usize = 64;
+/// A filter that allows less than one item in this many may exclude most of the vectors that a search usually scans.
+pub(super) const SELECTIVE_FILTER_RATIO: usize = 4;
 
 /// An item that a channel proposes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -114,8 +116,14 @@ impl<'a> CandidateRequest<'a> {
 
     /// Tests the request's filter, which is much cheaper than reading the item's entry.
     #[inline]
-    fn passes_filter(&self, number: u32) -> bool {
+    pub(crate) fn passes_filter(&self, number: u32) -> bool {
         self.exclusions.allowed_items.is_none_or(|subset| self.items.is_in_subset(number, subset))
+    }
+
+    /// Returns true if the request has a filter that allows few of the items.
+    pub(crate) fn has_selective_filter(&self) -> bool {
+        let Some(subset) = self.exclusions.allowed_items else { return false };
+        subset.members().count() * SELECTIVE_FILTER_RATIO < self.items.len()
     }
 
     /// Returns true if the request excludes the item by its id or fingerprint.

@@ -12,7 +12,7 @@ use crate::channels::{
 };
 use crate::composite::{CompositeQuery, IndexedItems};
 use crate::part::{PartFormatError, VectorPart};
-use docent_index::{IndexSettings, ItemIndex, SearchEngineKind, prefetch};
+use docent_index::{Bitmap, IndexSettings, ItemIndex, SearchEngineKind, prefetch};
 use docent_model::arithmetic::dot;
 use docent_model::blend::top_n;
 use docent_model::sequence::SequenceHyperparameters;
@@ -31,6 +31,9 @@ use std::sync::Arc;
 /// The score that is assumed for an item without a row, such as one that an incremental job has added. Another channel
 /// has proposed it, so it is taken to be well above a random item, at 0, and below the best, at about 0.6.
 const SCORE_WITHOUT_ROW: f32 = 0.3;
+/// Under a selective filter, a shard tests this many items beyond the head, and scores this many of those that pass.
+const MAX_TESTED_RUNNERS_UP: usize = 16_384;
+const MAX_SCORED_RUNNERS_UP: usize = 256;
 
 /// Proposes the items that the sequence model predicts next.
 ///
@@ -113,6 +116,8 @@ struct SequenceIndex {
     head: ItemIndex,
     /// The item number of each row of the head.
     head_numbers: Vec<u32>,
+    /// The numbers of the most liked items that are not in the head, most liked first.
+    runners_up: Vec<u32>,
 }
 
 impl SequenceIndex {
@@ -140,8 +145,13 @@ impl SequenceIndex {
         }
         let head = ItemIndex::build(SearchEngineKind::Exact, &IndexSettings::default(), row_len, head_rows);
         let head = head.map_err(index_build_error)?.with_fingerprints(fingerprint);
-        let head_numbers = head.iter().filter_map(|(id, _)| input.items.number(&id)).collect();
-        Ok(SequenceIndex { temperature, rows, head, head_numbers })
+        let head_numbers: Vec<u32> = head.iter().filter_map(|(id, _)| input.items.number(&id)).collect();
+
+        let beyond_head = !Bitmap::from_positions(rows.len(), head_numbers.iter().copied());
+        let with_rows = beyond_head.positions().filter(|number| rows[*number as usize].is_some());
+        let popularity = with_rows.map(|number| (number, input.items.entry(number).positives as f32)).collect();
+        let runners_up = top_n(popularity, MAX_TESTED_RUNNERS_UP).iter().map(|(number, _)| *number).collect();
+        Ok(SequenceIndex { temperature, rows, head, head_numbers, runners_up })
     }
 }
 
@@ -163,6 +173,25 @@ struct SequenceSearch<'a> {
     vector: &'a [f32],
 }
 
+impl SequenceSearch<'_> {
+    /// Makes up for the part of the head that a selective filter rejects.
+    fn offer_runners_up(&self, request: &CandidateRequest<'_>, list: &mut CandidateList) {
+        if !request.has_selective_filter() {
+            return;
+        }
+        let passing = self.index.runners_up.iter().copied().filter(|number| request.passes_filter(*number));
+        let numbers: Vec<u32> = passing.take(MAX_SCORED_RUNNERS_UP).collect();
+        for number in &numbers {
+            self.prefetch(*number);
+        }
+        for number in numbers {
+            if let Some(row) = self.index.sequence_row(number) {
+                request.offer(list, number, dot(self.vector, row));
+            }
+        }
+    }
+}
+
 impl ChannelSearch for SequenceSearch<'_> {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
         let capacity = 2 * request.depth;
@@ -176,6 +205,7 @@ impl ChannelSearch for SequenceSearch<'_> {
             }
             // Hidden items or ties may have taken the places of items that belong in the list.
             if hits.get(count - 1).is_none_or(|last| last.score < list.min_score()) {
+                self.offer_runners_up(request, &mut list);
                 return Ok(vec![list]);
             }
             count *= 4;

@@ -8,6 +8,7 @@
 
 use super::VectorParameters;
 use super::retriever::{ColdStartVectors, VectorRetriever};
+use crate::channels::candidates::SELECTIVE_FILTER_RATIO;
 use crate::composite::{IndexedItems, ItemEntry};
 use crate::part::{PartFormatError, VectorPart};
 use docent_index::{Exclusions, ItemIndex, ItemSubset, SearchEngineKind};
@@ -20,10 +21,6 @@ use docent_types::item::Item;
 use docent_types::{Error, Result, Slot};
 use std::borrow::Cow;
 use std::sync::Arc;
-
-/// A filter that allows less than one item in this many is searched in all vectors. It may exclude most of the head,
-/// and the search engine reads only the allowed vectors.
-const SELECTIVE_FILTER_RATIO: usize = 4;
 
 /// The trained and cold-start vectors of one shard.
 #[derive(Debug)]

@@ -364,7 +364,8 @@ fn tests_and_doctests_are_recognized() {
 
 #[test]
 fn unsafe_code_is_in_the_faiss_wrapper_and_the_kernels_alone() {
-    let allowed = ["node/index/src/hnsw/", "node/index/src/exact/", "node/model/src/kernel/"];
+    let allowed =
+        ["node/index/src/hnsw/", "node/index/src/ivf/fast_scan.rs", "node/index/src/exact/", "node/model/src/kernel/"];
     let mut broken = Vec::new();
     for path in sources() {
         let name = path.strip_prefix(root()).unwrap().display().to_string();

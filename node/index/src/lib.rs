@@ -9,6 +9,7 @@
 //! | [`segment`] | [`VectorSegment`], the trait that search engines implement |
 //! | [`exact`] | the exact engine: a quantized AVX2 scan, then exact scores for the remaining rows |
 //! | `hnsw` | the approximate engine (feature `faiss`), with a recall floor |
+//! | [`ivf`] | [`IvfIndex`]: inverted lists of 4-bit codes, read by faiss's fast scan |
 //! | [`score`] | the definition of a score and of a valid vector |
 //! | [`sparse_scores`] | sums of scores for the few items that a query reaches |
 //! | [`top_k`] | collecting the best k hits, and the rule for ties |
@@ -30,6 +31,7 @@ pub mod exclusions;
 pub mod hnsw;
 mod ids;
 pub mod items;
+pub mod ivf;
 pub mod limits;
 #[cfg(any(test, feature = "testing", feature = "faiss"))]
 mod sample;
@@ -49,6 +51,7 @@ pub use hnsw::HnswSegment;
 pub use items::neighbours::{NeighbourIndex, NeighbourScores};
 pub use items::posting_lists::{NeighbourEdge, PostingLists, SourceItems};
 pub use items::{ItemIndex, ScoredItem, VectorQuery};
+pub use ivf::IvfIndex;
 pub use limits::{MAX_COMPONENT, MAX_DIM};
 pub use score::dot;
 pub use segment::{SegmentQuery, VectorSegment};

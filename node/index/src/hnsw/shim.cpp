@@ -1,4 +1,4 @@
-//! The C interface that `faiss.rs` calls: build, search and free a faiss HNSW index. No exception leaves it.
+//! The C interface to faiss: HNSW for `faiss.rs`, and the fast scan for `ivf/fast_scan.rs`. No exception leaves it.
 
 // One translation unit: headers are parsed once, and the compiler can drop the index types that are never constructed.
 #include <faiss/Index.cpp>
@@ -7,6 +7,8 @@
 #include <faiss/impl/FaissException.cpp>
 #include <faiss/impl/HNSW.cpp>
 #include <faiss/impl/IDSelector.cpp>
+#include <faiss/impl/pq4_fast_scan.cpp>
+#include <faiss/impl/pq4_fast_scan_search_1.cpp>
 #include <faiss/utils/distances_simd.cpp>
 #include <faiss/utils/random.cpp>
 #include <faiss/utils/utils.cpp>
@@ -107,6 +109,17 @@ EXPORT bool docent_hnsw_search(
 
 EXPORT void docent_hnsw_free(Graph* graph) noexcept {
     delete graph;
+}
+
+// `rows` must be a multiple of 32 and `dim` must be even. faiss throws for no other reason.
+EXPORT void docent_fast_scan_pack(const uint8_t* codes, size_t rows, size_t dim, uint8_t* blocks) noexcept {
+    faiss::pq4_pack_codes(codes, rows, dim, rows, 32, dim, blocks);
+}
+
+// Calls the kernel for one query directly, because `pq4_accumulate_loop` would compile hundreds of its variants.
+EXPORT void docent_fast_scan(const uint8_t* blocks, size_t rows, size_t dim, const uint8_t* tables, uint16_t* sums) noexcept {
+    faiss::simd_result_handlers::StoreResultHandler handler(sums, rows);
+    faiss::accumulate_fixed_blocks<1, 1>(rows, dim, blocks, tables, handler, faiss::DummyScaler());
 }
 
 } // namespace docent

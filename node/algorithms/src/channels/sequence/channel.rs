@@ -6,6 +6,7 @@
 use super::budget::{EventCounts, SequenceBudget, SequencePlan};
 use super::{SequenceAlgorithm, run_settings};
 use crate::channels::gradient::GradientRunSettings;
+use crate::channels::vectors::tail::{TailIndex, TailInput};
 use crate::channels::{
     AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
     ChannelTrainer,
@@ -118,12 +119,13 @@ struct SequenceIndex {
     head_numbers: Vec<u32>,
     /// The numbers of the most liked items that are not in the head, most liked first.
     runners_up: Vec<u32>,
+    tail: Option<TailIndex>,
 }
 
 impl SequenceIndex {
     fn build(input: &ChannelInput<'_>, row_len: usize, temperature: f32) -> Result<SequenceIndex> {
         let head_per_part = input.model.search_limits.vector_head_size().div_ceil(usize::from(VIRTUAL_WORKERS));
-        let mut rows = vec![None; input.items.len()];
+        let mut rows: Vec<Option<Box<[f32]>>> = vec![None; input.items.len()];
         let mut head_rows = Vec::new();
         for range in input.parts {
             let part = VectorPart::decode(range.bytes)?;
@@ -151,7 +153,14 @@ impl SequenceIndex {
         let with_rows = beyond_head.positions().filter(|number| rows[*number as usize].is_some());
         let popularity = with_rows.map(|number| (number, input.items.entry(number).positives as f32)).collect();
         let runners_up = top_n(popularity, MAX_TESTED_RUNNERS_UP).iter().map(|(number, _)| *number).collect();
-        Ok(SequenceIndex { temperature, rows, head, head_numbers, runners_up })
+        let tail = TailIndex::build_if_useful(TailInput {
+            channel: SequenceChannel.name(),
+            items: input.items,
+            rows: (0..).zip(&rows).filter_map(|(number, row)| Some((number, row.as_deref()?))).collect(),
+            head_numbers: &head_numbers,
+            has_bias: input.model.sequence.as_ref().is_some_and(|model| model.has_bias()),
+        })?;
+        Ok(SequenceIndex { temperature, rows, head, head_numbers, runners_up, tail })
     }
 }
 
@@ -206,7 +215,10 @@ impl ChannelSearch for SequenceSearch<'_> {
             // Hidden items or ties may have taken the places of items that belong in the list.
             if hits.get(count - 1).is_none_or(|last| last.score < list.min_score()) {
                 self.offer_runners_up(request, &mut list);
-                return Ok(vec![list]);
+                let Some(tail) = &self.index.tail else { return Ok(vec![list]) };
+                let exact_score = |number| Some(dot(self.vector, self.index.sequence_row(number)?));
+                let from_tail = tail.propose(request, self.vector, &list, exact_score)?;
+                return Ok(vec![list, from_tail]);
             }
             count *= 4;
         }

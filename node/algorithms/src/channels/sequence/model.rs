@@ -53,6 +53,11 @@ impl SequenceModel {
         self.vectors.encoder.dim()
     }
 
+    /// Returns true if an item row ends in a popularity bias.
+    pub(crate) fn has_bias(&self) -> bool {
+        self.vectors.encoder.has_bias()
+    }
+
     /// Returns the number by which a score is divided to give a logit.
     pub(crate) fn temperature(&self) -> f32 {
         self.temperature

@@ -170,6 +170,14 @@ impl ChannelSearch for VectorSearch<'_> {
         for candidate in nearest {
             list.offer(candidate);
         }
+        let vectors = &self.index.vectors;
+        if let Some(tail) = &vectors.tail
+            && vectors.head_for(request.exclusions, request.is_exhaustive).is_some()
+        {
+            let exact_score = |number| Some(dot(&self.query.vector, &vectors.entry_row(self.items.entry(number))?));
+            let from_tail = tail.propose(request, &self.query.vector, &list, exact_score)?;
+            return Ok(vec![list, from_tail]);
+        }
         Ok(vec![list])
     }
 

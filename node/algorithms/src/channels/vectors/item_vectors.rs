@@ -4,13 +4,16 @@
 //! their popularity. Nearly all of a user's best items are therefore among those with the largest norms (Teflioudi,
 //! Gemulla and Mykytiuk, *LEMP: fast retrieval of large entries in a matrix product*, 2015). In a large catalog, a
 //! search scans only that *head*. Each model part contributes the same number of items to it, so the head is the same
-//! for any sharding. Training measures the recall of this search.
+//! for any sharding. Training measures the recall of this search, and [`TailIndex`] adds to it where it is low.
 
-use super::VectorParameters;
 use super::retriever::{ColdStartVectors, VectorRetriever};
+use super::tail::{TailIndex, TailInput};
+use super::{VectorChannel, VectorParameters};
+use crate::channels::Channel;
 use crate::channels::candidates::SELECTIVE_FILTER_RATIO;
 use crate::composite::{IndexedItems, ItemEntry};
 use crate::part::{PartFormatError, VectorPart};
+use docent_index::ivf::NumberedRow;
 use docent_index::{Exclusions, ItemIndex, ItemSubset, SearchEngineKind};
 use docent_model::arithmetic::dot;
 use docent_model::blend::top_n;
@@ -30,6 +33,7 @@ pub struct ItemVectors {
     head: Option<ItemIndex>,
     /// The item number of each row of the head.
     head_numbers: Vec<u32>,
+    pub(super) tail: Option<TailIndex>,
 }
 
 impl ItemVectors {
@@ -61,7 +65,14 @@ impl ItemVectors {
                 }
             }
         }
-        Ok(ItemVectors { all, head, head_numbers })
+        let tail = TailIndex::build_if_useful(TailInput {
+            channel: VectorChannel.name(),
+            items: trained_items,
+            rows: numbered_rows(parts, items),
+            head_numbers: &head_numbers,
+            has_bias: parameters.encoder.has_bias(),
+        })?;
+        Ok(ItemVectors { all, head, head_numbers, tail })
     }
 
     /// Returns the numbers and scores of the top `count` items by inner product with `vector`, best first. Returns
@@ -77,8 +88,7 @@ impl ItemVectors {
         if vector.iter().all(|value| *value == 0.0) {
             return Ok(Vec::new());
         }
-        let has_selective_filter = exclusions.allowed_items.is_some_and(|allowed| self.is_selective(allowed));
-        if let Some(head) = self.head.as_ref().filter(|_| !is_exhaustive && !has_selective_filter) {
+        if let Some(head) = self.head_for(exclusions, is_exhaustive) {
             let hits = head.search_segment(vector, count, exclusions);
             let hits = hits.map_err(|error| Error::invalid("vector", error.to_string()))?;
             return Ok(hits.iter().map(|hit| (self.head_numbers[hit.row_index as usize], hit.score)).collect());
@@ -90,6 +100,12 @@ impl ItemVectors {
     /// Returns the number of vectors that a search without a filter reads at most.
     pub(crate) fn scanned_count(&self) -> usize {
         self.head.as_ref().map_or_else(|| self.all.len(), ItemIndex::segment_len)
+    }
+
+    /// Returns the head, unless the search reads all vectors that it allows.
+    pub(super) fn head_for(&self, exclusions: Exclusions<'_>, is_exhaustive: bool) -> Option<&ItemIndex> {
+        let has_selective_filter = exclusions.allowed_items.is_some_and(|allowed| self.is_selective(allowed));
+        self.head.as_ref().filter(|_| !is_exhaustive && !has_selective_filter)
     }
 
     fn is_selective(&self, allowed: &ItemSubset) -> bool {
@@ -155,6 +171,13 @@ impl ItemVectors {
         self.set_visible(id, false);
         self.all.delete_item(id);
     }
+}
+
+/// Returns the rows that lie in the shard's slots. Trained items are numbered in this order.
+fn numbered_rows<'a>(parts: &'a [VectorPart], items: &ShardItems<'_>) -> Vec<NumberedRow<'a>> {
+    let rows = parts.iter().flat_map(|part| part.items.iter().zip(part.vectors.chunks_exact(usize::from(part.dim))));
+    let in_shard = rows.filter(|(item, _)| items.slots.contains(Slot(item.slot)));
+    (0..).zip(in_shard.map(|(_, row)| row)).collect()
 }
 
 /// Indexes the `head_per_part` vectors of each part that have the largest norms and lie in the shard's slots.

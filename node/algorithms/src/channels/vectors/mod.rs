@@ -10,6 +10,7 @@ pub(crate) mod means;
 pub(crate) mod memory;
 pub(crate) mod ranker;
 pub(crate) mod retriever;
+pub(crate) mod tail;
 
 pub use channel::VectorChannel;
 pub(crate) use channel::{ContinuedVectorOptions, VectorModelChoice};

@@ -56,7 +56,7 @@ impl FastScanCodes {
         if can_run_faiss() {
             let mut blocks = row_major.blocks.clone();
             let rows = row_major.block_count() * BLOCK_ROWS;
-            // SAFETY: Both buffers hold `rows * pair_count` bytes. The rows fill whole blocks, and the dimension is even.
+            // SAFETY: Both buffers hold `rows * pair_count` bytes. Rows fill whole blocks, and the dimension is even.
             unsafe { docent_fast_scan_pack(row_major.blocks.as_ptr(), rows, 2 * pair_count, blocks.as_mut_ptr()) };
             return FastScanCodes { pair_count, blocks };
         }

@@ -5,7 +5,11 @@ use futures::{FutureExt, TryFutureExt};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+
+/// The most connections that wait to be accepted, unless `net.core.somaxconn` is lower. The kernel ignores further
+/// attempts, which clients repeat only after a second. With tokio's 128, that happens whenever a large pool connects.
+const LISTEN_BACKLOG: u32 = 4_096;
 
 /// An ordered, bidirectional byte stream.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
@@ -66,7 +70,7 @@ pub struct TcpNetwork;
 
 impl NetworkProvider for TcpNetwork {
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn NetworkListener>>> {
-        let bound = TcpListener::bind(addr.to_owned());
+        let bound = resolve_and_listen(addr.to_owned());
         bound.map_ok(|listener| Box::new(listener) as Box<dyn NetworkListener>).boxed()
     }
 
@@ -87,6 +91,26 @@ impl NetworkListener for TcpListener {
         };
         accepted.boxed()
     }
+}
+
+/// Listens at the first address of `addr` that can be bound.
+async fn resolve_and_listen(addr: String) -> io::Result<TcpListener> {
+    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "the host name has no address");
+    for resolved in lookup_host(addr).await? {
+        match listen_with_backlog(resolved) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+fn listen_with_backlog(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    // A restarted process must not have to wait until its old connections have expired.
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(LISTEN_BACKLOG)
 }
 
 /// Disables Nagle's algorithm. If either side leaves it on, the p99 latency of a small call is 44 ms.
@@ -124,6 +148,19 @@ pub fn is_local_host_name(host: &str) -> bool {
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn hundreds_of_clients_can_connect_before_the_first_is_accepted() {
+        let Ok(kernel_limit) = std::fs::read_to_string("/proc/sys/net/core/somaxconn") else { return };
+        let client_count = kernel_limit.trim().parse::<usize>().unwrap().min(500);
+        let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let timeout = std::time::Duration::from_secs(30);
+        for _ in 0..client_count {
+            // A connection keeps its place in the backlog after the client has closed it.
+            std::net::TcpStream::connect_timeout(&addr, timeout).expect("the backlog should have room");
+        }
+    }
 
     #[tokio::test]
     async fn sent_bytes_arrive_at_the_peer() {

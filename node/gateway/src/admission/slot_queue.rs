@@ -5,10 +5,11 @@
 //! the end of its wait, so clients that retry at once cannot keep the node busy with refusals.
 
 use docent_types::api_key::ApiKeyId;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -17,6 +18,16 @@ use tokio::time::Instant;
 /// A request is *active* for this long after its start. One that takes longer is probably waiting for another node, and
 /// must not keep the processors idle.
 const ACTIVE_PERIOD: Duration = Duration::from_millis(200);
+
+tokio::task_local! {
+    /// True once the current request has called [`end_active_period`].
+    static HAS_ACTIVE_PERIOD_ENDED: Cell<bool>;
+}
+
+/// Stops counting the current request as active from its next wait, because another limit bounds its processor time.
+pub(crate) fn end_active_period() {
+    let _outside_of_request = HAS_ACTIVE_PERIOD_ENDED.try_with(|has_ended| has_ended.set(true));
+}
 
 /// Callers without a key share `None`.
 type CallerKey = Option<ApiKeyId>;
@@ -196,16 +207,17 @@ impl QueueState {
 
 impl RequestSlot<'_> {
     /// Runs a request, and then releases the slot.
-    pub(crate) async fn run<T>(mut self, work: BoxFuture<'_, T>) -> T {
-        let timer = pin!(self.end_active_period());
-        let Either::Left((output, _)) = select(work, timer).await;
-        output
-    }
-
-    async fn end_active_period(&mut self) -> Infallible {
-        tokio::time::sleep(ACTIVE_PERIOD).await; // Only its age shows that a request is waiting for something.
-        self.deactivate();
-        std::future::pending().await
+    pub(crate) async fn run<T>(mut self, mut work: BoxFuture<'_, T>) -> T {
+        let mut timer = pin!(tokio::time::sleep(ACTIVE_PERIOD)); // Only its age shows that a request is stuck.
+        let request = poll_fn(|context| {
+            let polled = work.as_mut().poll(context);
+            let is_still_active = self.is_active && polled.is_pending();
+            if is_still_active && (HAS_ACTIVE_PERIOD_ENDED.with(Cell::get) || timer.as_mut().poll(context).is_ready()) {
+                self.deactivate();
+            }
+            polled
+        });
+        HAS_ACTIVE_PERIOD_ENDED.scope(Cell::new(false), request).await
     }
 
     fn deactivate(&mut self) {

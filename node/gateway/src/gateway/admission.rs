@@ -3,7 +3,7 @@
 use super::Gateway;
 use super::pool::PUBLIC_LIMIT_NAME;
 use crate::admission::request_count::count_request;
-use crate::admission::slot_queue::RequestSlot;
+use crate::admission::slot_queue::{RequestSlot, end_active_period};
 use docent_api::operations::{AccessKind, Operation};
 use docent_runtime::Deadline;
 use docent_types::{Error, ErrorKind, Result};
@@ -152,6 +152,8 @@ impl Gateway {
         if n <= MAX_SHORT_LIST_ITEMS {
             return Ok(None);
         }
+        // Otherwise the long lists that wait here would keep short ones from starting.
+        end_active_period();
         let acquire = async {
             match self.caller_pool().long_list_permits.acquire().await {
                 Ok(permit) => Ok(Some(permit)),

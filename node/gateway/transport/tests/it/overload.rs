@@ -45,6 +45,19 @@ async fn a_query_waits_for_a_slot_for_at_most_half_of_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_list_that_waits_for_its_turn_does_not_delay_a_short_one() {
+    let limits =
+        GatewaySettings { active_queries_max: 1, large_queries_in_flight_max: 1, ..GatewaySettings::default() };
+    let gateway = FakeCluster::new().gateway_with(limits);
+    let _other_long_list = gateway.acquire_long_list_permit(100, gateway.query_deadline(0)).await.unwrap();
+    let mut long_list = gateway.recommendations().recommend(request_for_user("ann", 100));
+    assert!(tokio::time::timeout(Duration::from_millis(10), &mut long_list).await.is_err());
+
+    let short_list = RecommendRequest { deadline_ms: 200, ..request_for_user("ann", 3) };
+    gateway.recommendations().recommend(short_list).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_has_waited_for_a_slot_tells_the_shard_that_it_is_late() {
     let fake = FakeCluster::new();
     fake.state().metadata.upgrade.finalized_format = Some(LATE_WRITES_FORMAT);

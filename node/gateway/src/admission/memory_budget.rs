@@ -23,6 +23,9 @@ const SMALL_RESPONSE_BUDGET_DIVISOR: usize = 64;
 /// Maximum number of responses that wait for memory. Each counts towards `gateway.in_flight_max`, which they must not
 /// use up.
 const MAX_WAITERS: usize = 32;
+/// A request that holds at most the budget divided by this may always wait for a slot. Full queues of such queries and
+/// writes take a quarter of the budget.
+const QUEUED_REQUEST_BUDGET_DIVISOR: usize = 32_768;
 /// A client is never evicted for memory within this period. A well-behaved client on a fast link is done by then.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Minimum average rate, in bytes per second, at which a client must send or receive after its grace period.
@@ -203,6 +206,13 @@ impl MemoryBudget {
                 tokio::time::timeout(POLL_INTERVAL.min(deadline.remaining()), self.0.freed.notified()).await;
         }
         Ok(self.insert_reservation(bytes, None))
+    }
+
+    /// Returns true if the current task's request may keep its memory while it waits for a slot. Otherwise the waiting
+    /// requests of one key could fill the budget, and leave nothing for running requests or for other keys.
+    pub(crate) fn can_current_request_wait(&self) -> bool {
+        self.used_bytes() <= self.0.max_bytes / 2
+            || self.held_by_current_request() <= self.0.max_bytes / QUEUED_REQUEST_BUDGET_DIVISOR
     }
 
     /// Returns the bytes that the current task's request holds until its response is sent.
@@ -419,6 +429,19 @@ mod tests {
         );
         let (accepted, _socket) = tokio::join!(port.accept(), TcpNetwork.connect(&addr));
         accepted.connection().clone()
+    }
+
+    #[tokio::test]
+    async fn beyond_half_of_the_budget_only_tiny_requests_may_wait_for_a_slot() {
+        let memory = memory();
+        for (other_bytes, own_bytes, expected) in [(0, 100_000, true), (2 << 20, 100_000, false), (2 << 20, 100, true)]
+        {
+            let _others = memory.insert_reservation(other_bytes, None);
+            let body = memory.insert_reservation(own_bytes, None);
+            let request = ResponseReservation::for_request(&body);
+            let can_wait = request.scope(async { memory.can_current_request_wait() }).await;
+            assert_eq!(can_wait, expected, "{own_bytes} bytes beside {other_bytes}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -106,13 +106,15 @@ impl Gateway {
     ) -> Result<RequestSlot<'_>> {
         self.principal.authorize(operation)?;
         let is_write = operation.permission().kind == AccessKind::Write;
-        let slots = if is_write { &self.caller_pool().write_slots } else { &self.caller_pool().query_slots };
+        let pool = self.caller_pool();
+        let slots = if is_write { &pool.write_slots } else { &pool.query_slots };
         let deadline = match deadline {
             Some(deadline) => deadline,
             None if is_write => self.write_deadline(),
             None => self.query_deadline(0),
         };
-        let max_wait = (deadline.remaining() / 2).min(MAX_SLOT_WAIT);
+        let can_wait = pool.memory_budget.can_current_request_wait();
+        let max_wait = if can_wait { (deadline.remaining() / 2).min(MAX_SLOT_WAIT) } else { Duration::ZERO };
         let key_id = self.principal.key().map(|key| key.id);
 
         let Some(slot) = slots.acquire(key_id, max_wait).await else {

@@ -17,9 +17,10 @@ use openraft::{Instant as _, ServerState};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::group::RaftGroup;
+use crate::read_leases::lease_holder;
 use crate::status::{is_sole_voter, is_voter};
 use crate::type_config::{OpenraftMetrics, TypeConfig};
-use crate::{ReadError, type_config};
+use crate::{ReadError, record, type_config};
 
 /// Proof that a read that starts now sees every write acknowledged before the barrier. Read the state, and then call
 /// [`ReadGuard::is_still_leader`].
@@ -132,6 +133,12 @@ fn share_last_barrier(group: &RaftGroup, max_ack_age: Duration, deadline: Instan
     let PassedBarrier { term, confirmed_at, read_index } = (*group.inner().last_barrier.lock())?;
     let last_entry = group.last_entry_id()?;
     if last_entry.term != term || last_entry.index != read_index {
+        return None;
+    }
+    // A leader that votes for another reports no lease of its own, and openraft may send that vote before it updates
+    // its metrics. The journal has the vote first.
+    let (replica, vote) = record::decode_vote(&group.journal().state().vote?).ok()?;
+    if lease_holder(&vote) != (term, replica) {
         return None;
     }
     let guard = ReadGuard { group: group.clone(), term, confirmed_at, read_index, deadline };

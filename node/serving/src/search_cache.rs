@@ -236,7 +236,8 @@ impl CachedIndex<'_> {
         for number in numbers.iter().chain(seen_fingerprints) {
             hasher.update(&number.to_le_bytes());
         }
-        hash_with_length(&mut hasher, &query.as_bytes()[..time.byte_range.start]);
+        // Most of the bytes are here. BLAKE3 processes more chunks in parallel if nothing precedes them.
+        hasher.update(blake3::hash(&query.as_bytes()[..time.byte_range.start]).as_bytes());
         hash_with_length(&mut hasher, &query.as_bytes()[time.byte_range.end..]);
         for id in exclude.iter().map(ItemId::as_str) {
             hash_with_length(&mut hasher, id.as_bytes());

@@ -35,6 +35,7 @@ use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
 use docent_types::{Result, SlotRange};
 use parking_lot::{RwLock, RwLockReadGuard};
+use std::cmp::Ordering;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::sync::Arc;
@@ -238,8 +239,11 @@ impl CompositeIndex {
         } else {
             ids.zip(search.scores(&numbers)).collect()
         };
-        scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
-        scored.truncate(limit);
+        if scored.len() > limit {
+            scored.select_nth_unstable_by(limit, best_first);
+            scored.truncate(limit);
+        }
+        scored.sort_unstable_by(best_first);
         for (id, _) in &scored {
             prefetch::<str>(id);
         }
@@ -431,6 +435,11 @@ impl IndexSearch<'_> {
     pub(super) fn fingerprint(&self, number: u32) -> u64 {
         self.items.entry(number).fingerprint
     }
+}
+
+/// Orders (id, score) pairs by descending score, and then by id.
+fn best_first(a: &(&Arc<str>, f32), b: &(&Arc<str>, f32)) -> Ordering {
+    b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0))
 }
 
 /// Scores a similar item under an anonymity threshold. The ranker is not used, because it also reads the item's vector

@@ -56,6 +56,7 @@ use docent_model::ranker::{BUILT_IN_FEATURE_COUNT, FEATURE_COUNT, FeatureVector,
 use docent_model::trend::ItemLikeTrend;
 use docent_types::schema::feature::MAX_FEATURES;
 use std::ops::RangeInclusive;
+use std::sync::LazyLock;
 
 const _: () = assert!(MAX_FEATURES <= MAX_CUSTOM_FEATURES, "a feature vector must have room for all window features");
 
@@ -146,6 +147,13 @@ pub(crate) fn default_weights() -> LinearRanker {
 /// Compresses a score to `ln(1 + score / unit)`. A score that is not positive gives 0.
 pub(crate) fn log_scale(score: f32, unit: f32) -> f32 {
     if score > 0.0 { ln(1.0 + f64::from(score) / f64::from(unit)) as f32 } else { 0.0 }
+}
+
+/// Returns the [`log_scale`] of a count with the unit 1. Every candidate needs several, so small ones are looked up.
+fn log_count(count: u32) -> f32 {
+    static SMALL_COUNTS: LazyLock<[f32; 1_024]> =
+        LazyLock::new(|| std::array::from_fn(|count| log_scale(count as f32, 1.0)));
+    SMALL_COUNTS.get(count as usize).copied().unwrap_or_else(|| log_scale(count as f32, 1.0))
 }
 
 /// Converts a distance to a value that falls with its logarithm between 100 meters and 100 kilometers.

@@ -2,7 +2,7 @@
 
 use crate::guide;
 use crate::support::{eventually, start_cluster};
-use docent_chaos::client::item_ids;
+use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::corpus::seeded_random;
 use docent_chaos::jobs;
 use serde_json::{Value, json};
@@ -132,6 +132,18 @@ fn a_new_item_is_recommended_to_the_right_users_by_its_embedding_alone() {
             "{response}"
         );
     }
+    check_search_is_reused(&client, json!({ "user_id": "u20" }));
+    check_search_is_reused(&client, json!({ "user_id": "u21", "filter": "id starts_with 'i1'" }));
+}
+
+/// Repeats a request until it hits the search cache. That may take a few tries, because new counts discard results.
+fn check_search_is_reused(client: &NodeClient, request: Value) {
+    let hit_count = || client.metric(r#"docent_search_cache_lookups_total{outcome="hit"}"#).unwrap();
+    let hits_before = hit_count();
+    eventually("a repeated request reuses its search", || {
+        client.recommend_with(request.clone()).unwrap();
+        hit_count() > hits_before
+    });
 }
 
 #[test]

@@ -124,6 +124,9 @@ fn an_erased_person_is_on_no_disk_after_a_purge_or_a_restore() {
         let is_snapshot = |entry: &std::fs::DirEntry| entry.path().extension().is_some_and(|name| name == "snap");
         let snapshot_count = || std::fs::read_dir(&snapshots).unwrap().flatten().filter(is_snapshot).count();
         eventually("both user shards have a Raft snapshot", || snapshot_count() >= 2);
+        for entry in std::fs::read_dir(&snapshots).unwrap().flatten().filter(is_snapshot) {
+            assert!(std::fs::read(entry.path()).unwrap().starts_with(b"docentsn\x02"), "{entry:?} is not compressed");
+        }
     }
     for node in &mut cluster.nodes {
         node.terminate().unwrap();

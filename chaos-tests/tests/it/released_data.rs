@@ -1,6 +1,7 @@
 //! Tests that the data directories and a backup of 0.1.0 serve what they served then. `chaos-tests/fixtures` has them.
 
 use crate::support::{eventually, must};
+use docent_chaos::disk_faults::files_with_suffix;
 use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
 use docent_types::codec::{BASE_FORMAT, FORMAT_VERSION};
 use serde_json::{Value, json};
@@ -96,13 +97,21 @@ fn assert_serves_as_recorded(cluster: &TestCluster, format: u8, stage: &str) {
 
 #[test]
 fn the_data_directories_of_the_first_release_serve_the_same_before_and_after_finalizing() {
-    let mut cluster = TestCluster::create(&fixture_options()).unwrap();
+    let options = TestClusterOptions { node_settings: "raft.snapshot_entries = 1".to_owned(), ..fixture_options() };
+    let mut cluster = TestCluster::create(&options).unwrap();
     for archive in ["coordinator.tar.gz", "node.tar.gz", "node-parts.tar.gz"] {
         unpack(archive, cluster.dir());
     }
     cluster.members().try_for_each(MemberProcess::start).unwrap();
     cluster.wait_ready(WAIT_TIMEOUT).unwrap();
     assert_serves_as_recorded(&cluster, BASE_FORMAT, "upgraded");
+
+    let snapshot_dir = cluster.nodes[0].data_dir.join("snapshots");
+    let snapshots = || files_with_suffix(&snapshot_dir, ".snap").unwrap_or_default();
+    eventually("every shard has a Raft snapshot", || snapshots().len() >= 3);
+    for path in snapshots() {
+        assert!(std::fs::read(&path).unwrap().starts_with(b"docentsn\x01"), "0.1.0 could not read {path:?}");
+    }
 
     eventually("both members have reported their new binary", || {
         let status = must(cluster.client(0).get("/v1/cluster"));

@@ -85,7 +85,7 @@ impl LogCompactor {
         if !is_log_long_enough(&self.options, new_entries, new_bytes, 0) {
             return false;
         }
-        let last_snapshot_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.size_bytes);
+        let last_snapshot_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.state_bytes);
         new_entries > 0 && is_log_long_enough(&self.options, new_entries, new_bytes, last_snapshot_bytes)
     }
 

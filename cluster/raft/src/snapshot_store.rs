@@ -3,11 +3,12 @@
 //!
 //! Format 1 is `"docentsn" | version u8 | header length u32 | header | (chunk length u32 | chunk)* | 0 u32 | blake3`.
 //! Integers are little-endian. The header is the group id and snapshot metadata, encoded as a [`record`]. The hash
-//! covers everything before it.
+//! covers everything before it. In format 2, each chunk is stored as `original length u32 | zstd frame`.
 //!
 //! A snapshot is sent as the raw bytes of its file, so the sender and receiver end up with identical files.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,13 +22,18 @@ use crate::type_config::SnapshotMeta;
 use crate::{GroupError, SnapshotSource, StateMachineError, record};
 
 const MAGIC: &[u8; 8] = b"docentsn";
-const FORMAT_VERSION: u8 = 1;
+const UNCOMPRESSED_FORMAT: u8 = 1;
+const COMPRESSED_FORMAT: u8 = 2;
+/// The zstd level. Higher ones gain little, because most of what remains of a user shard is encrypted ids.
+const COMPRESSION_LEVEL: i32 = 1;
 const HASH_BYTES: usize = 32;
 /// The maximum size of a header. It holds only a membership and two log ids, so a larger length means corruption.
 const MAX_HEADER_BYTES: usize = 1 << 20;
 /// The maximum size of a chunk. It exceeds every valid `chunk_bytes` setting, and keeps a corrupt length from
 /// exhausting memory.
 const MAX_CHUNK_BYTES: usize = 64 << 20;
+/// The maximum size of a stored chunk. Compression can enlarge a chunk by 1/256.
+const MAX_BLOCK_BYTES: usize = MAX_CHUNK_BYTES + MAX_CHUNK_BYTES / 128;
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 const TEMP_SUFFIX: &str = ".tmp";
 const SNAPSHOT_SUFFIX: &str = ".snap";
@@ -37,6 +43,8 @@ const SNAPSHOT_SUFFIX: &str = ".snap";
 pub(crate) struct RaftSnapshotFile {
     pub(crate) meta: SnapshotMeta,
     pub(crate) size_bytes: u64,
+    /// The size of the chunks before compression, which determines the cost of building the snapshot.
+    pub(crate) state_bytes: u64,
     file: Arc<dyn DiskFile>,
     /// `Some` until the file has been renamed to its final name.
     temp_file: Option<Arc<TempFileGuard>>,
@@ -191,19 +199,27 @@ impl RaftSnapshotStore {
         let (last_log_id, last_membership) = record::decode_applied(source.applied_state())?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let header = record::encode(&(self.group, &meta));
+        let is_compressed = source.should_compress();
 
         let mut writer = RaftSnapshotWriter { output: self.create_temp_file(u64::MAX)?, hasher: blake3::Hasher::new() };
         writer.write_bytes(MAGIC)?;
-        writer.write_bytes(&[FORMAT_VERSION])?;
+        writer.write_bytes(&[if is_compressed { COMPRESSED_FORMAT } else { UNCOMPRESSED_FORMAT }])?;
         writer.write_block(&header)?;
 
+        let mut state_bytes = 0;
         while let Some(chunk) = source.next_chunk(chunk_bytes).map_err(|source| self.state_machine_error(source))? {
             if chunk.is_empty() || chunk.len() > MAX_CHUNK_BYTES {
                 let message =
                     format!("a snapshot chunk has {} bytes, but must have 1 to {MAX_CHUNK_BYTES}", chunk.len());
                 return Err(self.state_machine_error(StateMachineError::corrupt(message)));
             }
-            writer.write_block(&chunk)?;
+            state_bytes += chunk.len() as u64;
+            let block = if is_compressed {
+                compress_chunk(&chunk).map_err(|error| storage_error(self.group, &error))?
+            } else {
+                chunk
+            };
+            writer.write_block(&block)?;
             self.check_not_removed()?;
         }
 
@@ -215,6 +231,7 @@ impl RaftSnapshotStore {
         Ok(RaftSnapshotFile {
             meta,
             size_bytes: output.written_bytes,
+            state_bytes,
             file: output.file,
             temp_file: Some(output.temp_file),
         })
@@ -242,16 +259,16 @@ impl RaftSnapshotStore {
             return Ok(());
         }
 
-        let RaftSnapshotFile { meta, size_bytes, file, temp_file } = match snapshot.temp_file {
+        let mut snapshot = match snapshot.temp_file {
             Some(_) => snapshot,
             // Another replica's store has published this file, so it must be copied rather than renamed.
             None => self.copy(&snapshot)?,
         };
-        if let Some(temp_file) = temp_file {
+        if let Some(temp_file) = snapshot.temp_file.take() {
             self.disk.rename(&temp_file.path, &self.path()).map_err(|error| storage_error(self.group, &error))?;
             self.sync_dir()?;
         }
-        state.snapshot = Some(RaftSnapshotFile { meta, size_bytes, file, temp_file: None });
+        state.snapshot = Some(snapshot);
         Ok(())
     }
 
@@ -332,9 +349,79 @@ impl RaftSnapshotWriter {
     }
 }
 
+/// Compresses a chunk of at most [`MAX_CHUNK_BYTES`] into a block of format 2.
+fn compress_chunk(chunk: &[u8]) -> io::Result<Bytes> {
+    let mut block = (chunk.len() as u32).to_le_bytes().to_vec();
+    block.extend(zstd::bulk::compress(chunk, COMPRESSION_LEVEL)?);
+    Ok(block.into())
+}
+
+/// Splits a block of format 2 into the chunk's original length and its zstd frame.
+fn split_compressed_block(block: &[u8]) -> Result<(usize, &[u8]), GroupError> {
+    let (length, frame) =
+        block.split_first_chunk::<4>().ok_or_else(|| malformed("snapshot", "a compressed chunk has no length"))?;
+    let length = u32::from_le_bytes(*length) as usize;
+    if length > MAX_CHUNK_BYTES {
+        return Err(malformed("snapshot", format!("a chunk of {length} bytes exceeds the limit of {MAX_CHUNK_BYTES}")));
+    }
+    Ok((length, frame))
+}
+
+fn decompress_chunk(block: &[u8]) -> Result<Bytes, GroupError> {
+    let (length, frame) = split_compressed_block(block)?;
+    let chunk = zstd::bulk::decompress(frame, length).map_err(|error| malformed("snapshot", error))?;
+    if chunk.len() != length {
+        return Err(malformed("snapshot", format!("a chunk has {} bytes instead of {length}", chunk.len())));
+    }
+    Ok(chunk.into())
+}
+
+/// Visits each decompressed chunk of a snapshot file, which a search of the file's bytes would miss. It visits nothing
+/// in an uncompressed file. The file may be read-only, and may be one whose build was interrupted between two chunks.
+///
+/// # Errors
+/// Fails if the file cannot be read or has an unknown format, or if any part of it cannot be decompressed.
+pub fn visit_compressed_snapshot(path: &Path, visit: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+    let file = File::open(path)?;
+    let start = read_up_to(&file, MAGIC.len() + 1)?;
+    match start.strip_prefix(MAGIC) {
+        Some([COMPRESSED_FORMAT]) => {}
+        Some([UNCOMPRESSED_FORMAT]) => return Ok(()),
+        _ if MAGIC.starts_with(&start) => return Ok(()),
+        _ => return Err(io::Error::other("it is not a snapshot of a known format")),
+    }
+
+    let mut is_header = true;
+    while let Ok(length) = <[u8; 4]>::try_from(read_up_to(&file, 4)?) {
+        let length = u32::from_le_bytes(length) as usize;
+        let block = read_up_to(&file, length.min(MAX_BLOCK_BYTES))?;
+        if block.is_empty() {
+            break;
+        }
+        if block.len() < length {
+            return Err(io::Error::other("it ends within a compressed chunk; a start of the member removes it"));
+        }
+        if !is_header {
+            visit(&decompress_chunk(&block).map_err(io::Error::other)?);
+        }
+        is_header = false;
+    }
+    if read_up_to(&file, HASH_BYTES + 1)?.len() > HASH_BYTES {
+        return Err(io::Error::other("it continues after its last chunk"));
+    }
+    Ok(())
+}
+
+/// Reads the next `max_bytes` of a file, or as many as are left.
+fn read_up_to(file: &File, max_bytes: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.take(max_bytes as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 fn has_newer_format(file: &dyn DiskFile) -> bool {
     let mut start = [0; MAGIC.len() + 1];
-    file.read_at(&mut start, 0).is_ok() && start.starts_with(MAGIC) && start[MAGIC.len()] > FORMAT_VERSION
+    file.read_at(&mut start, 0).is_ok() && start.starts_with(MAGIC) && start[MAGIC.len()] > COMPRESSED_FORMAT
 }
 
 /// Reads a whole snapshot file and checks its structure, group id, hash and length.
@@ -343,15 +430,18 @@ fn has_newer_format(file: &dyn DiskFile) -> bool {
 /// Returns [`GroupError::Malformed`] if a check fails. [`GroupError::Storage`] means that the file could not be read,
 /// so it may still be intact.
 fn verify(group: u64, file: Arc<dyn DiskFile>) -> Result<RaftSnapshotFile, GroupError> {
-    let mut reader =
-        RaftSnapshotReader { group, file: Arc::clone(&file), offset: 0, hasher: Some(blake3::Hasher::new()) };
+    let mut reader = RaftSnapshotReader::new(group, Arc::clone(&file), Some(blake3::Hasher::new()));
     let header = reader.read_header()?;
     let (stored_group, meta): (u64, SnapshotMeta) = record::decode("snapshot header", &header)?;
     if stored_group != group {
         return Err(malformed("snapshot", format!("it belongs to group {stored_group}, not {group}")));
     }
 
-    while reader.read_block(MAX_CHUNK_BYTES)?.is_some() {}
+    let mut state_bytes = 0;
+    while let Some(block) = reader.read_block(MAX_BLOCK_BYTES)? {
+        let chunk_bytes = if reader.is_compressed { split_compressed_block(&block)?.0 } else { block.len() };
+        state_bytes += chunk_bytes as u64;
+    }
     let hash = reader.hasher.take().map(|hasher| hasher.finalize());
     let stored_hash = reader.read_bytes(HASH_BYTES)?;
     if hash.is_none_or(|hash| hash.as_bytes() != stored_hash.as_ref()) {
@@ -362,7 +452,7 @@ fn verify(group: u64, file: Arc<dyn DiskFile>) -> Result<RaftSnapshotFile, Group
     if size_bytes != reader.offset {
         return Err(malformed("snapshot", format!("it has {size_bytes} bytes, but should end at {}", reader.offset)));
     }
-    Ok(RaftSnapshotFile { meta, size_bytes, file, temp_file: None })
+    Ok(RaftSnapshotFile { meta, size_bytes, state_bytes, file, temp_file: None })
 }
 
 impl RaftSnapshotFile {
@@ -371,11 +461,9 @@ impl RaftSnapshotFile {
         &self,
         group: u64,
     ) -> Result<Box<dyn Iterator<Item = Result<Bytes, StateMachineError>> + Send>, GroupError> {
-        let mut reader = RaftSnapshotReader { group, file: Arc::clone(&self.file), offset: 0, hasher: None };
+        let mut reader = RaftSnapshotReader::new(group, Arc::clone(&self.file), None);
         reader.read_header()?;
-        Ok(Box::new(std::iter::from_fn(move || {
-            reader.read_block(MAX_CHUNK_BYTES).map_err(to_state_machine_error).transpose()
-        })))
+        Ok(Box::new(std::iter::from_fn(move || reader.read_chunk().map_err(to_state_machine_error).transpose())))
     }
 
     /// Reads up to `max_bytes` raw bytes of the file at `offset`, or returns `None` at its end. This blocks.
@@ -410,9 +498,15 @@ struct RaftSnapshotReader {
     file: Arc<dyn DiskFile>,
     offset: u64,
     hasher: Option<blake3::Hasher>,
+    /// Known once the header has been read.
+    is_compressed: bool,
 }
 
 impl RaftSnapshotReader {
+    fn new(group: u64, file: Arc<dyn DiskFile>, hasher: Option<blake3::Hasher>) -> RaftSnapshotReader {
+        RaftSnapshotReader { group, file, offset: 0, hasher, is_compressed: false }
+    }
+
     fn read_bytes(&mut self, length: usize) -> Result<Bytes, GroupError> {
         let mut bytes = vec![0; length];
         let bytes_read =
@@ -432,13 +526,22 @@ impl RaftSnapshotReader {
             return Err(malformed("snapshot", "it does not start with the magic bytes"));
         }
         let version = self.read_bytes(1)?[0];
-        if version != FORMAT_VERSION {
+        if !matches!(version, UNCOMPRESSED_FORMAT | COMPRESSED_FORMAT) {
             return Err(malformed(
                 "snapshot",
-                format!("it has format version {version}, but this binary reads version {FORMAT_VERSION}"),
+                format!("it has format version {version}, but this binary reads versions 1 to {COMPRESSED_FORMAT}"),
             ));
         }
+        self.is_compressed = version == COMPRESSED_FORMAT;
         self.read_block(MAX_HEADER_BYTES)?.ok_or_else(|| malformed("snapshot", "it has no header"))
+    }
+
+    /// Reads the next chunk as the state machine produced it, or returns `None` after the last one.
+    fn read_chunk(&mut self) -> Result<Option<Bytes>, GroupError> {
+        match self.read_block(MAX_BLOCK_BYTES)? {
+            Some(block) if self.is_compressed => decompress_chunk(&block).map(Some),
+            block => Ok(block),
+        }
     }
 
     /// Reads the next length-prefixed block, or returns `None` at the zero length that follows the last one.
@@ -450,5 +553,85 @@ impl RaftSnapshotReader {
             return Err(malformed("snapshot", format!("a block of {length} bytes exceeds the limit of {max_bytes}")));
         }
         if length == 0 { Ok(None) } else { self.read_bytes(length).map(Some) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::AppliedState;
+    use docent_runtime::disk::RealDisk;
+
+    const CHUNK: &[u8] = &[b'x'; 10_000];
+
+    struct RepeatedChunks {
+        applied: AppliedState,
+        chunks: Vec<Bytes>,
+        should_compress: bool,
+    }
+
+    impl SnapshotSource for RepeatedChunks {
+        fn applied_state(&self) -> &AppliedState {
+            &self.applied
+        }
+
+        fn next_chunk(&mut self, _max_bytes: usize) -> Result<Option<Bytes>, StateMachineError> {
+            Ok(self.chunks.pop())
+        }
+
+        fn should_compress(&self) -> bool {
+            self.should_compress
+        }
+    }
+
+    fn open(dir: &Path) -> RaftSnapshotStore {
+        RaftSnapshotStore::open(1, 1, Arc::new(RealDisk), dir.to_owned()).unwrap()
+    }
+
+    fn store_with_three_chunks(dir: &Path, should_compress: bool) -> RaftSnapshotStore {
+        let chunks = vec![Bytes::from_static(CHUNK); 3];
+        let mut source = RepeatedChunks { applied: AppliedState::default(), chunks, should_compress };
+        let store = open(dir);
+        store.publish(store.write(&mut source, CHUNK.len()).unwrap()).unwrap();
+        store
+    }
+
+    #[test]
+    fn a_snapshot_is_compressed_only_on_request_and_keeps_its_chunks_and_their_size() {
+        for (should_compress, version) in [(false, 1), (true, 2)] {
+            let dir = tempfile::tempdir().unwrap();
+            let store = store_with_three_chunks(dir.path(), should_compress);
+            assert_eq!(std::fs::read(store.path()).unwrap()[MAGIC.len()], version);
+            for snapshot in [store.current().unwrap(), open(dir.path()).current().unwrap()] {
+                assert_eq!(snapshot.size_bytes < 1_000, should_compress);
+                assert_eq!(snapshot.state_bytes, 30_000);
+                let chunks: Vec<Bytes> = snapshot.chunks(1).unwrap().map(Result::unwrap).collect();
+                assert_eq!(chunks, [CHUNK; 3]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_chunk_with_a_false_length_is_rejected() {
+        let mut block = compress_chunk(CHUNK).unwrap().to_vec();
+        for length in [0, 9_999, 10_001, u32::MAX] {
+            block[..4].copy_from_slice(&length.to_le_bytes());
+            assert!(matches!(decompress_chunk(&block), Err(GroupError::Malformed { .. })), "{length}");
+        }
+    }
+
+    #[test]
+    fn a_search_sees_every_compressed_chunk_or_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = store_with_three_chunks(dir.path(), true).path();
+        let bytes = std::fs::read(&path).unwrap();
+        let chunks_end = bytes.len() - HASH_BYTES - 4;
+        for (length, expected) in [(bytes.len(), Some(3)), (chunks_end, Some(3)), (chunks_end - 1, None), (0, Some(0))]
+        {
+            std::fs::write(&path, &bytes[..length]).unwrap();
+            let mut count = 0;
+            let result = visit_compressed_snapshot(&path, &mut |chunk| count += usize::from(chunk == CHUNK));
+            assert_eq!(result.is_ok().then_some(count), expected, "the first {length} bytes");
+        }
     }
 }

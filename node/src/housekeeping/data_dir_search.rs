@@ -1,7 +1,7 @@
 //! Searches every file in the data directory of a stopped member for a text, to show that a purge has removed it.
 //!
-//! The store's tables are compressed, so a search of their bytes would pass falsely. Each file is therefore classified
-//! and decoded as its format requires, and a file of an unknown format makes the search incomplete.
+//! Tables and snapshots are compressed, so a search of their bytes would pass falsely. Each file is therefore
+//! classified and decoded as its format requires, and a file of an unknown format makes the search incomplete.
 
 use docent_store::file_decoder;
 use memchr::memmem::Finder;
@@ -15,7 +15,7 @@ pub const READ_BYTES: u64 = 1 << 20;
 /// The size of the largest file that is recognized as text without a known name.
 const MAX_TEXT_FILE_BYTES: u64 = 1 << 30;
 
-/// The format of a file in a data directory. Only [`DataDirFileFormat::StoreTable`] is compressed.
+/// The format of a file in a data directory. Only the store's tables and Raft snapshots are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataDirFileFormat {
     JournalSegment,
@@ -117,6 +117,9 @@ fn search_file(data_dir: &Path, relative_path: &Path, finder: &Finder<'_>) -> io
     match format {
         DataDirFileFormat::StoreTable => {
             file_decoder::visit_table(&path, &mut |bytes| is_found |= finder.find(bytes).is_some())?;
+        }
+        DataDirFileFormat::RaftSnapshot => {
+            docent_raft::visit_compressed_snapshot(&path, &mut |bytes| is_found |= finder.find(bytes).is_some())?;
         }
         DataDirFileFormat::StoreJournal => file_decoder::ensure_journal_is_uncompressed(&path)?,
         _ => {}

@@ -186,7 +186,7 @@ impl GroupTransport for InMemoryTransport {
             let fault = net.snapshot_faults.lock().pop();
             let chunks = match fault {
                 None => chunks,
-                Some(SnapshotFault::Truncate) => chunks.take(2).boxed(),
+                Some(SnapshotFault::Truncate) => chunks.take(1).map_ok(|chunk| chunk.slice(..chunk.len() - 1)).boxed(),
                 Some(SnapshotFault::FlipBit) => chunks
                     .map_ok(|chunk| {
                         let mut bytes = chunk.to_vec();

@@ -145,6 +145,10 @@ impl SnapshotSource for RecordedSnapshot {
         }
         Ok(if chunk.is_empty() { None } else { Some(chunk.into()) })
     }
+
+    fn should_compress(&self) -> bool {
+        true
+    }
 }
 
 /// Splits a snapshot chunk into its length-prefixed payloads.

@@ -26,6 +26,12 @@ const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which both waits poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of compaction intervals over which the rate of writes is measured, half a minute by default.
+const INTERVALS_PER_RATE_WINDOW: u64 = 30;
+/// A log is the result of a burst if writing it at the current rate would take more than this many windows.
+const MIN_BURST_WINDOWS: u64 = 200;
+/// The log of a burst is worth a snapshot if it exceeds the size of the state divided by this number.
+const BURST_STATE_DIVISOR: u64 = 16;
 
 /// Builds the snapshots and purges the log of one group.
 pub(crate) struct LogCompactor {
@@ -54,9 +60,16 @@ pub(crate) struct LogCompactor {
 impl LogCompactor {
     /// Periodically builds a snapshot if one is due, and purges the log. It runs until its future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        loop {
+        let mut bytes_at_window_start = 0;
+        for interval_number in 1_u64.. {
             tokio::time::sleep(Duration::from_millis(self.options.compaction_interval_ms)).await;
-            if self.is_snapshot_due()
+            let mut is_due = self.is_snapshot_due();
+            if interval_number.is_multiple_of(INTERVALS_PER_RATE_WINDOW) {
+                let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
+                is_due |= self.has_burst_ended(applied_bytes - bytes_at_window_start);
+                bytes_at_window_start = applied_bytes;
+            }
+            if is_due
                 && !disk_space::is_disk_low(&self.disk_reserve)
                 && let Err(error) = self.build_snapshot().await
             {
@@ -87,6 +100,21 @@ impl LogCompactor {
         }
         let last_snapshot_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.state_bytes);
         new_entries > 0 && is_log_long_enough(&self.options, new_entries, new_bytes, last_snapshot_bytes)
+    }
+
+    /// Returns true if a burst of writes, such as an import, has left a long log, which would stay for a long time at
+    /// the current rate of `window_bytes` per window. The journal knows the log's size, also after a restart.
+    fn has_burst_ended(&self, window_bytes: u64) -> bool {
+        let progress = LogProgress::from_raft(&self.raft);
+        // A first snapshot would free little, because the margin for lagging replicas stays in the log.
+        let Some(snapshot_index) = progress.snapshot_index else { return false };
+        let Some(applied_index) = progress.applied_index else { return false };
+        let exceeds_threshold = |state_bytes| {
+            let threshold_bytes = burst_threshold_bytes(&self.options, state_bytes, window_bytes);
+            self.purge_index_retaining(applied_index, threshold_bytes) > Some(snapshot_index)
+        };
+        // As in `is_snapshot_due`, the snapshot store's lock is taken only if the snapshot's size matters.
+        exceeds_threshold(0) && self.snapshots.current().is_some_and(|snapshot| exceeds_threshold(snapshot.state_bytes))
     }
 
     /// Builds a snapshot of the applied state and waits until openraft has registered it. Returns the snapshot's last
@@ -225,6 +253,13 @@ fn is_log_long_enough(options: &RaftOptions, new_entries: u64, new_bytes: u64, l
     new_entries / multiplier >= options.snapshot_entries || new_bytes / multiplier >= options.snapshot_bytes
 }
 
+/// Returns the size above which the log since the last snapshot is replaced early. It grows with the state and with the
+/// rate of writes, so neither small bursts nor steady writes cause frequent snapshots.
+fn burst_threshold_bytes(options: &RaftOptions, state_bytes: u64, window_bytes: u64) -> u64 {
+    let worthwhile_bytes = state_bytes.max(options.snapshot_bytes) / BURST_STATE_DIVISOR;
+    worthwhile_bytes.max(window_bytes.saturating_mul(MIN_BURST_WINDOWS))
+}
+
 /// Returns the number of entries up to and including `index`. Indexes start at 0.
 fn entry_count_through(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
@@ -284,6 +319,17 @@ mod tests {
         assert!(!is_due(options.snapshot_entries - 1, options.snapshot_bytes - 1));
         assert!(is_due(options.snapshot_entries, 0));
         assert!(is_due(1, options.snapshot_bytes));
+    }
+
+    #[test]
+    fn only_a_log_that_is_long_for_the_state_and_the_rate_counts_as_a_burst() {
+        let options = RaftOptions::default();
+        let is_burst =
+            |state_bytes, window_bytes| burst_threshold_bytes(&options, state_bytes, window_bytes) < 100 << 20;
+        assert!(is_burst(400 << 20, 0));
+        assert!(is_burst(400 << 20, 100 << 10), "light traffic should not keep the log of an import");
+        assert!(!is_burst(400 << 20, 10 << 20), "the import is still running");
+        assert!(!is_burst(10 << 30, 0), "the snapshot would cost too much for what it frees");
     }
 
     #[test]

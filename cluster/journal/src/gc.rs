@@ -26,7 +26,13 @@ impl JournalWriter {
         if !self.relocation_queue.is_empty() {
             self.relocate_batch()?;
         }
-        self.delete_dead_segments()
+        self.delete_dead_segments()?;
+        // With an empty queue the writer waits for the next write, so an idle journal would keep its other segments.
+        // On a full disk, the remaining space is left to callers' writes.
+        if !self.memory_index.lock().is_full {
+            self.plan_relocation();
+        }
+        Ok(())
     }
 
     fn delete_dead_segments(&mut self) -> Result<(), JournalError> {

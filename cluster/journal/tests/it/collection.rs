@@ -65,6 +65,30 @@ fn an_idle_group_does_not_prevent_the_deletion_of_old_segments() {
 }
 
 #[test]
+fn garbage_is_collected_without_further_writes() {
+    let disk = MemDisk::new();
+    let journal = open(&disk);
+    let kept = journal.group(1);
+    let purged = journal.group(2);
+    for run in 0..20 {
+        append(&kept, 1 + run, 1 + run);
+        append(&purged, 1 + run * 20, 20 + run * 20);
+    }
+    assert!(segments(&disk).len() >= 9);
+    purge(&purged, 400);
+    for _ in 0..6_000 {
+        if segments(&disk).len() <= 5 {
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    assert!(segments(&disk).len() <= 6, "{:?}", segments(&disk));
+    disk.crash(CrashKind::DropUnsynced);
+    drop((kept, purged, journal));
+    assert_eq!(open(&disk).group(1).read(1..21).unwrap(), entries(1, 20, 100));
+}
+
+#[test]
 fn a_quarantined_group_keeps_its_segments_until_it_is_removed() {
     let disk = MemDisk::new();
     let journal = open(&disk);

@@ -6,7 +6,7 @@ use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, TableK
 use crate::options::StoreOptions;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
-use fjall::config::PartitioningPolicy;
+use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
 use parking_lot::Mutex;
@@ -47,6 +47,9 @@ fn shard_table_options() -> KeyspaceCreateOptions {
         // `rotate_memtable_if_full` enforces the current setting instead.
         .max_memtable_size(u64::MAX)
         .compaction_strategy(Arc::new(compaction))
+        // By default levels 0 and 1 are not compressed. Neither would be the copy that a purge makes, because its files
+        // do not overlap and move down as they are. The block cache holds decompressed blocks.
+        .data_block_compression_policy(CompressionPolicy::all(fjall::CompressionType::Lz4))
         .filter_block_partitioning_policy(below_level_0.clone())
         .index_block_partitioning_policy(below_level_0)
 }
@@ -205,5 +208,15 @@ mod tests {
         assert!(engine.snapshot().contains(TableKind::Users, &key(5_000, 1)).unwrap());
         let loaded_bytes = engine.usage().unwrap().cache_bytes - cache_bytes_before;
         assert!(loaded_bytes < 32 << 10, "one read loaded {loaded_bytes} bytes; the whole filter has about 100 KB");
+    }
+
+    #[test]
+    fn a_flushed_memtable_is_compressed() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = FjallEngine::open(dir.path(), &StoreOptions::default()).unwrap();
+        let writes = (0..1_000_u32).map(|number| (number.to_be_bytes().to_vec(), Some(Bytes::from_static(&[7; 200]))));
+        engine.commit(TableKind::Users, writes.collect()).unwrap();
+        engine.tables.users.rotate_memtable_and_wait().unwrap();
+        assert!(engine.tables.users.disk_space() < 100_000);
     }
 }

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The store's size is measured every five seconds.
 const POLLS_PER_SIZE_MEASUREMENT: u64 = 25;
-/// Expired pinned states, which prevent the store from reclaiming disk space, are released once a minute.
+/// Expired pinned states and the store's obsolete files are released once a minute.
 const POLLS_PER_PIN_CLEANUP: u64 = 300;
 const MIB: u64 = 1 << 20;
 /// Substrings by which an error from the meta store is recognized as corruption. The first substring omits its initial
@@ -46,6 +46,9 @@ impl DiskMonitor {
                 for replica in self.replicas.all() {
                     replica.store.digests().expire_pins();
                 }
+                if let Err(error) = self.release_obsolete_files().await {
+                    tracing::warn!(dir = %self.dir.display(), %error, "cannot delete the store's obsolete files");
+                }
             }
             if let Some(reason) = self.store.failure() {
                 let message = format!("{reason}; start the node again: it rebuilds its state automatically");
@@ -63,6 +66,15 @@ impl DiskMonitor {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Releases the store's obsolete files unless the disk is full, where the small write for it could fail the store.
+    async fn release_obsolete_files(&self) -> std::io::Result<()> {
+        if self.reserve.space_level() <= DiskSpaceLevel::Low {
+            return Ok(());
+        }
+        let store = self.store.clone();
+        self.threads.run_blocking(move || store.release_obsolete_files()).await?.map_err(std::io::Error::other)
     }
 
     /// Measures the free space on a blocking thread, because a network file system may hang.

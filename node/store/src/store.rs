@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `format` | the format version |
 //! | `next` | the lowest store id that was never used |
+//! | `release` | nothing; writing it lets the engine release obsolete files |
 //! | `shard` and a Raft group number | the shard's store id |
 //!
 //! A range that no `shard` record refers to is left over from an interrupted installation or deletion, and is deleted
@@ -193,6 +194,13 @@ impl StateStore {
     pub fn remove_replaced_files(&self, should_revoke_pins: bool) -> Result<bool> {
         let removal = self.database.engine.remove_replaced_files(should_revoke_pins);
         removal.map_err(|error| self.database.rewrite_error(&error))
+    }
+
+    /// Deletes the files that compactions have merged, and frees the memtables that have been flushed, unless a view
+    /// still reads them. Without this call they stay until the next memtable is full. It writes a few kilobytes, and
+    /// does not wait for free space.
+    pub fn release_obsolete_files(&self) -> Result<()> {
+        self.database.engine.release_obsolete_files().map_err(|error| self.database.handle_engine_error(error))
     }
 
     /// Returns the memory and disk usage of the state.

@@ -36,6 +36,8 @@ impl FjallTables {
 const LEVEL_0_FILES: u8 = 8;
 /// The size of the files below level 0. Level 1 holds [`LEVEL_0_FILES`] of them, and each further level ten times more.
 const FILE_BYTES: u64 = 32 << 20;
+/// The key of an empty record in the `meta` table, which [`FjallEngine::release_obsolete_files`] writes.
+const RELEASE_KEY: &[u8] = b"release";
 
 /// Returns the options with which the tables of shards are created. fjall persists them and ignores later changes.
 fn shard_table_options() -> KeyspaceCreateOptions {
@@ -123,6 +125,17 @@ impl FjallEngine {
 
     pub(super) fn sync(&self) -> Result<()> {
         self.database.persist(PersistMode::SyncAll)
+    }
+
+    /// fjall drops the old versions of all tables, with their files and memtables, when any memtable is rotated. This
+    /// rotates the smallest one, and writes to it first because an empty one is not rotated.
+    pub(super) fn release_obsolete_files(&self) -> Result<()> {
+        let shard_tables = [&self.tables.users, &self.tables.items];
+        if shard_tables.iter().any(|table| table.tree.version_free_list_len() > 0) {
+            self.commit(TableKind::Meta, vec![(RELEASE_KEY.to_vec(), Some(Bytes::new()))])?;
+            self.tables.meta.rotate_memtable()?;
+        }
+        Ok(())
     }
 
     pub(super) fn usage(&self) -> Result<StoreUsage> {
@@ -218,5 +231,27 @@ mod tests {
         engine.commit(TableKind::Users, writes.collect()).unwrap();
         engine.tables.users.rotate_memtable_and_wait().unwrap();
         assert!(engine.tables.users.disk_space() < 100_000);
+    }
+
+    #[test]
+    fn compacted_files_are_deleted_without_further_writes_but_not_while_they_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = FjallEngine::open(dir.path(), &StoreOptions::default()).unwrap();
+        let table = &engine.tables.users;
+        let file_count = || std::fs::read_dir(table.path().join("tables")).unwrap().count();
+        for value in ["first", "second"] {
+            engine.commit(TableKind::Users, vec![(b"key".to_vec(), Some(Bytes::from(value)))]).unwrap();
+            table.rotate_memtable_and_wait().unwrap();
+        }
+        let snapshot = engine.snapshot();
+        table.major_compact().unwrap();
+        engine.release_obsolete_files().unwrap();
+        assert_eq!(snapshot.get(TableKind::Users, b"key").unwrap().unwrap(), "second");
+        drop(snapshot);
+        assert_eq!(file_count(), 3);
+
+        engine.release_obsolete_files().unwrap();
+        assert_eq!(file_count(), 1);
+        assert_eq!(engine.snapshot().get(TableKind::Users, b"key").unwrap().unwrap(), "second");
     }
 }

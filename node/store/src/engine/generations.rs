@@ -224,6 +224,10 @@ impl StorageEngine for GenerationalEngine {
         self.database().sync()
     }
 
+    fn release_obsolete_files(&self) -> Result<()> {
+        self.database().release_obsolete_files()
+    }
+
     fn mark_corruption(&self, kind: CorruptionKind, reason: &str) {
         corruption::write_marker(&self.dir, kind, reason);
     }

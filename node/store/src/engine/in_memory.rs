@@ -223,6 +223,10 @@ impl StorageEngine for InMemoryEngine {
         Ok(true)
     }
 
+    fn release_obsolete_files(&self) -> Result<()> {
+        Ok(())
+    }
+
     fn mark_corruption(&self, _kind: CorruptionKind, _reason: &str) {
         // The image is replaced atomically, so it never needs to be verified or discarded.
     }

@@ -3,6 +3,7 @@
 use crate::error::{Error, Result};
 use crate::event;
 use crate::schema::attribute::parse_location;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The context key for a latitude and a longitude in degrees.
@@ -20,7 +21,7 @@ pub type RequestContext = BTreeMap<String, String>;
 pub type ContextFeature = (u32, u32);
 
 /// A context as models read it.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EncodedContext {
     pub features: Vec<ContextFeature>,
     /// Latitude and longitude in degrees.
@@ -30,7 +31,7 @@ pub struct EncodedContext {
 }
 
 /// What training keeps of a positive event, apart from its item and its time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventDetails {
     /// The event's context, as an index into [`UserSideFeatures::contexts`] plus 1, or 0 if it has none.
     pub context_number: u32,
@@ -42,7 +43,7 @@ pub struct EventDetails {
 }
 
 /// A positive event on an item that the same user liked again later.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RepeatedEvent {
     pub item_fingerprint: u64,
     /// The event time, in milliseconds since the Unix epoch.
@@ -53,7 +54,7 @@ pub struct RepeatedEvent {
 }
 
 /// A user's training input other than the newest like of each item.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UserSideFeatures {
     pub attribute_features: Vec<ContextFeature>,
     /// The contexts of the user's events. Consecutive events mostly share one.

@@ -10,8 +10,8 @@ use crate::TrainError;
 const BYTES_PER_USER: u64 = 192;
 /// A positive on its user's worker: in the matrix, in its transpose, and in the copy of both for the final run.
 const BYTES_PER_USER_POSITIVE: u64 = 32;
-/// A positive in its user's timeline, and in the copy for the final run.
-const BYTES_PER_TIMELINE_POSITIVE: u64 = 64;
+/// A positive in its user's packed timeline, and in the copy for the final run.
+const BYTES_PER_TIMELINE_POSITIVE: u64 = 32;
 /// A positive on its item's owner: in the blobs of the shuffle on both ends, and in the item-user matrix.
 const BYTES_PER_OWNED_POSITIVE: u64 = 24;
 /// An item's key, id and row indexes, on each worker that references it and again on its owner.

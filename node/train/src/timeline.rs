@@ -1,5 +1,9 @@
 //! Users' positives in chronological order, for algorithms that [need
 //! it](crate::algorithm::TrainableAlgorithm::needs_event_order).
+mod packed_timelines;
+
+pub use packed_timelines::PackedTimelines;
+
 use crate::{Positive, user_side::ItemKey};
 use docent_types::context::{EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::visit::EventMoment;
@@ -7,7 +11,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 /// One user's positives, oldest first. On equal timestamps the lower item id counts as newer, as it does in serving, so
 /// the order of the log has no effect.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct UserTimeline {
     /// The user's id.
     pub id: Arc<str>,
@@ -27,7 +31,7 @@ pub struct UserTimeline {
 #[derive(Debug, Default)]
 pub struct UserTimelines {
     /// One timeline per user row. Empty unless an algorithm of the job needs the event order.
-    pub users: Vec<UserTimeline>,
+    pub users: PackedTimelines,
     /// The keys that [`Positive::item`] indexes. Unlike the referenced items, they are not renumbered by item
     /// selection.
     pub items: Arc<Vec<ItemKey>>,
@@ -167,14 +171,15 @@ impl UserTimelines {
 
     /// Returns a copy in which the held-out positives are merged back into the training positives.
     pub(crate) fn without_holdout(&self) -> Self {
-        let users = self.users.iter().map(|user| {
-            let mut trained = Vec::with_capacity(user.trained.len() + user.held_out.len());
+        let mut users = PackedTimelines::with_capacity_of(std::slice::from_ref(&self.users));
+        for user in self.users.iter() {
+            let mut trained: Vec<Positive> = Vec::with_capacity(user.trained.len() + user.held_out.len());
             trained.extend(user.all_positives());
-            let side_features = user.side_features.clone();
-            UserTimeline { id: user.id.clone(), trained, side_features, ..UserTimeline::default() }
-                .into_chronological(&self.items)
-        });
-        Self { users: users.collect(), items: self.items.clone() }
+            let merged =
+                UserTimeline { id: user.id, trained, side_features: user.side_features, ..UserTimeline::default() };
+            users.push(&merged.into_chronological(&self.items));
+        }
+        Self { users, items: self.items.clone() }
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{
     new_likes::NewLikeSampler,
     plan::{DatasetCounts, HoldoutStrategy, WorkerAssignment},
     time_split::TimeCut,
-    timeline::{UserTimeline, UserTimelines, earlier_events},
+    timeline::{PackedTimelines, UserTimeline, UserTimelines, earlier_events},
 };
 use docent_model::{AdjacencyMatrix, parallel};
 use docent_placement::hash::fingerprint;
@@ -98,7 +98,7 @@ pub(crate) struct SplitOptions<'a> {
     pub(crate) live_snapshot_positions: &'a [u64],
     /// The same for the version from which the run continues. Empty if there is none.
     pub(crate) parent_snapshot_positions: &'a [u64],
-    /// Whether to build timelines, which cost 32 bytes per positive.
+    /// Whether to build timelines, which cost about 14 bytes per positive.
     pub(crate) needs_event_order: bool,
     /// Whether to hold out some users entirely. They get a timeline but are neither trained on nor evaluated.
     pub(crate) holds_out_cold_start_users: bool,
@@ -135,7 +135,7 @@ struct SplitUsers {
     held_out: AdjacencyMatrix,
     held_out_repeats: AdjacencyMatrix,
     held_out_since_live: AdjacencyMatrix,
-    timelines: Vec<UserTimeline>,
+    timelines: PackedTimelines,
     user_hashes: Vec<u64>,
     sampled_user_ids: Vec<(usize, Arc<str>)>,
     truncated: TruncationCounts,
@@ -156,7 +156,7 @@ impl SplitUsers {
             held_out: AdjacencyMatrix::new(),
             held_out_repeats: AdjacencyMatrix::new(),
             held_out_since_live: AdjacencyMatrix::new(),
-            timelines: Vec::new(),
+            timelines: PackedTimelines::default(),
             user_hashes: users.iter().map(|user| hasher.hash(&[&user.id])).collect(),
             sampled_user_ids: Vec::new(),
             truncated: TruncationCounts::default(),
@@ -192,7 +192,7 @@ impl SplitUsers {
             };
             split.push_rows(&timeline, live_position);
             if options.needs_event_order {
-                split.timelines.push(timeline.into_chronological(items.keys));
+                split.timelines.push(&timeline.into_chronological(items.keys));
             }
         }
 
@@ -435,7 +435,7 @@ pub(crate) fn build_user_side(
         held_out.push(split.held_out);
         held_out_repeats.push(split.held_out_repeats);
         held_out_since_live.push(split.held_out_since_live);
-        timelines.extend(split.timelines);
+        timelines.push(split.timelines);
         truncated.users += split.truncated.users;
         truncated.positives += split.truncated.positives;
     }
@@ -450,7 +450,8 @@ pub(crate) fn build_user_side(
     let has_history = (0..adjacency.row_count()).map(|user| !adjacency.row(user).0.is_empty()).collect();
     let by_item = adjacency.transposed(referenced_items.len());
     let referenced_items = Arc::new(referenced_items);
-    let timelines = Arc::new(UserTimelines { users: timelines, items: referenced_items.clone() });
+    let timelines =
+        Arc::new(UserTimelines { users: PackedTimelines::concat(timelines), items: referenced_items.clone() });
     let side = UserSide {
         virtual_workers,
         adjacency,
@@ -582,7 +583,7 @@ impl UserSide {
             held_out: self.held_out.entry_count() as u64,
             truncated_users: self.truncated.users,
             truncated_positives: self.truncated.positives,
-            has_side_information: self.timelines.users.iter().any(UserTimeline::has_side_information),
+            has_side_information: self.timelines.users.has_side_information(),
         }
     }
 

@@ -24,7 +24,6 @@ use docent_train::TrainError;
 use docent_train::algorithm::{DriverTrainer, EvaluationRanker, TrainableAlgorithm, WorkerTrainer};
 use docent_train::memory::{MemoryEstimate, WorkerShare};
 use docent_train::message::OpenSessionRequest;
-use docent_train::timeline::UserTimeline;
 use docent_train::user_side::UserSide;
 use docent_train::worker::TrainingSession;
 use docent_types::training::SettingDefault::Fixed;
@@ -147,7 +146,7 @@ struct TransitionCounting {
 impl TransitionCounting {
     /// Returns a user's items, oldest first, or nothing if the user's history is ignored.
     fn sequence(&self, side: &UserSide, user: usize) -> Vec<u32> {
-        let is_usable = self.orders_by_id || side.timelines.users.get(user).is_some_and(UserTimeline::has_order);
+        let is_usable = self.orders_by_id || side.timelines.users.has_order(user);
         if is_usable { side.sequence(user) } else { Vec::new() }
     }
 }

@@ -121,7 +121,7 @@ pub(super) fn log_likes(
 ) -> (ByVirtualWorker<LikeLog>, LikeLog) {
     let fingerprints = item_fingerprints(timelines);
     let mut logs = vec![LikeLog::default(); fingerprints.len()];
-    for user in &timelines.users {
+    for user in timelines.users.iter() {
         for positive in user.all_positives() {
             let events = user.item_events(positive, |positive| fingerprints[positive.item as usize]);
             let counted = events.filter(|event| event_types.of(event).counts_as_popular);
@@ -139,7 +139,7 @@ pub(super) fn log_likes(
 pub(super) fn count_repeaters(timelines: &UserTimelines) -> ByVirtualWorker<u32> {
     let fingerprints = item_fingerprints(timelines);
     let mut counts = vec![0; fingerprints.len()];
-    for user in &timelines.users {
+    for user in timelines.users.iter() {
         for positive in &user.trained {
             let mut events = user.trained_item_events(positive, |positive| fingerprints[positive.item as usize]);
             if events.next().is_some_and(|first| first.timestamp_ms < positive.last_ts_ms) {

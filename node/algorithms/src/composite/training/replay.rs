@@ -181,7 +181,8 @@ impl Replayer {
             return Ok(evaluated.into_iter().map(|row| self.without_points(row)).collect());
         };
         let sampled_lists = self.shown_lists.by_row.range(rows.clone());
-        let mut rows: Vec<usize> = rows.filter(|row| self.user(*row).timeline.has_held_out_events()).collect();
+        let timelines = &self.evaluation.users.side.timelines.users;
+        let mut rows: Vec<usize> = rows.filter(|row| timelines.has_held_out_events(*row)).collect();
         rows.sort_by_key(|row| self.user_hash(*row));
 
         let mut users = self.select_points(&rows, options);
@@ -203,15 +204,19 @@ impl Replayer {
     /// Chooses the replay points of a virtual worker from the first of its `rows`, and those of its cold-start users.
     fn select_points(&self, rows: &[usize], options: &LearnedRankerOptions) -> BTreeMap<usize, SelectedUser> {
         let mut budget = options.replay_points.div_ceil(u32::from(VIRTUAL_WORKERS)) as usize;
+        let side = &self.evaluation.users.side;
+        let mut timelines = rows.iter().map(|row| side.timelines.users.decode(*row));
         // A user whose likes have contexts is replayed twice at each point, so half as many points are enough.
-        if self.model.statistics.has_clock || rows.iter().any(|row| self.user(*row).has_contexts()) {
+        if self.model.statistics.has_clock
+            || timelines.any(|timeline| TimelineView::from_decoded(side, &timeline).has_contexts())
+        {
             budget = budget.div_ceil(2);
         }
         let max_points = (budget / rows.len().max(1)).clamp(*POINTS_PER_USER.start(), *POINTS_PER_USER.end());
 
         let mut users = BTreeMap::new();
         for &row in rows {
-            let timeline = self.user(row).timeline;
+            let timeline = side.timelines.users.decode(row);
             let is_cold_start = timeline.trained.is_empty() && timeline.cut_ms.is_none();
             if budget == 0 && !is_cold_start {
                 continue;

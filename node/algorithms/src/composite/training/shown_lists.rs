@@ -28,14 +28,15 @@ impl ShownListSample {
     pub(super) fn read(side: &UserSide, input: &dyn UserInput) -> Result<ShownListSample, TrainError> {
         let mut by_row = BTreeMap::new();
         for (virtual_worker, rows) in &side.virtual_workers {
-            let mut rows = Vec::from_iter(rows.clone().filter(|row| side.timelines.users[*row].has_held_out_events()));
+            let mut rows = Vec::from_iter(rows.clone().filter(|row| side.timelines.users.has_held_out_events(*row)));
             rows.sort_by_key(|row| side.user_hashes[*row]);
             let mut item_count = 0;
             for (read_count, row) in rows.into_iter().take(MAX_READ_USERS).enumerate() {
                 if item_count >= MAX_ITEMS_PER_VIRTUAL_WORKER || (item_count == 0 && read_count >= PROBED_USERS) {
                     break;
                 }
-                let user = TimelineView::new(side, row);
+                let timeline = side.timelines.users.decode(row);
+                let user = TimelineView::from_decoded(side, &timeline);
                 let mut lists = input.exposure(*virtual_worker, &user.timeline.id)?.lists;
                 if lists.is_empty() {
                     continue;

@@ -144,7 +144,8 @@ impl ContextLikes {
         let mut features = Vec::new();
         for (_, rows) in &side.virtual_workers {
             let mut budget = MAX_CONTEXT_LIKES;
-            for user in rows.clone().map(|row| TimelineView::new(side, row)) {
+            for timeline in side.timelines.users.range(rows.clone()) {
+                let user = TimelineView::from_decoded(side, &timeline);
                 let max_pairs = budget.min(MAX_CONTEXT_LIKES_PER_USER);
                 let mut pair_count = 0;
                 counter.start_user();

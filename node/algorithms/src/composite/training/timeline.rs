@@ -47,8 +47,14 @@ pub(super) struct TimelineView<'a> {
 }
 
 impl<'a> TimelineView<'a> {
+    /// Views a user of a bounded sample. The timeline stays decoded for the rest of the run.
     pub(super) fn new(side: &'a UserSide, row: usize) -> TimelineView<'a> {
-        TimelineView { timelines: &side.timelines, timeline: &side.timelines.users[row] }
+        TimelineView::from_decoded(side, &side.timelines.users[row])
+    }
+
+    /// Views a timeline that the caller has decoded, as in a pass over all users.
+    pub(super) fn from_decoded(side: &'a UserSide, timeline: &'a UserTimeline) -> TimelineView<'a> {
+        TimelineView { timelines: &side.timelines, timeline }
     }
 
     /// Returns the id of an item of the timeline.

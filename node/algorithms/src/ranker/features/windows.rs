@@ -119,7 +119,7 @@ pub(crate) fn has_item_features(features: &WindowFeatures) -> bool {
 /// Counts the daily training likes of a worker's users, grouped by item virtual worker.
 pub(crate) fn count_daily_likes(timelines: &UserTimelines) -> BTreeMap<u16, DailyLikes> {
     let mut days = BTreeMap::<u16, DailyLikes>::new();
-    for positive in timelines.users.iter().flat_map(|user| &user.trained) {
+    for positive in timelines.users.iter().flat_map(|user| user.trained) {
         let (slot, id) = &timelines.items[positive.item as usize];
         let counts = days.entry(slot / SLOTS_PER_VIRTUAL_WORKER).or_default();
         *counts.entry((fingerprint(id), day(positive.last_ts_ms))).or_default() += 1;

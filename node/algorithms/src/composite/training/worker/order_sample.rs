@@ -92,11 +92,11 @@ impl CompositeWorker {
         let work = move || {
             for (virtual_worker, rows) in &users.side.virtual_workers {
                 let mut sample = OrderSample::default();
-                for row in rows.clone() {
+                for timeline in users.side.timelines.users.range(rows.clone()) {
                     if sample.is_full() {
                         break;
                     }
-                    sample.add_user(TimelineView::new(&users.side, row), &event_types);
+                    sample.add_user(TimelineView::from_decoded(&users.side, &timeline), &event_types);
                 }
                 let encoded = wire::encode(&sample);
                 results.lock().blobs.insert(CompositeBlob::OrderSample(*virtual_worker), encoded.into());

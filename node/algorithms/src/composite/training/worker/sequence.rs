@@ -25,9 +25,15 @@ impl CompositeWorker {
         let work = move || {
             let mut sums = Vec::new();
             for (virtual_worker, rows) in &users.side.virtual_workers {
-                let timelines = users.side.timelines.users[rows.clone()].iter();
-                let all: usize = timelines.clone().map(following_event_count).sum();
-                let ordered: usize = timelines.filter(|timeline| timeline.has_order()).map(following_event_count).sum();
+                let mut all = 0_usize;
+                let mut ordered = 0_usize;
+                for timeline in users.side.timelines.users.range(rows.clone()) {
+                    let count = following_event_count(&timeline);
+                    all += count;
+                    if timeline.has_order() {
+                        ordered += count;
+                    }
+                }
                 sums.push(ReductionNode { level: 0, index: *virtual_worker, value: vec![all as f64, ordered as f64] });
             }
             sums

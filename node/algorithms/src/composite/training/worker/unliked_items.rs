@@ -52,8 +52,8 @@ impl CompositeWorker {
         let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
         let work = move || {
             let mut summary = LikeSummary::default();
-            for row in 0..users.side.timelines.users.len() {
-                let user = TimelineView::new(&users.side, row);
+            for timeline in users.side.timelines.users.iter() {
+                let user = TimelineView::from_decoded(&users.side, &timeline);
                 for like in &user.timeline.trained {
                     summary.last_ms = summary.last_ms.max(Some(like.last_ts_ms));
                     for event in user.timeline.item_events(like, |like| fingerprint(user.item_id(like.item))) {

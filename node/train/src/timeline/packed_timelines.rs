@@ -1,0 +1,231 @@
+//! Keeps timelines delta-encoded. They stay in memory for a whole job, and are read only in a few passes.
+
+use super::UserTimeline;
+use crate::{Positive, wire};
+use docent_types::context::{EventDetails, UserSideFeatures};
+use serde::{Deserialize, Serialize};
+use std::ops::{Index, Range};
+use std::sync::{Arc, OnceLock};
+
+/// The timelines of some users, by row.
+///
+/// Indexing with `[row]` keeps the decoded timeline for as long as this table lives, so it is only for bounded samples
+/// of users. A pass over all users calls [`Self::decode`] or [`Self::iter`].
+#[derive(Debug, Default)]
+pub struct PackedTimelines {
+    bytes: Vec<u8>,
+    rows: Vec<PackedRow>,
+    has_side_information: bool,
+}
+
+#[derive(Debug)]
+struct PackedRow {
+    /// The offset of the encoded timeline in [`PackedTimelines::bytes`].
+    start: usize,
+    has_order: bool,
+    has_held_out_events: bool,
+    decoded: OnceLock<Box<UserTimeline>>,
+}
+
+/// A [`UserTimeline`] in a form whose numbers are small, because postcard stores integers with a variable length.
+#[derive(Serialize, Deserialize)]
+struct DeltaTimeline<'a> {
+    id: &'a str,
+    trained: Vec<DeltaPositive>,
+    held_out: Vec<DeltaPositive>,
+    held_out_repeats: Vec<DeltaPositive>,
+    cut_ms: Option<i64>,
+    side_features: Option<Arc<UserSideFeatures>>,
+}
+
+/// A [`Positive`], relative to the one before it.
+#[derive(Serialize, Deserialize)]
+struct DeltaPositive {
+    item: u32,
+    /// The bits in which the confidences differ. They are reversed, because the low bits of a round number are 0.
+    confidence_change: u32,
+    time_change_ms: i64,
+    log_index_change: i64,
+    details: EventDetails,
+}
+
+/// Returns the positive to which the first of a list is relative.
+fn delta_origin() -> Positive {
+    Positive { item: 0, confidence: 1.0, last_ts_ms: 0, first_log_index: 0, details: EventDetails::default() }
+}
+
+fn to_deltas(positives: &[Positive]) -> Vec<DeltaPositive> {
+    let mut deltas = Vec::with_capacity(positives.len());
+    let mut previous = delta_origin();
+    for positive in positives {
+        deltas.push(DeltaPositive {
+            item: positive.item,
+            confidence_change: (positive.confidence.to_bits() ^ previous.confidence.to_bits()).reverse_bits(),
+            time_change_ms: positive.last_ts_ms.wrapping_sub(previous.last_ts_ms),
+            log_index_change: positive.first_log_index.wrapping_sub(previous.first_log_index) as i64,
+            details: positive.details,
+        });
+        previous = *positive;
+    }
+    deltas
+}
+
+fn from_deltas(deltas: &[DeltaPositive]) -> Vec<Positive> {
+    let mut positives = Vec::with_capacity(deltas.len());
+    let mut previous = delta_origin();
+    for delta in deltas {
+        let positive = Positive {
+            item: delta.item,
+            confidence: f32::from_bits(previous.confidence.to_bits() ^ delta.confidence_change.reverse_bits()),
+            last_ts_ms: previous.last_ts_ms.wrapping_add(delta.time_change_ms),
+            first_log_index: previous.first_log_index.wrapping_add_signed(delta.log_index_change),
+            details: delta.details,
+        };
+        positives.push(positive);
+        previous = positive;
+    }
+    positives
+}
+
+impl PackedTimelines {
+    /// Appends a user's timeline as the next row.
+    pub fn push(&mut self, timeline: &UserTimeline) {
+        self.has_side_information |= timeline.has_side_information();
+        self.rows.push(PackedRow {
+            start: self.bytes.len(),
+            has_order: timeline.has_order(),
+            has_held_out_events: timeline.has_held_out_events(),
+            decoded: OnceLock::new(),
+        });
+        self.bytes.extend_from_slice(&wire::encode(&DeltaTimeline {
+            id: &timeline.id,
+            trained: to_deltas(&timeline.trained),
+            held_out: to_deltas(&timeline.held_out),
+            held_out_repeats: to_deltas(&timeline.held_out_repeats),
+            cut_ms: timeline.cut_ms,
+            side_features: timeline.side_features.clone(),
+        }));
+    }
+
+    /// Returns an empty table that can take as much as `tables` hold before it reallocates.
+    pub(crate) fn with_capacity_of(tables: &[PackedTimelines]) -> PackedTimelines {
+        PackedTimelines {
+            bytes: Vec::with_capacity(tables.iter().map(|table| table.bytes.len()).sum()),
+            rows: Vec::with_capacity(tables.iter().map(PackedTimelines::len).sum()),
+            has_side_information: false,
+        }
+    }
+
+    /// Joins the rows of all `tables`, in order.
+    pub(crate) fn concat(tables: Vec<PackedTimelines>) -> PackedTimelines {
+        let mut joined = PackedTimelines::with_capacity_of(&tables);
+        for table in tables {
+            joined.has_side_information |= table.has_side_information;
+            for mut row in table.rows {
+                row.start += joined.bytes.len();
+                joined.rows.push(row);
+            }
+            joined.bytes.extend_from_slice(&table.bytes);
+        }
+        joined
+    }
+
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Decodes a user's timeline. Panics if the row does not exist.
+    pub fn decode(&self, row: usize) -> UserTimeline {
+        let bytes = &self.bytes[self.rows[row].start..];
+        let deltas: DeltaTimeline<'_> = postcard::from_bytes(bytes).expect("`push` has encoded a timeline here");
+        UserTimeline {
+            id: deltas.id.into(),
+            trained: from_deltas(&deltas.trained),
+            held_out: from_deltas(&deltas.held_out),
+            held_out_repeats: from_deltas(&deltas.held_out_repeats),
+            cut_ms: deltas.cut_ms,
+            side_features: deltas.side_features,
+        }
+    }
+
+    /// Decodes a user's timeline, or returns `None` if the row does not exist.
+    pub fn get(&self, row: usize) -> Option<UserTimeline> {
+        (row < self.len()).then(|| self.decode(row))
+    }
+
+    /// Decodes all timelines, one at a time.
+    pub fn iter(&self) -> impl Iterator<Item = UserTimeline> {
+        self.range(0..self.len())
+    }
+
+    /// Decodes the timelines of some rows, which must exist, one at a time.
+    pub fn range(&self, rows: Range<usize>) -> impl Iterator<Item = UserTimeline> {
+        rows.map(move |row| self.decode(row))
+    }
+
+    /// Returns a row's [`UserTimeline::has_order`] without decoding it.
+    pub fn has_order(&self, row: usize) -> bool {
+        self.rows.get(row).is_some_and(|packed| packed.has_order)
+    }
+
+    /// Returns a row's [`UserTimeline::has_held_out_events`] without decoding it.
+    pub fn has_held_out_events(&self, row: usize) -> bool {
+        self.rows.get(row).is_some_and(|packed| packed.has_held_out_events)
+    }
+
+    /// Returns true if any user has attributes, contexts or distinct timestamps.
+    pub(crate) fn has_side_information(&self) -> bool {
+        self.has_side_information
+    }
+}
+
+impl Index<usize> for PackedTimelines {
+    type Output = UserTimeline;
+
+    fn index(&self, row: usize) -> &UserTimeline {
+        self.rows[row].decoded.get_or_init(|| Box::new(self.decode(row)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn packed(timeline: &UserTimeline) -> PackedTimelines {
+        let mut table = PackedTimelines::default();
+        table.push(timeline);
+        table
+    }
+
+    #[test]
+    fn packing_loses_nothing_and_more_than_halves_an_ordinary_timeline() {
+        let hourly_likes = (0..100_u32).map(|hour| Positive {
+            item: 900_000 + hour,
+            last_ts_ms: 1_700_000_000_000 + i64::from(hour) * 3_600_000,
+            first_log_index: 5_000_000 + u64::from(hour) * 1_000,
+            ..delta_origin()
+        });
+        let ordinary = UserTimeline { trained: hourly_likes.collect(), ..UserTimeline::default() };
+        assert!(packed(&ordinary).bytes.len() < size_of_val(&ordinary.trained[..]) / 2);
+
+        let earliest = Positive { confidence: 0.1, last_ts_ms: i64::MIN, first_log_index: u64::MAX, ..delta_origin() };
+        let latest = Positive { item: u32::MAX, confidence: f32::MAX, last_ts_ms: i64::MAX, ..delta_origin() };
+        let features = UserSideFeatures { attribute_features: vec![(1, 2)], ..UserSideFeatures::default() };
+        let extreme = UserTimeline {
+            id: "user".into(),
+            trained: vec![earliest, latest],
+            held_out: vec![latest, earliest],
+            held_out_repeats: vec![latest],
+            cut_ms: Some(-1),
+            side_features: Some(Arc::new(features)),
+        };
+        let both = PackedTimelines::concat(vec![packed(&ordinary), packed(&extreme)]);
+        assert_eq!(both[1], extreme);
+        assert_eq!(Vec::from_iter(both.iter()), [ordinary, extreme]);
+        assert!(both.rows[0].decoded.get().is_none(), "a pass over all users should keep nothing");
+    }
+}

@@ -100,7 +100,7 @@ pub(crate) fn history_contributions(blend: &Blend, history_len: usize, channels:
 pub(crate) fn initial_blend(users: &[ReplayedUser], settings: &AlgorithmSettings) -> Result<Blend, TrainError> {
     let mut top_scores = TopScoreStats::default();
     for example in users.iter().flat_map(|user| &user.examples) {
-        let graph_scores = example.candidates.iter().map(|features| features[0]);
+        let graph_scores = example.candidates.unpack().into_iter().map(|features| features[0]);
         top_scores.add(graph_scores.fold(0.0, f32::max), example.query.history_len as usize);
     }
     let scale = ScoreTransform::Logarithm;
@@ -194,7 +194,8 @@ fn is_popularity_better(halves: &[Vec<BlendExample>; 2], cross_fitted: &[Blend; 
 }
 
 fn to_blend_example(blend: &Blend, example: &RankingExample) -> Result<BlendExample, TrainError> {
-    let scores: Vec<f32> = example.candidates.iter().flat_map(|features| &features[..SCORE_COUNT]).copied().collect();
+    let scores: Vec<f32> =
+        example.candidates.unpack().iter().flat_map(|features| &features[..SCORE_COUNT]).copied().collect();
     let mut is_hit = vec![false; example.candidates.len()];
     for hit in &example.hits {
         if let Some(is_hit) = is_hit.get_mut(hit.candidate as usize) {

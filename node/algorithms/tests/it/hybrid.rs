@@ -88,7 +88,7 @@ async fn training_saw_the_features_that_serving_gives_at_the_same_moment() {
     assert!(with_lists.all(|user| user.examples.is_empty()), "a like from a list is no evidence against other items");
     let examples = replayed.iter().flat_map(ReplayedUser::all_examples);
     let training_features: Vec<_> =
-        examples.map(|example| example.candidates[example.hits[0].candidate as usize]).collect();
+        examples.map(|example| example.candidates.unpack()[example.hits[0].candidate as usize]).collect();
     assert!(training_features.len() > 1_000, "{} examples", training_features.len());
     // These are 0 in the examples, because only the fit of freshness reads them.
     let freshness = ["age", "content.vector", "content.strongest"];

@@ -2,7 +2,7 @@
 //!
 //! About half of the features are the same for all candidates of a query, and such a column is stored as one value.
 
-use super::{FEATURE_COUNT, FeatureVector};
+use super::{FEATURE_COUNT, FeatureVector, PackedFeatures};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -27,16 +27,12 @@ fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, 
     serializer.serialize_bytes(bytes)
 }
 
-pub(super) fn serialize<S: Serializer>(candidates: &[FeatureVector], serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize<S: Serializer>(packed: &PackedFeatures, serializer: S) -> Result<S::Ok, S::Error> {
+    let candidates = packed.unpack();
     let first = candidates.first().copied().unwrap_or([0.0; FEATURE_COUNT]);
-    let mut varying = Vec::new();
-    for feature in 0..FEATURE_COUNT {
-        if candidates.iter().any(|other| other[feature].to_bits() != first[feature].to_bits()) {
-            varying.push(feature as u8);
-        }
-    }
+    let varying: Vec<u8> = packed.varying_features().iter().map(|feature| *feature as u8).collect();
     let mut values = Vec::with_capacity(candidates.len() * varying.len() * size_of::<f32>());
-    for features in candidates {
+    for features in &candidates {
         for feature in &varying {
             values.extend_from_slice(&features[usize::from(*feature)].to_le_bytes());
         }
@@ -44,7 +40,7 @@ pub(super) fn serialize<S: Serializer>(candidates: &[FeatureVector], serializer:
     FeatureColumns { candidate_count: candidates.len(), first, varying, values: &values }.serialize(serializer)
 }
 
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<FeatureVector>, D::Error> {
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PackedFeatures, D::Error> {
     let FeatureColumns { candidate_count, first, varying, values } = FeatureColumns::deserialize(deserializer)?;
     let is_valid = candidate_count <= MAX_CANDIDATES
         && varying.iter().all(|feature| usize::from(*feature) < FEATURE_COUNT)
@@ -59,7 +55,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
             features[usize::from(*feature)] = f32::from_le_bytes(*bytes);
         }
     }
-    Ok(candidates)
+    Ok(PackedFeatures::new(&candidates))
 }
 
 #[cfg(test)]

@@ -146,15 +146,20 @@ impl QuadraticApproximation {
 
     /// Adds one example. Its Hessian is the covariance of the candidates' features under the softmax distribution.
     fn add(&mut self, weights: &FeatureVector, example: &RankingExample) {
-        let scores: Vec<f32> = example.candidates.iter().map(|features| dot(weights, features)).collect();
+        let candidates = example.candidates.unpack();
+        let scores: Vec<f32> = candidates.iter().map(|features| dot(weights, features)).collect();
         let (loss, derivatives) = example.loss(&scores);
         let weight = example.weight();
         self.loss += loss;
 
         // A feature that is the same for all candidates affects no probability, and about half of them are.
-        let Some(first) = example.candidates.first() else { return };
-        let varying = (0..FEATURE_COUNT)
-            .filter(|feature| example.candidates.iter().any(|other| other[*feature] != first[*feature]));
+        let Some(first) = candidates.first() else { return };
+        let varying = example
+            .candidates
+            .varying_features()
+            .iter()
+            .copied()
+            .filter(|feature| candidates.iter().any(|other| other[*feature] != first[*feature]));
         let varying: Vec<usize> = varying.collect();
         // By the chain rule, the derivatives of each weight vector get that vector's factor.
         let factors = term_factors(example.query).map(f64::from);
@@ -165,7 +170,7 @@ impl QuadraticApproximation {
         for &feature in &varying {
             let mut gradient = 0.0;
             let mut weighted_sum = 0.0;
-            for (features, (slope, mass)) in example.candidates.iter().zip(&derivatives) {
+            for (features, (slope, mass)) in candidates.iter().zip(&derivatives) {
                 gradient += slope * f64::from(features[feature]);
                 weighted_sum += mass * f64::from(features[feature]);
             }
@@ -173,7 +178,7 @@ impl QuadraticApproximation {
                 self.gradient[term * FEATURE_COUNT + feature] += factor * gradient;
             }
             let mean = (weighted_sum / weight) as f32;
-            let deviations = example.candidates.iter().map(|features| features[feature] - mean);
+            let deviations = candidates.iter().map(|features| features[feature] - mean);
             columns.push(deviations.zip(&scales).map(|(deviation, scale)| deviation * scale).collect());
         }
 
@@ -226,7 +231,7 @@ mod tests {
             let hit = if is_marked { Hit { inverse_propensity: 2.0, ..Hit::new(1) } } else { Hit::new(0) };
             RankingExample {
                 query,
-                candidates: vec![[0.0; FEATURE_COUNT], marked],
+                candidates: [[0.0; FEATURE_COUNT], marked].into_iter().collect(),
                 hits: vec![hit],
                 ..Default::default()
             }

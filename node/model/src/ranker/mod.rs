@@ -8,9 +8,11 @@ mod feature_array;
 mod feature_columns;
 mod feature_list;
 mod linear;
+mod packed_features;
 
 pub use feature_list::{BUILT_IN_FEATURE_COUNT, BuiltInFeature};
 pub use linear::{LinearRanker, WeightPrior};
+pub use packed_features::PackedFeatures;
 
 use crate::arithmetic::{dot, exp};
 use crate::kernel::trees::add_tree_values;
@@ -76,7 +78,7 @@ impl Hit {
 pub struct RankingExample {
     pub query: QueryFeatures,
     #[serde(with = "feature_columns")]
-    pub candidates: Vec<FeatureVector>,
+    pub candidates: PackedFeatures,
     pub hits: Vec<Hit>,
     /// The number of items that the user went on to like, including those that are not candidates.
     pub relevant_count: u32,

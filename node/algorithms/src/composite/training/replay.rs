@@ -25,7 +25,7 @@ use crate::ranker::learned::{LearnedRankerOptions, standalone_ndcg};
 use crate::ranker::{LoggedExample, ReplayedRequest, ReplayedUser};
 use docent_model::blend::search::cross_fit_fold;
 use docent_model::parallel;
-use docent_model::ranker::{Hit, RankingExample};
+use docent_model::ranker::{Hit, PackedFeatures, RankingExample};
 use docent_train::timeline::TimelineEvent;
 use docent_train::worker::{EvaluationInput, TrainingSession};
 use docent_train::{TrainError, UserInput, VIRTUAL_WORKERS};
@@ -104,7 +104,7 @@ impl GroundTruth {
         for hit in &self.known {
             hits.extend(candidates.index_of(hit.candidate).map(|candidate| Hit { candidate, ..*hit }));
         }
-        let candidates = candidates.features.clone();
+        let candidates = PackedFeatures::new(&candidates.features);
         RankingExample { query: query.features(), candidates, hits, relevant_count: self.count, smoothing: Vec::new() }
     }
 }

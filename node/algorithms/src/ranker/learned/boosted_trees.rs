@@ -3,7 +3,8 @@
 
 use docent_model::arithmetic::{exp, ln};
 use docent_model::ranker::{
-    FEATURE_COUNT, Hit, LinearRanker, Ranker, RankingExample, RegressionTree, SPLITS_PER_TREE, TREE_DEPTH,
+    FEATURE_COUNT, Hit, LinearRanker, PackedFeatures, Ranker, RankingExample, RegressionTree, SPLITS_PER_TREE,
+    TREE_DEPTH,
 };
 use docent_train::TrainError;
 use forust_ml::binning::bin_matrix;
@@ -33,21 +34,19 @@ pub(super) fn fit_boosted_trees(
     }
     let (examples, mut scores): (Vec<RankingExample>, Vec<Vec<f32>>) =
         examples.iter().map(|example| sample_candidates(&ranker, example)).unzip();
-    let candidates = examples.iter().flat_map(|example| &example.candidates);
-    let rows = candidates.clone().count();
-    // A constant feature cannot split anything.
-    let features: Vec<usize> = (0..FEATURE_COUNT)
-        .filter(|&feature| candidates.clone().zip(candidates.clone().skip(1)).any(|(a, b)| a[feature] != b[feature]))
-        .collect();
+    let rows: usize = examples.iter().map(|example| example.candidates.len()).sum();
+    let features = varying_features(&examples);
     if features.is_empty() || examples.len() < MIN_EXAMPLES {
         return Ok(ranker);
     }
 
     // forust expects a column-major matrix.
-    let values: Vec<f64> = features
-        .iter()
-        .flat_map(|&feature| candidates.clone().map(move |candidate| f64::from(candidate[feature])))
-        .collect();
+    let mut values = vec![0.0_f64; rows * features.len()];
+    for (row, candidate) in examples.iter().flat_map(|example| example.candidates.unpack()).enumerate() {
+        for (column, feature) in features.iter().enumerate() {
+            values[column * rows + row] = f64::from(candidate[*feature]);
+        }
+    }
     let binned = bin_matrix(&Matrix::new(&values, rows, features.len()), &vec![1.0; rows], BINS, f64::NAN, false);
     let binned =
         binned.map_err(|error| TrainError::Diverged(format!("the ranker's features cannot be binned: {error}")))?;
@@ -78,11 +77,24 @@ pub(super) fn fit_boosted_trees(
         let mut tree = RegressionTree::default();
         copy_subtree(&grown, 0, &mut tree, 0, &features);
         for (scores, example) in scores.iter_mut().zip(&examples) {
-            tree.add_to(scores, &example.candidates);
+            tree.add_to(scores, &example.candidates.unpack());
         }
         ranker.trees.push(tree);
     }
     Ok(ranker)
+}
+
+/// Returns the features that differ between any two candidates. A constant feature cannot split anything.
+fn varying_features(examples: &[RankingExample]) -> Vec<usize> {
+    let mut candidates = examples.iter().flat_map(|example| example.candidates.unpack());
+    let Some(first) = candidates.next() else { return Vec::new() };
+    let mut is_varying = [false; FEATURE_COUNT];
+    for candidate in candidates {
+        for (feature, is_varying) in is_varying.iter_mut().enumerate() {
+            *is_varying |= candidate[feature] != first[feature];
+        }
+    }
+    (0..FEATURE_COUNT).filter(|feature| is_varying[*feature]).collect()
 }
 
 /// Returns an example with its hits and a sample of its other candidates, and the scores from which boosting starts.
@@ -92,7 +104,8 @@ pub(super) fn fit_boosted_trees(
 /// added to its score, so that it stands for the ones that were left out (Bengio and Senécal, *Quick training of
 /// probabilistic neural nets by importance sampling*, 2003). Systematic sampling needs no random numbers.
 fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExample, Vec<f32>) {
-    let scores = ranker.scores(example.query, &example.candidates);
+    let candidates = example.candidates.unpack();
+    let scores = ranker.scores(example.query, &candidates);
     let max_score = scores.iter().copied().fold(f32::MIN, f32::max);
     let exponentials: Vec<f64> = scores.iter().map(|score| exp(f64::from(score - max_score))).collect();
     let sum: f64 = exponentials.iter().sum();
@@ -100,24 +113,26 @@ fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExamp
 
     let RankingExample { query, relevant_count, .. } = *example;
     let mut sample = RankingExample { query, relevant_count, ..RankingExample::default() };
+    let mut sampled_candidates = Vec::new();
     let mut sample_scores = Vec::new();
     let mut accumulated_probability = 0.5;
-    for (index, features) in example.candidates.iter().enumerate() {
+    for (index, features) in candidates.iter().enumerate() {
         let hit = example.hits.iter().find(|hit| hit.candidate as usize == index);
         let mut probability = 1.0;
         if let Some(hit) = hit {
-            sample.hits.push(Hit { candidate: sample.candidates.len() as u32, ..*hit });
+            sample.hits.push(Hit { candidate: sampled_candidates.len() as u32, ..*hit });
         } else if !is_short_list {
             probability = (SAMPLED_CANDIDATES * exponentials[index] / sum).min(1.0);
         }
         accumulated_probability += probability;
         if accumulated_probability >= 1.0 {
             accumulated_probability -= 1.0;
-            sample.candidates.push(*features);
+            sampled_candidates.push(*features);
             sample.smoothing.extend(example.smoothing.get(index).map(|share| share / probability as f32));
             sample_scores.push(scores[index] - ln(probability) as f32);
         }
     }
+    sample.candidates = PackedFeatures::new(&sampled_candidates);
     (sample, sample_scores)
 }
 
@@ -163,8 +178,9 @@ mod tests {
             ..RankingExample::default()
         };
         let ranker = fit_boosted_trees(LinearRanker::default(), &[&example; 200], 10, &AtomicBool::new(false)).unwrap();
-        let scores = ranker.scores(example.query, &example.candidates);
+        let candidates = example.candidates.unpack();
+        let scores = ranker.scores(example.query, &candidates);
         assert!((0..9).all(|index| index == 4 || scores[index] + 1.0 < scores[4]) && ranker.is_valid(), "{scores:?}");
-        assert!((ranker.contributions(example.query, &example.candidates[4])[3] - scores[4]).abs() < 1e-4);
+        assert!((ranker.contributions(example.query, &candidates[4])[3] - scores[4]).abs() < 1e-4);
     }
 }

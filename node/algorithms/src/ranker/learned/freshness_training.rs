@@ -36,9 +36,10 @@ struct ScoredExample<'a> {
 
 impl<'a> ScoredExample<'a> {
     fn new(scorer: &LearnedScorer, user: usize, example: &'a RankingExample) -> ScoredExample<'a> {
-        let mut offsets = scorer.rankers.scores(example.query, &example.candidates);
+        let candidates = example.candidates.unpack();
+        let mut offsets = scorer.rankers.scores(example.query, &candidates);
         let mut terms = Vec::with_capacity(offsets.len());
-        for (offset, features) in offsets.iter_mut().zip(&example.candidates) {
+        for (offset, features) in offsets.iter_mut().zip(&candidates) {
             if let Some(parts) = scorer.cold_start_contributions(example.query, features) {
                 *offset = parts.iter().sum::<f32>() + FreshnessWeights::default().bonus(features);
             }
@@ -179,9 +180,9 @@ pub(super) fn fit_freshness(
 
 /// Returns the mean bonus of the trained candidates that have a date.
 fn typical_bonus(weights: &FreshnessWeights, examples: &[ScoredExample<'_>]) -> f32 {
-    let candidates = examples.iter().flat_map(|scored| &scored.example.candidates);
+    let candidates = examples.iter().flat_map(|scored| scored.example.candidates.unpack());
     let dated = candidates.filter(|features| !is_untrained(features) && age_days(features) > 0.0);
-    let sum: f64 = dated.clone().map(|features| f64::from(weights.bonus(features))).sum();
+    let sum: f64 = dated.clone().map(|features| f64::from(weights.bonus(&features))).sum();
     (sum / dated.count().max(1) as f64) as f32
 }
 
@@ -197,7 +198,8 @@ mod tests {
         let mut users = Vec::new();
         for user in 0..500_usize {
             let hits = vec![Hit::new(u32::from(user % 10 >= young_in_ten))];
-            let example = RankingExample { candidates: candidates.to_vec(), hits, ..RankingExample::default() };
+            let example =
+                RankingExample { candidates: candidates.into_iter().collect(), hits, ..RankingExample::default() };
             users.push(ReplayedUser { dated: vec![example], ..ReplayedUser::default() });
         }
         let weights = fit_freshness(&LearnedScorer::default(), &users, &mut BTreeMap::new());

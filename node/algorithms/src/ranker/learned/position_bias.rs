@@ -24,11 +24,11 @@ const POSITION_COLUMN: usize = BuiltInFeature::HistoryLength as usize;
 impl LoggedExample {
     /// Returns the example with the position as a feature.
     fn with_position_feature(&self) -> RankingExample {
-        let mut example = self.example.clone();
-        for (features, position) in example.candidates.iter_mut().zip(&self.positions) {
+        let mut candidates = self.example.candidates.unpack();
+        for (features, position) in candidates.iter_mut().zip(&self.positions) {
             features[POSITION_COLUMN] = -ln(f64::from(*position).max(1.0)) as f32;
         }
-        example
+        RankingExample { candidates: candidates.into_iter().collect(), ..self.example.clone() }
     }
 }
 
@@ -77,7 +77,10 @@ mod tests {
     /// shown first.
     fn simulated_users(count: usize) -> Vec<ReplayedUser> {
         let user_with_click = |has_content: [bool; 4], clicked: usize| {
-            let candidates = has_content.map(|has| feature_vector([(BuiltInFeature::Content, f32::from(has))])).into();
+            let candidates = has_content
+                .map(|has| feature_vector([(BuiltInFeature::Content, f32::from(has))]))
+                .into_iter()
+                .collect();
             let example = RankingExample {
                 query: QUERY,
                 candidates,

@@ -86,10 +86,11 @@ impl UserScores {
 
     fn add(&mut self, request: &ReplayedRequest, example: &RankingExample, ranker: &VisitRankers) {
         let ReplayedRequest { weight, discovery_count, repeat_count, .. } = *request;
-        let model_scores = ranker.scores(example.query, &example.candidates);
+        let candidates = example.candidates.unpack();
+        let model_scores = ranker.scores(example.query, &candidates);
         let [visit_starts, within_visits, repeats, discoveries] = &mut self.parts;
 
-        let is_own = |candidate: u32| is_repeat(&example.candidates[candidate as usize]);
+        let is_own = |candidate: u32| is_repeat(&candidates[candidate as usize]);
         if repeat_count > 0 {
             repeats.add(ndcg(example, &model_scores, repeat_count, is_own), weight);
         }
@@ -108,7 +109,7 @@ impl UserScores {
         let part = if request.is_visit_start { visit_starts } else { within_visits };
         part.add(served, weight);
         for (mean, score) in self.baselines.iter_mut().zip(BASELINE_SCORES) {
-            let scores: Vec<f32> = example.candidates.iter().map(score).collect();
+            let scores: Vec<f32> = candidates.iter().map(score).collect();
             mean.add(ndcg(example, &scores, relevant_count, is_served), weight);
         }
     }
@@ -181,8 +182,11 @@ mod tests {
     fn user(hidden: Vec<u32>) -> ReplayedUser {
         let own = feature_vector([(BuiltInFeature::Repeat, 1.0), (BuiltInFeature::RepeatCount, 0.7)]);
         let popular = feature_vector([(BuiltInFeature::Popularity, 3.0)]);
-        let example =
-            RankingExample { candidates: vec![own, popular], hits: vec![Hit::new(1)], ..RankingExample::default() };
+        let example = RankingExample {
+            candidates: [own, popular].into_iter().collect(),
+            hits: vec![Hit::new(1)],
+            ..RankingExample::default()
+        };
         let request = ReplayedRequest {
             example: Some(0),
             is_report_only: false,

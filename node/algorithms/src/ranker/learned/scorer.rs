@@ -133,12 +133,13 @@ impl LearnedScorer {
         let sampled = examples.iter().step_by(examples.len().div_ceil(MAX_REGRESSION_EXAMPLES).max(1));
         let mut sums = [[RegressionSums::default(); HISTORY_BUCKETS]; 2];
         for RankingExample { query, candidates, .. } in sampled {
+            let candidates = candidates.unpack();
             // Each example serves both kinds of queries, because the data may have only one.
             for is_visit_start in [false, true] {
                 let query = QueryFeatures { is_visit_start, ..*query };
                 let proximity = proximity_weights(&rankers, query);
                 let bucket_sums = &mut sums[usize::from(is_visit_start)][history_bucket(query.history_len)];
-                let scored = candidates.iter().zip(rankers.scores(query, candidates));
+                let scored = candidates.iter().zip(rankers.scores(query, &candidates));
                 for (features, score) in scored.filter(|(features, _)| !is_repeat(features)) {
                     bucket_sums.add(features, score - dot(&proximity, features));
                 }

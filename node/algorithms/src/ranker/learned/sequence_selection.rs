@@ -6,7 +6,7 @@ use crate::ranker::ReplayedUser;
 use crate::ranker::features::{SEQUENCE_FEATURES, default_weights};
 use docent_model::blend::search::NdcgGain;
 use docent_model::parallel;
-use docent_model::ranker::{FeatureVector, VisitRankers};
+use docent_model::ranker::{PackedFeatures, VisitRankers};
 use std::sync::atomic::AtomicBool;
 
 /// Linear weights for each half of the users, fitted on the other half, and each user's results under them.
@@ -35,12 +35,12 @@ impl CrossValidation {
     }
 }
 
-fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut FeatureVector> {
+fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut PackedFeatures> {
     let examples = users.iter_mut().flat_map(|user| {
         let logged = user.logged.iter_mut().map(|logged| &mut logged.example);
         user.examples.iter_mut().chain(&mut user.report_only).chain(logged)
     });
-    examples.flat_map(|example| &mut example.candidates)
+    examples.map(|example| &mut example.candidates)
 }
 
 /// Sets the sequence features of all examples to 0 unless they improve the ranking, so that a ranker which is fitted
@@ -48,24 +48,35 @@ fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut Featu
 ///
 /// They must raise NDCG, and lower the loss by more than one standard error, because NDCG alone is too noisy.
 pub(super) fn clear_features_unless_useful(users: &mut [ReplayedUser], threads: usize) -> Option<NdcgGain> {
-    if candidates_mut(users).all(|features| SEQUENCE_FEATURES.iter().all(|feature| features[*feature] == 0.0)) {
+    if candidates_mut(users)
+        .flat_map(|packed| packed.unpack())
+        .all(|features| SEQUENCE_FEATURES.iter().all(|feature| features[*feature] == 0.0))
+    {
         return None;
     }
     let with_features = CrossValidation::new(users, &[default_weights(); 2].map(VisitRankers::from), threads);
     // The examples take too much memory to be copied.
-    let removed: Vec<_> = candidates_mut(users)
-        .map(|features| SEQUENCE_FEATURES.map(|feature| std::mem::take(&mut features[feature])))
-        .collect();
+    let mut removed: Vec<f32> = Vec::new();
+    for candidates in candidates_mut(users) {
+        candidates.update(|features| {
+            for feature in SEQUENCE_FEATURES {
+                removed.push(std::mem::take(&mut features[feature]));
+            }
+        });
+    }
     let without_features = CrossValidation::new(users, &with_features.rankers, threads);
 
     let gain = ndcg_gain(&with_features.ndcg, &without_features.ndcg);
     let loss_gain = ndcg_gain(&without_features.losses, &with_features.losses);
     let has_enough_users = with_features.ndcg.len() >= MIN_REPLAYED_USERS;
     if has_enough_users && gain.mean() > 0.0 && loss_gain.mean() > loss_gain.standard_error() {
-        for (features, values) in candidates_mut(users).zip(removed) {
-            for (feature, value) in SEQUENCE_FEATURES.into_iter().zip(values) {
-                features[feature] = value;
-            }
+        let mut removed = removed.into_iter();
+        for candidates in candidates_mut(users) {
+            candidates.update(|features| {
+                for (feature, value) in SEQUENCE_FEATURES.into_iter().zip(&mut removed) {
+                    features[feature] = value;
+                }
+            });
         }
     }
     Some(gain)
@@ -82,14 +93,17 @@ mod tests {
     /// for whom `likes_second` holds like that one.
     fn is_kept(likes_second: fn(u32) -> bool) -> bool {
         let user = |number: u32| {
-            let candidates = [1.0, 2.0].map(|logit| feature_vector([(BuiltInFeature::SequenceNew, logit)])).to_vec();
+            let candidates =
+                [1.0, 2.0].map(|logit| feature_vector([(BuiltInFeature::SequenceNew, logit)])).into_iter().collect();
             let hits = vec![Hit::new(likes_second(number).into())];
             let examples = vec![RankingExample { candidates, hits, relevant_count: 1, ..RankingExample::default() }];
             ReplayedUser { half: (number % 2) as u8, examples, replay_point_count: 1, ..ReplayedUser::default() }
         };
         let mut users: Vec<ReplayedUser> = (0..200).map(user).collect();
         assert!(clear_features_unless_useful(&mut users, 1).is_some());
-        candidates_mut(&mut users).all(|features| features[BuiltInFeature::SequenceNew as usize] != 0.0)
+        candidates_mut(&mut users)
+            .flat_map(|packed| packed.unpack())
+            .all(|features| features[BuiltInFeature::SequenceNew as usize] != 0.0)
     }
 
     #[test]

@@ -229,7 +229,8 @@ pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2])
     let mut losses = Vec::with_capacity(users.len());
     for user in users {
         let ranker = &rankers[usize::from(user.half % 2)];
-        let loss = |example: &RankingExample| example.loss(&ranker.scores(example.query, &example.candidates)).0;
+        let loss =
+            |example: &RankingExample| example.loss(&ranker.scores(example.query, &example.candidates.unpack())).0;
         losses.push(user.all_examples().map(loss).sum());
     }
     losses
@@ -249,17 +250,20 @@ pub(super) fn ndcg_gain(candidate: &[f64], baseline: &[f64]) -> NdcgGain {
 fn weighted_ndcg_sum(user: &ReplayedUser, rankers: &[VisitRankers; 2]) -> f64 {
     let ranker = &rankers[usize::from(user.half % 2)];
     user.all_examples()
-        .map(|example| example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates)))
+        .map(|example| {
+            example.mean_weight() * example.ndcg(&ranker.scores(example.query, &example.candidates.unpack()))
+        })
         .sum()
 }
 
 /// Returns the NDCG of an example under each of the [`STANDALONE_CHANNELS`] alone. A channel retrieves only the items
 /// that it scores above 0 and that are new to the user.
 pub(crate) fn standalone_ndcg(example: &RankingExample) -> Vec<f64> {
+    let candidates = example.candidates.unpack();
     let mut ndcg = Vec::new();
     for (_, feature) in STANDALONE_CHANNELS {
         let score = |features: &FeatureVector| if is_repeat(features) { 0.0 } else { features[feature as usize] };
-        let scores: Vec<f32> = example.candidates.iter().map(score).collect();
+        let scores: Vec<f32> = candidates.iter().map(score).collect();
         let hits = example.hits.iter().copied().filter(|hit| scores[hit.candidate as usize] > 0.0).collect();
         let retrieved = RankingExample { hits, relevant_count: example.relevant_count, ..RankingExample::default() };
         ndcg.push(retrieved.ndcg(&scores));

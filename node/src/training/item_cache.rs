@@ -4,8 +4,8 @@ use docent_train::ItemInfo;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Larger virtual workers are not cached. With all 64 at this limit the cache holds a million items, or about 100 MB.
-const MAX_ITEMS_PER_VIRTUAL_WORKER: usize = 1 << 14;
+/// Larger virtual workers are not cached. With all 64 at this limit the cache holds 262,144 items, or about 35 MB.
+const MAX_ITEMS_PER_VIRTUAL_WORKER: usize = 1 << 12;
 
 /// The items of each virtual worker, as the last job read them.
 #[derive(Default)]

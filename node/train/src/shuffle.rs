@@ -20,11 +20,10 @@ use zerocopy::IntoBytes;
 /// the id, the user rows that reference the item, and their confidences. All numbers are little-endian.
 pub(crate) fn encode(side: &UserSide, virtual_worker: u16) -> Vec<u8> {
     let item_range = side.referenced_item_range(virtual_worker);
+    let by_item = side.by_item();
     let header_bytes = 2 + side.virtual_workers.len() * 6;
-    let item_bytes: usize = item_range
-        .clone()
-        .map(|item| 8 + side.referenced_items[item].1.len() + side.by_item.row(item).0.len() * 8)
-        .sum();
+    let item_bytes: usize =
+        item_range.clone().map(|item| 8 + side.referenced_items[item].1.len() + by_item.row(item).0.len() * 8).sum();
     let mut bytes = Vec::with_capacity(header_bytes + item_bytes);
     bytes.extend((side.virtual_workers.len() as u16).to_le_bytes());
     for (virtual_worker, rows) in &side.virtual_workers {
@@ -33,7 +32,7 @@ pub(crate) fn encode(side: &UserSide, virtual_worker: u16) -> Vec<u8> {
     }
     for item in item_range {
         let (slot, id) = &side.referenced_items[item];
-        let (rows, confidences) = side.by_item.row(item);
+        let (rows, confidences) = by_item.row(item);
         bytes.extend(slot.to_le_bytes());
         bytes.extend((id.len() as u16).to_le_bytes());
         bytes.extend(id.as_bytes());

@@ -8,6 +8,7 @@ use crate::{
 };
 use docent_model::{AdjacencyMatrix, parallel};
 use docent_placement::hash::fingerprint;
+use parking_lot::Mutex;
 use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::Arc};
 
 /// The number of [`UserSide::sampled_user_ids`] per virtual worker.
@@ -24,8 +25,8 @@ pub struct UserSide {
     pub virtual_workers: Vec<(u16, Range<usize>)>,
     /// The training positives, with one row per user and one column per referenced item.
     pub adjacency: AdjacencyMatrix,
-    /// The transpose of `adjacency`.
-    pub by_item: AdjacencyMatrix,
+    /// The transpose of `adjacency`, while a shuffle needs it.
+    by_item: Mutex<Option<Arc<AdjacencyMatrix>>>,
     /// The held-out positives, in the same shape as `adjacency`. No user was trained on the items of their row.
     pub held_out: AdjacencyMatrix,
     /// The training positives that also have held-out events, with the confidence of all their events.
@@ -448,14 +449,13 @@ pub(crate) fn build_user_side(
     }
 
     let has_history = (0..adjacency.row_count()).map(|user| !adjacency.row(user).0.is_empty()).collect();
-    let by_item = adjacency.transposed(referenced_items.len());
     let referenced_items = Arc::new(referenced_items);
     let timelines =
         Arc::new(UserTimelines { users: PackedTimelines::concat(timelines), items: referenced_items.clone() });
     let side = UserSide {
         virtual_workers,
         adjacency,
-        by_item,
+        by_item: Mutex::default(),
         held_out,
         held_out_repeats,
         has_history,
@@ -487,6 +487,18 @@ fn map_columns(matrix: &AdjacencyMatrix, new_column: impl Fn(usize) -> Option<u3
 }
 
 impl UserSide {
+    /// Returns the transpose of `adjacency`, which is kept until [`Self::release_by_item`].
+    pub(crate) fn by_item(&self) -> Arc<AdjacencyMatrix> {
+        let cached = self.by_item.lock().clone();
+        let by_item = cached.unwrap_or_else(|| Arc::new(self.adjacency.transposed(self.referenced_items.len())));
+        *self.by_item.lock() = Some(by_item.clone());
+        by_item
+    }
+
+    pub(crate) fn release_by_item(&self) {
+        *self.by_item.lock() = None;
+    }
+
     /// Returns a user's training items, oldest first, as indexes into `referenced_items`. Empty unless an algorithm of
     /// the job [needs the event order](crate::algorithm::TrainableAlgorithm::needs_event_order).
     pub fn sequence(&self, user: usize) -> Vec<u32> {
@@ -529,7 +541,7 @@ impl UserSide {
         }
         Self {
             virtual_workers: self.virtual_workers.clone(),
-            by_item: adjacency.transposed(self.referenced_items.len()),
+            by_item: Mutex::default(),
             adjacency,
             held_out: empty_rows.clone(),
             held_out_repeats: empty_rows.clone(),
@@ -561,7 +573,7 @@ impl UserSide {
         let adjacency = map_columns(&self.adjacency, |item| if is_selected(item) { new_numbers[item] } else { None });
         Self {
             virtual_workers: self.virtual_workers.clone(),
-            by_item: adjacency.transposed(referenced_items.len()),
+            by_item: Mutex::default(),
             adjacency,
             held_out: map_columns(&self.held_out, |item| new_numbers[item]),
             held_out_repeats: map_columns(&self.held_out_repeats, |item| new_numbers[item]),
@@ -730,7 +742,7 @@ mod tests {
                 .unwrap()
                 .0;
         let put_back = side(&[4, 2, 8, 1], HoldoutStrategy::Newest(0.5), 1).without_holdout();
-        assert_eq!((&put_back.adjacency, &put_back.by_item), (&whole.adjacency, &whole.by_item));
+        assert_eq!((&put_back.adjacency, put_back.by_item()), (&whole.adjacency, whole.by_item()));
         assert_eq!((&put_back.held_out, &put_back.user_hashes), (&whole.held_out, &whole.user_hashes));
         assert_eq!(
             (&put_back.referenced_items, &put_back.virtual_workers),

@@ -129,7 +129,9 @@ impl CompositeIndex {
             vector_parts.push(vector_part);
         }
 
-        let mut items = IndexedItems::with_capacity(vector_parts.iter().map(|part| part.items.len()).sum());
+        // Without spare room, the first untrained item would double the table.
+        let trained_count: usize = vector_parts.iter().map(|part| part.items.len()).sum();
+        let mut items = IndexedItems::with_capacity(trained_count + trained_count / 8);
         items.is_in_training = is_in_training;
         let mut first_numbers = Vec::with_capacity(parts.len());
         for (part, vector_part) in parts.iter_mut().zip(&vector_parts) {

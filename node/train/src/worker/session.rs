@@ -227,7 +227,10 @@ impl TrainingSession {
                 self.select_items(&ItemNumbering::new(items)?, *min_positives).await
             }
             TrainRequest::Shuffle(_) => self.shuffle().await,
-            TrainRequest::Algorithm { phase, .. } => self.trainer()?.run_phase(phase).await,
+            TrainRequest::Algorithm { phase, .. } => {
+                self.release_shuffle_data();
+                self.trainer()?.run_phase(phase).await
+            }
             TrainRequest::LocateItems { items, .. } => self.locate_items(&ItemNumbering::new(items)?).await,
             TrainRequest::Evaluate { items, users, cutoffs, users_max, position_bias, .. } => {
                 self.evaluate(&ItemNumbering::new(items)?, *users, cutoffs, *users_max, *position_bias).await
@@ -251,6 +254,15 @@ impl TrainingSession {
         }
         *last = Some((request, response.clone()));
         Ok(response)
+    }
+
+    /// Frees what only the shuffle reads. All owners have finished it before an algorithm's first phase.
+    fn release_shuffle_data(&self) {
+        let mut state = self.state();
+        state.cached_blobs.retain(|(blob, _)| !matches!(blob, BlobId::ReferencedItems { .. }));
+        if let Some(users) = &state.users {
+            users.side.release_by_item();
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, SessionState> {

@@ -286,7 +286,10 @@ impl WorkerTrainer for IalsWorker {
     async fn publish(&self, writer: PartWriter) -> Result<PublishedOutput, TrainError> {
         let rows = self.rows(MatrixSide::Items, self.run.settings.epochs.into())?;
         self.release_users();
-        means::publish(&self.session, writer, rows, self.run.settings.dim).await
+        let output = means::publish(&self.session, writer, rows, self.run.settings.dim).await?;
+        // A composite model keeps this session open through its evaluation, which reads the parts instead.
+        self.state.lock().items = None;
+        Ok(output)
     }
 }
 

@@ -9,7 +9,7 @@ use docent_placement::hash::fingerprint;
 use docent_train::SLOTS_PER_VIRTUAL_WORKER;
 use docent_train::timeline::UserTimelines;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 /// The value of one like in the fixed-point sums of decayed likes.
 const FIXED_POINT_ONE: f64 = (1 << 24) as f64;
@@ -87,7 +87,7 @@ impl LikeLog {
 pub(super) struct LikeLogs {
     /// The start of the replayed period, in Unix milliseconds.
     pub(super) start_ms: i64,
-    pub(super) items: HashMap<u64, LikeLog>,
+    pub(super) items: BTreeMap<u64, LikeLog>,
     pub(super) catalog: LikeLog,
 }
 

@@ -275,6 +275,8 @@ impl CompositeWorker {
     async fn pull_like_logs(&self, side: &ItemSide) -> Result<Option<LikeLogs>, TrainError> {
         let Some(start_ms) = self.replay_start_ms() else { return Ok(None) };
         let items = self.sum_over_users(side, CompositeBlob::ItemLikes, LikeLog::merge).await?;
+        // These are held at the peak of a job, and up to half of a hash table is unused.
+        let items = self.session.compute(move || BTreeMap::from_iter(items)).await?;
         let mut catalog = LikeLog::default();
         for node in self.session.request.assignment.user_nodes() {
             catalog.merge(&self.pull(node, CompositeBlob::CatalogLikes).await?);
